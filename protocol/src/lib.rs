@@ -16,6 +16,7 @@
 //! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
 //! | interface of the roles; readers | [`role`]; [`stream`]: all changes in one order |
 //! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
+//! | disasters | [`recover`]: merges the surviving replicas into a backup |
 
 pub mod balancer;
 pub mod collections;
@@ -32,6 +33,7 @@ pub mod placement;
 pub mod placer;
 pub mod planted;
 pub mod quorum;
+pub mod recover;
 pub mod rng;
 pub mod role;
 pub mod stream;

@@ -330,6 +330,15 @@ bugs! {
     DepartedRowsRead = "departed-rows-read", Safety: "The stream has the outcomes that a move has left behind.";
     TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing (hazard B9).";
     BookmarkSkips = "bookmark-skips", Safety: "A reader's bookmark passes rows that belong to a later window.";
+    // Recovery from a lost majority.
+    RecoverPresumesAbort = "recover-presumes-abort", Safety:
+        "A recovery aborts what is still in doubt somewhere, although a group has committed it (hazard B17).";
+    RecoverAbortsBundles = "recover-aborts-bundles", Safety: "A recovery aborts the bundles that have both votes (hazard B25).";
+    RecoverIgnoresRecords = "recover-ignores-records", Safety:
+        "A recovery completes transactions only from their postings, not from the records of names (hazard B25).";
+    RecoverSkipsEntry = "recover-skips-entry", Safety: "A recovery leaves out all of an entry that panics (hazard B18).";
+    RecoverTrustsTail = "recover-trusts-tail", Safety: "A recovery adopts everything that a survivor has accepted.";
+    RecoverStaleKeys = "recover-stale-keys", Safety: "A recovery takes the keys of a shard from its oldest copy.";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }

@@ -35,6 +35,7 @@ mod moves;
 mod query;
 mod replies;
 mod restore;
+pub(crate) mod salvage;
 mod section;
 mod sessions;
 mod shards;

@@ -81,6 +81,11 @@ impl Books {
         self.holds.values().map(|(hold, by)| (hold, by.as_ref()))
     }
 
+    /// An open hold, by its id.
+    pub fn open_hold(&self, id: TxnId) -> Option<&PendingTransfer> {
+        self.holds.get(&id).map(|(hold, _)| hold)
+    }
+
     /// The digest of all outcomes so far. Each shard of a cluster has a part of it.
     pub fn outcome_sum(&self) -> u128 {
         self.outcomes

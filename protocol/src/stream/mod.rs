@@ -16,4 +16,5 @@ pub use books::{Books, BooksError};
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
 pub use verifier::{LedgerSums, Verifier};
+pub(crate) use window::rank;
 pub use window::{Opening, Window};

@@ -63,7 +63,7 @@ impl Window {
 }
 
 /// The place of a row in its transaction, but for its key and sides. It does not depend on where the accounts are.
-fn rank(row: &Changed) -> (u8, TxnId) {
+pub(crate) fn rank(row: &Changed) -> (u8, TxnId) {
     let of = |first| TxnId { id: TransferId(0), first };
     match row {
         Changed::Transition(transition) => match &**transition {

@@ -25,6 +25,7 @@ use serving::Serving;
 
 #[cfg(test)]
 pub(crate) use attempt::merge;
+pub(crate) use bundles::bundle_verdicts;
 #[cfg(test)]
 pub(crate) use serving::has_left;
 

@@ -132,6 +132,7 @@ mod role;
 mod tests;
 
 pub use coordinator::Coordinator;
+pub(crate) use coordinator::bundle_verdicts;
 pub use mover::Mover;
 pub use participant::Participant;
 pub use recovery::ROWS as RECOVERY_ROWS;

@@ -17,6 +17,7 @@ const LAYERS: &[&[&str]] = &[
     &["ledger", "balancer"],
     &["role", "stream"],
     &["paxos", "txn", "placer"],
+    &["recover"],
 ];
 
 /// The same for the modules of `ledger`.
@@ -31,6 +32,7 @@ const LEDGER: &[&[&str]] = &[
     &["state"],
     &["access"],
     &["apply", "query", "restore", "snapshot"],
+    &["salvage"],
 ];
 
 /// Files of tests that have the names of modules.

@@ -1,5 +1,5 @@
-//! Keeps the functions and types of `ledger`, `paxos`, `txn` and `placer` small enough to read, and the simulator's two large
-//! types from growing.
+//! Keeps the functions and types of `ledger`, `paxos`, `txn`, `placer` and `recover` small enough to read, and the simulator's two
+//! large types from growing.
 //!
 //! `cargo test -p drachma-protocol --test all sizes -- --nocapture` prints the largest ones. Relies on the formatting of
 //! rustfmt: an item ends with a brace in the column in which it begins.
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::layers::{code, sources};
 
-const FOLDERS: &[&str] = &["ledger", "paxos", "txn", "placer"];
+const FOLDERS: &[&str] = &["ledger", "paxos", "txn", "placer", "recover"];
 const FUNCTION_LINES: usize = 60;
 const FIELDS: usize = 12;
 const METHODS: usize = 40;

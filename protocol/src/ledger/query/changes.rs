@@ -8,7 +8,10 @@ use std::ops::Range;
 
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::access::Access;
+use crate::ledger::history::outcomes::OutcomeRow;
+use crate::ledger::history::posted::PostedRow;
 use crate::ledger::history::records;
+use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::query::cursor::cursor;
 use crate::ledger::shards::key_changes::{self, KeyChange};
 use crate::ledger::shards::{accounts, keys};
@@ -24,7 +27,7 @@ use crate::message::changes::{
 use crate::message::client::Why;
 use crate::message::command::FORMAT;
 use crate::message::moves::HistoryCursor;
-use crate::model::{Change, Changed, Grant, Outcome, Posting, PostingKind, ROW_BYTES, UserRole};
+use crate::model::{Change, Changed, Grant, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition, UserRole};
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
 use crate::wire::codec::{Decode, Encode, from_slice, wire_struct};
@@ -74,6 +77,26 @@ pub(super) fn of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyC
     change(state, (stamp.moment(), stamp.txn, stamp.by), Changed::Key((key.clone(), value.clone())))
 }
 
+/// A posting as a row of the stream, with the sides of `posted`.
+pub(in crate::ledger) fn of_posted(state: &LedgerState, row: &PostedRow, posted: Posted) -> Change {
+    let alone = if row.named { PostingKind::Alone } else { PostingKind::Recorded };
+    let kind = if posted.transaction.is_some() { PostingKind::Within } else { alone };
+    let stamp = (row.moment(), posted.transaction.unwrap_or(TxnId::from(&posted.transfer)), row.by);
+    change(state, stamp, Changed::Posted(Posting { transfer: posted.transfer, sides: posted.sides, kind }))
+}
+
+/// The same for a transition.
+pub(in crate::ledger) fn of_transition(state: &LedgerState, row: &TransitionRow, transition: Transition) -> Change {
+    change(state, (row.stamp.moment(), row.stamp.txn, row.stamp.by), Changed::Transition(Box::new(transition)))
+}
+
+/// The same for an outcome at a position.
+pub(in crate::ledger) fn of_outcome(state: &LedgerState, position: u64, id: TxnId, row: &OutcomeRow) -> Change {
+    let record = id.first.is_name_home().then(|| records::encoded(&state.history, position, row)).flatten();
+    let what = Changed::Outcome(Box::new(row.decided(id, record.map(Into::into))));
+    change(state, (row.at, row.within.unwrap_or(id), row.by), what)
+}
+
 impl Reading {
     /// Appends the next wanted rows that count for this group. Returns whether it has reached the end.
     pub(super) fn go_on(&mut self, state: &LedgerState, budget: &mut Budget, rows: &mut Vec<Change>) -> bool {
@@ -81,29 +104,18 @@ impl Reading {
         let residents = history.residents();
         let at = (&mut bookmark.posted, &mut next.posted, end.posted);
         read(history.posted(), at, wanted, budget, rows, |position, row| {
-            let posted = row.counted(position, residents)?;
-            let alone = if row.named { PostingKind::Alone } else { PostingKind::Recorded };
-            let kind = if posted.transaction.is_some() { PostingKind::Within } else { alone };
-            let stamp = (row.moment(), posted.transaction.unwrap_or(TxnId::from(&posted.transfer)), row.by);
-            Some(change(
-                state,
-                stamp,
-                Changed::Posted(Posting { transfer: posted.transfer, sides: posted.sides, kind }),
-            ))
+            Some(of_posted(state, &row, row.counted(position, residents)?))
         });
         let at = (&mut bookmark.transitions, &mut next.transitions, end.transitions);
         read(history.transitions(), at, wanted, budget, rows, |position, row| {
-            let what = Changed::Transition(Box::new(row.counted(position, residents)?));
-            Some(change(state, (row.stamp.moment(), row.stamp.txn, row.stamp.by), what))
+            Some(of_transition(state, &row, row.counted(position, residents)?))
         });
         let at = (&mut bookmark.outcomes, &mut next.outcomes, end.outcomes);
         read(history.outcomes(), at, wanted, budget, rows, |position, (id, row)| {
             // A pinned row is a participant's note. The id's own group has the outcome.
             let shard = residents.shard_of(id.first, row.origin(position));
             planted!(Bug::DepartedRowsRead => Some(ShardId(0)), else shard).filter(|_| !row.is_pinned)?;
-            let record = id.first.is_name_home().then(|| records::encoded(history, position, &row)).flatten();
-            let what = Changed::Outcome(Box::new(row.decided(id, record.map(Into::into))));
-            Some(change(state, (row.at, row.within.unwrap_or(id), row.by), what))
+            Some(of_outcome(state, position, id, &row))
         });
         next.posted >= end.posted && next.transitions >= end.transitions && next.outcomes >= end.outcomes
     }

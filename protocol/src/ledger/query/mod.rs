@@ -1,6 +1,6 @@
 //! Read-only queries, which bypass the log.
 
-mod changes;
+pub(super) mod changes;
 pub(super) mod check;
 mod cursor;
 mod directory;

@@ -33,6 +33,7 @@ use crate::model::{Account, Key, Sides, Value};
 use crate::placement::guests::{GUESTS_LIMIT, Hosts};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
+use crate::time::Timestamp;
 use crate::wire::codec::{Encode, wire_enum, wire_struct};
 
 /// Shared chunks that are skipped in one step.
@@ -316,6 +317,40 @@ fn advance<T, const CHUNK: usize>(old: &Frozen<T, CHUNK>, new: &Frozen<T, CHUNK>
     Some(position)
 }
 
+/// Read access to the tables of a shard, or of a copy.
+pub(crate) struct ShardView<'a> {
+    /// [`ShardId::NONE`] for a copy of accounts.
+    pub(crate) id: ShardId,
+    /// Its accounts of other birth shards, sorted; all accounts of such a copy.
+    pub(crate) guests: Vec<AccountId>,
+    shard: &'a Shard,
+}
+
+impl<'a> ShardView<'a> {
+    /// The shards of this group.
+    pub(crate) fn own(shards: &'a Shards) -> impl Iterator<Item = ShardView<'a>> {
+        shards.own.iter().map(|(id, shard)| ShardView { id, guests: shard.tenants.guests.to_vec(), shard })
+    }
+
+    /// The accounts that were born in it and have left, in order.
+    pub(crate) fn away(&self) -> impl Iterator<Item = AccountId> {
+        self.shard.tenants.away.iter().copied()
+    }
+
+    pub(crate) fn accounts(&self) -> impl Iterator<Item = Account> + use<'a> {
+        self.shard.accounts.from(0).filter(|row| row.residence != Residence::Departed).map(AccountRow::account)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a Key, &'a Value)> {
+        self.shard.keys.from(None)
+    }
+
+    /// The greatest timestamp of the changes of its keys, and their number.
+    pub(crate) fn version(&self) -> (Timestamp, u64) {
+        (self.shard.key_changes.newest(), self.shard.key_changes.numbers().end)
+    }
+}
+
 /// The target's side: the tables of a shard, or of accounts, that are arriving. No operation finds them (hazard G16).
 #[derive(Clone)]
 pub(crate) struct ShardCopy {
@@ -354,6 +389,15 @@ impl ShardCopy {
             }
         }
         copy
+    }
+
+    /// Its tables.
+    pub(crate) fn view(&self) -> ShardView<'_> {
+        ShardView {
+            id: self.id,
+            guests: self.hosts().iter().map(|(account, _)| *account).collect(),
+            shard: &self.shard,
+        }
     }
 
     /// The stay of its rows in this group's history.

@@ -110,6 +110,11 @@ impl KeyChanges {
         self.dropped
     }
 
+    /// The greatest timestamp of all changes, kept or dropped.
+    pub(super) fn newest(&self) -> Timestamp {
+        self.newest.max(self.dropped)
+    }
+
     /// The memory that they take.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes

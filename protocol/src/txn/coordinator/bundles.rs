@@ -126,6 +126,11 @@ fn verdicts(bundle: &Bundle, refusals: &Refusals, own: &Refusals) -> Vec<(u32, V
     refusals.iter().map(|(index, refusal)| (*index, verdict(*refusal, account(*index)))).collect()
 }
 
+/// The verdicts that follow from the refusals of a bundle's home and target. All other transfers commit.
+pub(crate) fn bundle_verdicts(bundle: &Bundle, home: &Refusals, target: &Refusals) -> Vec<(u32, Verdict)> {
+    verdicts(bundle, &merge(home.clone(), target.clone()), home)
+}
+
 /// The verdict on a refused transfer. `account` is that of the group that has refused it.
 fn verdict(refusal: Refusal, account: Option<AccountId>) -> Verdict {
     match refusal {

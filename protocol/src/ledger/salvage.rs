@@ -1,0 +1,189 @@
+//! What a replica's state contributes to a [recovery](crate::recover): all its rows, its keys, and what it has in doubt.
+
+use crate::ids::{AccountId, GroupId, ShardId, TxnId};
+use crate::ledger::Ledger;
+use crate::ledger::commit::Participation;
+use crate::ledger::query::changes::{of_outcome, of_posted, of_transition};
+use crate::ledger::shards::copy::ShardView;
+use crate::ledger::shards::evaluate::{evaluate_prepared, swapped};
+use crate::ledger::state::LedgerState;
+use crate::lsm::attribute_index::Indexed;
+use crate::lsm::row_log::{RowLog, Scan};
+use crate::message::command::{Bundle, Verdict};
+use crate::message::moves::{CopyState, HistoryCursor};
+use crate::message::output::Coordinated;
+use crate::message::txn::BundleVote;
+use crate::model::{
+    Account, Change, ContentDigest, Key, Members, Operation, OperationReply, Outcome, Transaction, Value,
+};
+use crate::time::{Moment, Timestamp};
+use crate::wire::codec::{Decode, Encode, wire_struct};
+
+/// A replica's state at one point of its log, without its rows, keys and accounts.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Stage {
+    /// See [`Timeline::mark`](super::Timeline::mark).
+    pub mark: Moment,
+    /// Its next moment, which is above all its rows and votes.
+    pub(crate) next: Moment,
+    pub(crate) members: Option<Members>,
+    pub(crate) holdings: Vec<Holding>,
+    pub(crate) doubts: Vec<Doubt>,
+    /// The open bundles, with this group's votes.
+    pub(crate) bundles: Vec<(Bundle, BundleVote)>,
+}
+wire_struct!(Stage { mark, next, members, holdings, doubts, bundles });
+
+/// A shard that a group owns; or the complete copy of a shard, or of some accounts, that is arriving.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Holding {
+    /// [`ShardId::NONE`] for accounts.
+    pub(crate) shard: ShardId,
+    /// For a copy: the group that has sent it.
+    pub(crate) source: Option<GroupId>,
+    /// The accounts of other birth shards that are in it, sorted.
+    pub(crate) guests: Vec<AccountId>,
+    /// The accounts that were born in it and have left, sorted.
+    pub(crate) away: Vec<AccountId>,
+}
+wire_struct!(Holding { shard, source, guests, away });
+
+/// An attempt on which a group has voted yes, or which it has committed as its home and not yet forgotten.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Doubt {
+    pub(crate) txn: TxnId,
+    pub(crate) digest: ContentDigest,
+    /// The moment of the vote; `None` after the commit.
+    pub(crate) since: Option<Moment>,
+    /// `None` for a transfer or an expiry, of which any row has everything.
+    pub(crate) transaction: Option<Transaction>,
+    /// What a commit writes to the group's keys, without swaps.
+    pub(crate) writes: Vec<(Key, Option<Value>)>,
+    /// The values of its swaps' keys before the commit, as far as the group knows them.
+    pub(crate) before: Vec<(Key, Option<Value>)>,
+}
+wire_struct!(Doubt { txn, digest, since, transaction, writes, before });
+
+fn before(
+    transaction: Option<&Transaction>,
+    values: &[OperationReply],
+    is_known: impl Fn(&Key) -> bool,
+) -> Vec<(Key, Option<Value>)> {
+    let operations = transaction.into_iter().flat_map(|it| it.operations.iter().enumerate());
+    let swaps = operations.filter_map(|(index, operation)| {
+        let (Operation::Swap(swap), Some(old)) = (operation, swapped(values, index)) else { return None };
+        Some([(swap.left.clone(), old.left.clone()), (swap.right.clone(), old.right.clone())])
+    });
+    swaps.flatten().filter(|(key, _)| is_known(key)).collect()
+}
+
+fn prepared(state: &LedgerState, held: &Participation) -> Doubt {
+    let (scope, transaction) = (held.scope(&state.shards), held.action.transaction());
+    let examined = transaction.map(|it| evaluate_prepared(scope, it)).unwrap_or_default();
+    Doubt {
+        txn: held.txn,
+        digest: held.digest,
+        since: Some(held.since),
+        transaction: transaction.cloned(),
+        before: before(transaction, &examined.answers, |key| scope.owns(key)),
+        writes: examined.writes.into_entries().collect(),
+    }
+}
+
+fn committed(record: &Coordinated) -> Doubt {
+    let transaction = record.action.transaction();
+    Doubt {
+        txn: record.txn,
+        digest: record.action.digest(),
+        since: None,
+        transaction: transaction.cloned(),
+        before: before(transaction, &record.swapped, |_| true),
+        writes: Vec::new(),
+    }
+}
+
+/// The keys of a shard in one state.
+pub(crate) struct KeyTable {
+    pub(crate) shard: ShardId,
+    /// The greatest timestamp of their changes, and the number of those. Both move with the shard, so they order its copies.
+    pub(crate) version: (Timestamp, u64),
+    pub(crate) rows: Vec<(Key, Value)>,
+}
+
+/// Reads everything from a state. Valid between any two steps of an entry.
+#[derive(Clone, Copy)]
+pub(crate) struct Remains<'a>(&'a LedgerState);
+
+impl<'a> Remains<'a> {
+    pub(crate) fn of(ledger: &'a Ledger) -> Remains<'a> {
+        Remains(&ledger.state)
+    }
+
+    /// The shards and the complete copies, each of the latter with its source.
+    fn shards(self) -> impl Iterator<Item = (ShardView<'a>, Option<GroupId>)> {
+        let complete = self.0.moves.arrivals.values().filter(|it| it.progress.state == CopyState::Complete);
+        let copies = complete.map(|it| (it.copy.view(), Some(it.progress.stream.id.source)));
+        ShardView::own(&self.0.shards).map(|it| (it, None)).chain(copies)
+    }
+
+    pub(crate) fn stage(self) -> Stage {
+        let LedgerState { clock, commits, .. } = self.0;
+        let holding = |(it, source): (ShardView<'_>, _)| {
+            let (guests, away) = (it.guests.clone(), it.away().collect());
+            Holding { shard: it.id, source, guests, away }
+        };
+        let held = commits.participations().filter(|held| held.waiting.is_none()).map(|held| prepared(self.0, held));
+        let decided = commits.all_coordinated().filter(|record| record.verdict == Some(Verdict::Commit));
+        Stage {
+            mark: commits.earliest_vote().into_iter().fold(clock.next(), Moment::earliest),
+            next: clock.next(),
+            members: clock.members.clone(),
+            holdings: self.shards().map(holding).collect(),
+            doubts: held.chain(decided.map(committed)).collect(),
+            bundles: commits.bundles.all_open().map(|open| (open.bundle.clone(), open.vote.clone())).collect(),
+        }
+    }
+
+    /// The keys of the shards and copies for which `is_wanted` holds, given their versions.
+    pub(crate) fn keys(self, is_wanted: impl Fn(ShardId, (Timestamp, u64)) -> bool) -> Vec<KeyTable> {
+        let shards = self.shards().map(|(it, _)| it).filter(|it| it.id != ShardId::NONE);
+        let wanted = shards.filter(|it| is_wanted(it.id, it.version()));
+        let rows = |it: &ShardView<'_>| it.keys().map(|(key, value)| (key.clone(), value.clone())).collect();
+        wanted.map(|it| KeyTable { shard: it.id, version: it.version(), rows: rows(&it) }).collect()
+    }
+
+    /// The accounts that the group owns.
+    pub(crate) fn accounts(self) -> impl Iterator<Item = Account> {
+        ShardView::own(&self.0.shards).flat_map(|it| it.accounts())
+    }
+
+    /// Passes on every row that is still on the disk, whether it counts or not: a row that a move has left behind may be the only
+    /// one that survives. Each comes with whether this group has written it at or after `from`.
+    ///
+    /// # Errors
+    /// Those of `each`.
+    pub(crate) fn rows<E>(
+        self,
+        from: HistoryCursor,
+        mut each: impl FnMut(Change, bool) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (state, history) = (self.0, &self.0.history);
+        for (position, row) in all(history.posted()) {
+            each(of_posted(state, &row, row.posted), row.stay == 0 && position >= from.posted)?;
+        }
+        for (position, row) in all(history.transitions()) {
+            each(of_transition(state, &row, row.transition.clone()), row.stay == 0 && position >= from.transitions)?;
+        }
+        // A participant's note of a commit proves it. That of a rejection does not: the id may have had another outcome at home.
+        let outcomes = all(history.outcomes()).filter(|(_, (_, it))| !it.is_pinned || it.outcome == Outcome::Committed);
+        for (position, (id, row)) in outcomes {
+            each(of_outcome(state, position, id, &row), row.stay == 0 && position >= from.outcomes)?;
+        }
+        Ok(())
+    }
+}
+
+fn all<T: Clone + Decode + Encode + Indexed>(log: &RowLog<T>) -> impl Iterator<Item = (u64, T)> {
+    let mut scan = Scan::<T>::new(log.stored());
+    (0..log.len()).filter_map(move |position| Some((position, scan.at(position)?)))
+}

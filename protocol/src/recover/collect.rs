@@ -1,0 +1,360 @@
+//! Turns a replica, or a backup, into a [`Salvage`] and its [`Block`]s.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot};
+use crate::ledger::Ledger;
+use crate::ledger::salvage::{KeyTable, Remains, Stage};
+use crate::lsm::file::MemoryDevice;
+use crate::message::changes::{PAGE_BYTES, StreamOrigin};
+use crate::message::moves::HistoryCursor;
+use crate::model::{Account, Change, Changed, Key, ROW_BYTES, Value};
+use crate::placement::layout::Layout;
+use crate::planted::{Bug, planted};
+use crate::stream::chain::{Part, Tip};
+use crate::stream::{Books, BooksError};
+use crate::time::{Moment, Timestamp};
+use crate::wal::record::Recovered;
+use crate::wire::codec::{wire_enum, wire_struct};
+
+/// What one replica, or a backup, has left. Its rows, keys and accounts are in numbered [`Block`]s.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Salvage {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The state before its first change.
+    pub origin: StreamOrigin,
+    /// `None` for a backup.
+    pub replica: Option<ReplicaLog>,
+    /// `None` for a witness, or if the state cannot be loaded. The replica's log still counts as a vote.
+    pub contents: Option<Contents>,
+}
+wire_struct!(Salvage { cluster, origin, replica, contents });
+
+/// What an election would learn about a replica.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ReplicaLog {
+    /// Its group.
+    pub group: GroupId,
+    /// Its node.
+    pub node: NodeId,
+    /// Its id.
+    pub incarnation: Incarnation,
+    /// The ballot under which its log was last accepted.
+    pub accepted: Ballot,
+    /// The number of entries that it knows to be chosen.
+    pub chosen: Slot,
+    /// The number of its entries.
+    pub length: Slot,
+    /// Whether it may have acknowledged more than that.
+    pub maybe_truncated: bool,
+}
+wire_struct!(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated });
+
+impl ReplicaLog {
+    /// That of a replica whose log was read.
+    pub fn new(group: GroupId, node: NodeId, log: &Recovered) -> ReplicaLog {
+        let Recovered { incarnation, accepted, chosen, maybe_truncated, .. } = *log;
+        let length = Slot(chosen.0 + log.tail.len() as u64);
+        ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated }
+    }
+}
+
+/// The state of a replica, and an index of its blocks.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Contents {
+    /// The entry that could not be applied to its end, if there is one.
+    pub stopped: Option<Slot>,
+    /// The state after the entries that are known to be chosen, and were applied as a whole.
+    pub(super) chosen: Stage,
+    /// The state after all the others, which are the *tail*.
+    pub(super) accepted: Stage,
+    pub(super) rows: Vec<RowBlock>,
+    /// For each shard, the older first: its keys before the tail, and after it if they differ.
+    pub(super) keys: Vec<KeyCopy>,
+    pub(super) accounts: Vec<u64>,
+}
+wire_struct!(Contents { stopped, chosen, accepted, rows, keys, accounts });
+
+/// Describes a [`Block::Rows`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct RowBlock {
+    pub(super) number: u64,
+    /// The lowest and the greatest timestamp.
+    pub(super) span: (Timestamp, Timestamp),
+    /// Whether the tail has written its rows. Only such a block has changes of keys.
+    pub(super) is_tail: bool,
+}
+wire_struct!(RowBlock { number, span, is_tail });
+
+/// Describes the keys of a shard.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct KeyCopy {
+    pub(super) shard: ShardId,
+    /// See [`KeyTable::version`].
+    pub(super) version: (Timestamp, u64),
+    pub(super) blocks: Vec<u64>,
+}
+wire_struct!(KeyCopy { shard, version, blocks });
+
+/// About half a megabyte of a salvage. Its last row may exceed that.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Block {
+    /// Rows in the order of the replica's history, each with its sides in the group.
+    Rows(Vec<Change>),
+    /// Keys of one shard, sorted.
+    Keys(Vec<(Key, Value)>),
+    /// Accounts, after the tail.
+    Accounts(Vec<Account>),
+}
+wire_enum!(Block { 1 => Rows, 2 => Keys, 3 => Accounts });
+
+/// Divides sorted keys into pages.
+pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Key, Value)>> {
+    let (mut pages, mut room) = (Vec::<Vec<_>>::new(), 0usize);
+    for (key, value) in rows {
+        if room == 0 {
+            pages.push(Vec::new());
+            room = PAGE_BYTES;
+        }
+        room = room.saturating_sub(ROW_BYTES + key.as_bytes().len() + value.as_bytes().len());
+        pages.last_mut().expect("a page was just begun").push((key, value));
+    }
+    pages
+}
+
+/// Makes the blocks of a salvage, and their index.
+#[derive(Default)]
+struct Writer {
+    contents: Contents,
+    blocks: u64,
+    /// The next block of other rows, and that of the tail; each with its size.
+    open: [(Vec<Change>, usize); 2],
+}
+
+impl Writer {
+    fn block<E>(&mut self, block: &Block, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<u64, E> {
+        emit(block)?;
+        self.blocks += 1;
+        Ok(self.blocks - 1)
+    }
+
+    fn row<E>(&mut self, row: Change, is_tail: bool, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<(), E> {
+        let (rows, bytes) = &mut self.open[usize::from(is_tail)];
+        *bytes += row.bytes();
+        rows.push(row);
+        if *bytes >= PAGE_BYTES { self.flush(is_tail, emit) } else { Ok(()) }
+    }
+
+    fn flush<E>(&mut self, is_tail: bool, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<(), E> {
+        let (rows, _) = std::mem::take(&mut self.open[usize::from(is_tail)]);
+        let timestamps = rows.iter().map(|row| row.at.timestamp);
+        let Some(span) = timestamps.clone().min().zip(timestamps.max()) else { return Ok(()) };
+        let number = self.block(&Block::Rows(rows), emit)?;
+        self.contents.rows.push(RowBlock { number, span, is_tail });
+        Ok(())
+    }
+
+    fn finish<E>(mut self, keys: Vec<KeyTable>, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+        self.flush(false, emit)?;
+        self.flush(true, emit)?;
+        for KeyTable { shard, version, rows } in keys {
+            let blocks = pages(rows).into_iter().map(|page| self.block(&Block::Keys(page), emit));
+            let blocks = blocks.collect::<Result<_, E>>()?;
+            self.contents.keys.push(KeyCopy { shard, version, blocks });
+        }
+        Ok(self.contents)
+    }
+}
+
+/// A step of applying a log. The same ledger and entries always lead to the same steps.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Step {
+    /// The entry.
+    pub slot: Slot,
+    /// The number of its steps before this one.
+    pub done: u64,
+}
+
+/// What a collector keeps of the state before the tail.
+struct BeforeTail {
+    stage: Stage,
+    end: HistoryCursor,
+    keys: Vec<KeyTable>,
+}
+
+impl BeforeTail {
+    fn of(ledger: &Ledger) -> BeforeTail {
+        let remains = Remains::of(ledger);
+        BeforeTail { stage: remains.stage(), end: ledger.timeline().end(), keys: remains.keys(|_, _| true) }
+    }
+}
+
+/// Applies the rest of a replica's log to its snapshot, without writing a file.
+pub struct Collector {
+    ledger: Ledger,
+    chosen: Slot,
+    stop: Option<Step>,
+    step: Step,
+    has_stopped: bool,
+    before: Option<BeforeTail>,
+    /// The changes of keys in the tail, and for each shard the number of its next one.
+    key_changes: Vec<Change>,
+    seen: BTreeMap<ShardId, u64>,
+}
+
+impl Collector {
+    /// Begins with a snapshot, or the first state. `chosen` is that of the replica's log. It applies nothing from `stop` on.
+    pub fn new(ledger: Ledger, chosen: Slot, stop: Option<Step>) -> Collector {
+        let (step, key_changes, seen) = (Step { slot: ledger.applied(), done: 0 }, Vec::new(), BTreeMap::new());
+        let chosen = stop.map_or(chosen, |stop| chosen.min(stop.slot));
+        Collector { ledger, chosen, stop, step, has_stopped: false, before: None, key_changes, seen }
+    }
+
+    /// The entry that it needs next; `None` once it has stopped.
+    pub fn wants(&self) -> Option<Slot> {
+        (!self.has_stopped).then_some(self.step.slot)
+    }
+
+    /// The next step; after a panic in [`apply`](Collector::apply), the one that has panicked.
+    pub fn step(&self) -> Step {
+        self.step
+    }
+
+    /// Applies the next entry, chosen or not.
+    ///
+    /// # Panics
+    /// If the entry panics every replica. Begin again with its [`step`](Collector::step) as the stop: the commands before that
+    /// may have been acknowledged, and nothing after it may be applied without it (hazard B18).
+    pub fn apply(&mut self, entry: Bytes) {
+        assert!(!self.has_stopped, "no entry is skipped");
+        if self.before.is_none() && self.step.slot >= self.chosen {
+            self.before = Some(BeforeTail::of(&self.ledger));
+            self.note_key_changes();
+        }
+        let is_at_stop = |step: Step| {
+            let is_reached = |stop: Step| planted!(Bug::RecoverSkipsEntry => step.slot == stop.slot, else step == stop);
+            self.stop.is_some_and(is_reached)
+        };
+        let mut outputs = Vec::new();
+        self.has_stopped = is_at_stop(self.step);
+        if self.has_stopped {
+            return;
+        }
+        let stop = self.stop;
+        self.ledger.begin(self.step.slot, entry);
+        loop {
+            let is_finished = self.ledger.apply(1, &mut outputs);
+            outputs.clear();
+            self.step.done += 1;
+            self.note_key_changes();
+            if is_finished {
+                self.step = Step { slot: self.step.slot.next(), done: 0 };
+                return;
+            }
+            if self.ledger.is_reading() {
+                // The task of reading pages comes first. Rows are not flushed.
+                self.ledger.next_task().iter().for_each(|task| _ = task.carry_out(&mut MemoryDevice::default()));
+            }
+            self.has_stopped = stop == Some(self.step);
+            if self.has_stopped {
+                return;
+            }
+        }
+    }
+
+    /// Runs after each step of the tail, because a later step may drop the changes.
+    fn note_key_changes(&mut self) {
+        let (Some(before), timeline) = (&self.before, self.ledger.timeline()) else { return };
+        for shard in before.stage.holdings.iter().map(|it| it.shard) {
+            let Some((numbers, _)) = timeline.key_changes(shard) else { continue };
+            let first = self.seen.insert(shard, numbers.end).unwrap_or(numbers.end);
+            self.key_changes.extend((first..numbers.end).filter_map(|number| timeline.key_change(shard, number)));
+        }
+    }
+
+    /// Passes all blocks to `emit`, which must number them from 0.
+    ///
+    /// # Errors
+    /// Those of `emit`.
+    ///
+    /// # Panics
+    /// If a file of the history is damaged.
+    pub fn finish<E>(self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+        let BeforeTail { stage, end, mut keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
+        let (remains, mut writer) = (Remains::of(&self.ledger), Writer::default());
+        (writer.contents.chosen, writer.contents.accepted) = (stage, remains.stage());
+        writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
+        remains.rows(end, |row, is_tail| writer.row(row, is_tail, &mut emit))?;
+        self.key_changes.into_iter().try_for_each(|row| writer.row(row, true, &mut emit))?;
+        let mut accounts = remains.accounts().peekable();
+        while accounts.peek().is_some() {
+            let block = Block::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
+            let number = writer.block(&block, &mut emit)?;
+            writer.contents.accounts.push(number);
+        }
+        let versions = BTreeMap::from_iter(keys.iter().map(|it| (it.shard, it.version)));
+        keys.extend(remains.keys(|shard, version| versions.get(&shard) != Some(&version)));
+        writer.finish(keys, &mut emit)
+    }
+}
+
+/// Turns a backup into a salvage that stands in for all groups, up to its end.
+pub struct BackupCollector {
+    books: Books,
+    layout: Layout,
+    tip: Tip,
+    writer: Writer,
+}
+
+impl BackupCollector {
+    /// Before the first part.
+    pub fn new(origin: &StreamOrigin) -> BackupCollector {
+        let (books, layout) = (Books::new(origin), origin.layout.clone());
+        BackupCollector { books, layout, tip: Tip::EMPTY, writer: Writer::default() }
+    }
+
+    /// Adds the next part; `tip` is the state after it.
+    ///
+    /// # Errors
+    /// Those of `emit`; if the part breaks a rule.
+    pub fn add<E: From<BooksError>>(
+        &mut self,
+        part: &Part,
+        tip: &Tip,
+        mut emit: impl FnMut(&Block) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if let Part::Changes(stretch) = part {
+            stretch.transactions().try_for_each(|rows| self.books.apply(rows))?;
+            let mut rows = stretch.rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)));
+            rows.try_for_each(|row| self.writer.row(row.clone(), false, &mut emit))?;
+        }
+        self.tip = tip.clone();
+        Ok(part.settle(tip, &mut self.books)?)
+    }
+
+    /// Passes the remaining blocks to `emit`.
+    ///
+    /// # Errors
+    /// Those of `emit`.
+    pub fn finish<E>(mut self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+        let mark = Moment { date: self.tip.complete, timestamp: self.tip.end };
+        let stage = Stage { mark, next: mark, ..Stage::default() };
+        (self.writer.contents.chosen, self.writer.contents.accepted) = (stage.clone(), stage);
+        let mut keys = Vec::new();
+        if self.tip.has_keys_at(self.tip.end) {
+            let version = (Timestamp(self.tip.end.0 - 1), u64::MAX);
+            keys.extend((0..self.layout.shards() as u16).map(|id| KeyTable {
+                shard: ShardId(id),
+                version,
+                rows: vec![],
+            }));
+            for (key, value) in self.books.keys {
+                keys[usize::from(self.layout.shard_of_key(&key).0)].rows.push((key, value));
+            }
+        }
+        self.writer.finish(keys, &mut emit)
+    }
+}

@@ -1,0 +1,320 @@
+//! Joins the copies of a transaction's rows, and derives the rows that no survivor has (rule 2).
+
+use std::collections::BTreeMap;
+
+use super::contest::{Place, accounts};
+use crate::ids::{AccountId, TransferId, TxnId};
+use crate::ledger::salvage::Doubt;
+use crate::model::{
+    Change, Changed, ContentDigest, Decided, Decision, Flags, Key, Label, OPERATIONS_LIMIT, Operation, Outcome, Pend,
+    PendingRef, PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Subject, Switch, Transaction,
+    Transfer, Transition, UserName, Value,
+};
+use crate::stream::{Books, rank};
+use crate::time::Moment;
+use crate::wire::codec::to_vec;
+
+/// A transaction on its way into the merged history.
+pub(super) struct Draft {
+    pub(super) at: Moment,
+    pub(super) txn: TxnId,
+    pub(super) by: Option<UserName>,
+    /// Each row once, without those of keys.
+    pub(super) rows: Vec<Changed>,
+    /// The writes of keys from uncertain tails, each with its source.
+    pub(super) keys: Vec<(usize, (Key, Option<Value>))>,
+    /// Whether a row, or a side of one, was derived.
+    pub(super) is_completed: bool,
+}
+
+pub(super) fn transition(transition: Transition) -> Changed {
+    Changed::Transition(Box::new(transition))
+}
+
+pub(super) fn hold_of(row: &Changed) -> Option<&PendingTransfer> {
+    let Changed::Transition(it) = row else { return None };
+    if let Transition::Hold(hold) = &**it { Some(hold) } else { None }
+}
+
+pub(super) fn switch_of(row: &Changed) -> Option<Switch> {
+    let Changed::Transition(it) = row else { return None };
+    if let Transition::Switched(switch) = **it { Some(switch) } else { None }
+}
+
+/// The outcome that some rows give their transaction, and the digest of its content.
+pub(super) fn verdict<'a>(
+    txn: TxnId,
+    rows: impl Iterator<Item = &'a Changed> + Clone,
+) -> Option<(Outcome, Option<ContentDigest>)> {
+    let recorded = rows.clone().find_map(|row| match row {
+        Changed::Outcome(it) if it.id == txn => Some((it.outcome, it.digest)),
+        _ => None,
+    });
+    recorded.or_else(|| {
+        rows.into_iter().find_map(|row| match row {
+            Changed::Posted(it) if it.kind != PostingKind::Within => {
+                Some((Outcome::Committed, Some(it.transfer.digest())))
+            }
+            _ => None,
+        })
+    })
+}
+
+/// Adds what another copy of the same row knows.
+fn absorb(row: &mut Changed, other: &Changed) {
+    let joined = |one: Sides, other: Sides| if one == other { one } else { Sides::Both };
+    match (row, other) {
+        (Changed::Posted(it), Changed::Posted(other)) => it.sides = joined(it.sides, other.sides),
+        (Changed::Outcome(it), Changed::Outcome(other)) if it.record.is_none() => it.record.clone_from(&other.record),
+        (Changed::Transition(it), other) => {
+            if let (Transition::Hold(hold), Some(other)) = (&mut **it, hold_of(other)) {
+                (hold.sides, hold.expires_at) = (joined(hold.sides, other.sides), hold.expires_at.or(other.expires_at));
+            }
+        }
+        _ => {}
+    }
+}
+
+impl Draft {
+    /// A transaction of the recovery's own.
+    pub(super) fn new(at: Moment, txn: TxnId, rows: Vec<Changed>) -> Draft {
+        Draft { at, txn, by: None, rows, keys: Vec::new(), is_completed: false }
+    }
+
+    /// Joins the rows of a transaction, each with its source. Those of one source must be in its order.
+    pub(super) fn join(at: Moment, txn: TxnId, found: impl Iterator<Item = (usize, Change)>) -> Draft {
+        let (mut draft, mut switchers) = (Draft::new(at, txn, Vec::new()), BTreeMap::new());
+        for (source, Change { by, what, .. }) in found {
+            draft.by = draft.by.max(by);
+            match what {
+                Changed::Key(write) => draft.keys.push((source, write)),
+                // A transaction may close an account twice, so these rows have no identity. One source has them all.
+                _ if switch_of(&what).is_some_and(|it| *switchers.entry(it.account).or_insert(source) != source) => {}
+                _ => draft.rows.push(what),
+            }
+        }
+        draft.rows.sort_by_key(rank);
+        draft.rows.dedup_by(|other, row| {
+            let is_copy = rank(other) == rank(row) && switch_of(row).is_none();
+            is_copy.then(|| absorb(row, other)).is_some()
+        });
+        draft
+    }
+
+    pub(super) fn place(&self) -> Place {
+        (self.at.timestamp, self.txn)
+    }
+
+    pub(super) fn verdict(&self) -> Option<(Outcome, Option<ContentDigest>)> {
+        verdict(self.txn, self.rows.iter())
+    }
+
+    /// The ids that it gives an outcome.
+    pub(super) fn decided(&self) -> impl Iterator<Item = TxnId> {
+        self.rows.iter().filter_map(|row| match row {
+            Changed::Outcome(it) => Some(it.id),
+            Changed::Posted(it) if it.kind == PostingKind::Alone => Some(self.txn),
+            _ => None,
+        })
+    }
+
+    /// Whether it is the commit of an attempt's content. Rows that have moved with an account may have no outcome beside them.
+    pub(super) fn commits(&self, doubt: &Doubt) -> bool {
+        let uses = |account| {
+            doubt.transaction.iter().flat_map(Transaction::subjects).any(|it| it == Subject::Account(account))
+        };
+        match self.verdict() {
+            Some(verdict) => verdict == (Outcome::Committed, Some(doubt.digest)),
+            None => self.rows.iter().filter_map(accounts).flat_map(|(accounts, _)| accounts).all(uses),
+        }
+    }
+
+    /// Gives such rows their outcome, so that a retry does not repeat them. Without a digest it answers every content.
+    pub(super) fn add_outcome(&mut self, digest: Option<ContentDigest>) {
+        // A hold expires within a group, and an account is created outside a transaction, without an outcome.
+        let is_expiry = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Expired);
+        if self.verdict().is_none() && self.txn.id != TransferId(0) && !is_expiry {
+            self.add_commit(self.txn, digest);
+        }
+    }
+
+    /// The row of its own outcome, if it has one.
+    pub(super) fn outcome(&mut self) -> Option<&mut Decided> {
+        self.rows.iter_mut().find_map(|row| match row {
+            Changed::Outcome(it) if it.id == self.txn => Some(&mut **it),
+            _ => None,
+        })
+    }
+
+    /// Adds a row, unless it is there.
+    pub(super) fn add(&mut self, row: Changed) {
+        if let Err(place) = self.rows.binary_search_by_key(&rank(&row), rank) {
+            self.rows.insert(place, row);
+            self.is_completed = true;
+        }
+    }
+
+    /// Adds the commit of an operation with an id of its own, so that it cannot be repeated outside the transaction.
+    pub(super) fn add_commit(&mut self, id: TxnId, digest: Option<ContentDigest>) {
+        self.add(Changed::Outcome(Box::new(Decided {
+            id,
+            outcome: Outcome::Committed,
+            digest,
+            blame: None,
+            record: None,
+        })));
+    }
+
+    /// The row with which it begins a hold, or that with which it ends one.
+    pub(super) fn hold(&self, id: TxnId, begins: bool) -> Option<&PendingTransfer> {
+        let mut holds = self.rows.iter().filter_map(hold_of);
+        holds.find(|hold| TxnId::from(&hold.transfer) == id && (hold.state == PendingState::Open) == begins)
+    }
+
+    fn add_posting(&mut self, transfer: Transfer, index: u32) {
+        let id = if transfer.id == TransferId(0) { self.txn.posting(index as usize) } else { transfer.id };
+        let (transfer, sides, kind) = (Transfer { id, ..transfer }, Sides::Both, PostingKind::Within);
+        self.add(Changed::Posted(Posting { transfer, sides, kind }));
+    }
+
+    /// Ends a hold, and returns its transfer; `None` if the hold is lost altogether.
+    fn end_hold(&mut self, named: PendingRef, end: (PendingState, Option<u128>), books: &Books) -> Option<Transfer> {
+        let own = self.hold(named.txn, false).or(self.hold(named.txn, true));
+        let hold = *own.or(books.open_hold(named.txn)).filter(|it| it.transfer.credit == named.credit)?;
+        let (state, posted) = (end.0, end.1.unwrap_or(hold.transfer.amount));
+        let (ended_at, ended_by) = (Some(self.at.date), Some(self.txn));
+        let ended = PendingTransfer { sides: Sides::Both, state, posted, ended_at, ended_by, ..hold };
+        (posted <= hold.transfer.amount).then(|| self.add(transition(Transition::Hold(ended))))?;
+        Some(hold.transfer)
+    }
+
+    /// Adds the rows of a committed transaction's operations, each with its index. Returns whether all could be derived.
+    pub(super) fn execute(&mut self, operations: &[(u32, Operation)], labels: &[Label], books: &Books) -> bool {
+        let (mut is_whole, mut closed) = (true, BTreeMap::new());
+        for (index, operation) in operations {
+            let mut is_done = true;
+            match operation {
+                Operation::Create(new) if books.account(new.id).is_none() => {
+                    let label = labels.iter().find(|label| label.accounts().any(|it| it == new.id));
+                    self.add(transition(Transition::Created((*new, label.cloned()))));
+                }
+                Operation::Transfer(transfer) => self.add_posting(*transfer, *index),
+                Operation::Pend(pend) => self.add(transition(Transition::Hold(begun(pend, self.at, self.txn)))),
+                Operation::Post(post) => {
+                    let held = self.end_hold(post.named(), (PendingState::Posted, post.amount), books);
+                    is_done = held.map(|held| self.add_posting(post.posted(&held), *index)).is_some();
+                }
+                Operation::Void(it) => {
+                    is_done = self.end_hold(it.named(), (PendingState::Voided, Some(0)), books).is_some()
+                }
+                Operation::Close(account) => _ = closed.insert(*account, true),
+                Operation::Open(account) => _ = closed.insert(*account, false),
+                _ => {}
+            }
+            if let Some(id) = operation.named().filter(|id| is_done && *id != self.txn) {
+                self.add_commit(id, Some(operation.digest()));
+            }
+            is_whole &= is_done;
+        }
+        for (account, is_closed) in closed {
+            match self.account(account, books) {
+                Some((ledger, flags)) if flags.has(Flags::CLOSED) != is_closed => {
+                    self.add(transition(Transition::Switched(Switch { account, ledger, is_closed })));
+                }
+                found => is_whole &= found.is_some(),
+            }
+        }
+        is_whole
+    }
+
+    /// The ledger and flags of an account before the transaction, or as it creates it.
+    pub(super) fn account(&self, id: AccountId, books: &Books) -> Option<(u32, Flags)> {
+        let created = |row: &Changed| match row {
+            Changed::Transition(it) => match &**it {
+                Transition::Created((new, _)) if new.id == id => Some((new.ledger, new.flags)),
+                _ => None,
+            },
+            _ => None,
+        };
+        books.account(id).map(|it| (it.ledger, it.flags)).or_else(|| self.rows.iter().find_map(created))
+    }
+
+    /// Gives every transfer and hold both sides. An operation's own outcome was beside its debit side.
+    pub(super) fn add_sides(&mut self, books: &Books) {
+        let is_recorded = self.outcome().is_some();
+        let has_capture = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Posted);
+        let (txn, mut commits) = (self.txn, Vec::new());
+        let is_derived = |id| (0..OPERATIONS_LIMIT).any(|index| txn.posting(index) == id);
+        for row in &mut self.rows {
+            let sides = row.sided().map_or(Sides::Both, |(_, sides)| sides);
+            self.is_completed |= sides != Sides::Both;
+            match row {
+                Changed::Posted(it) => {
+                    if it.kind != PostingKind::Within {
+                        it.kind = if is_recorded { PostingKind::Recorded } else { PostingKind::Alone };
+                    } else if sides == Sides::Credit && !is_derived(it.transfer.id) {
+                        // The content of a capture is not in its rows.
+                        commits.push((TxnId::from(&it.transfer), (!has_capture).then(|| it.transfer.digest())));
+                    }
+                    it.sides = Sides::Both;
+                }
+                Changed::Transition(it) => {
+                    let Transition::Hold(hold) = &mut **it else { continue };
+                    let (id, pend) =
+                        (TxnId::from(&hold.transfer), Pend { transfer: hold.transfer, timeout: hold.timeout });
+                    if sides == Sides::Credit {
+                        let expiry = hold.timeout.map(|timeout| hold.made_at + timeout);
+                        hold.expires_at = books.open_hold(id).and_then(|open| open.expires_at).or(expiry);
+                        commits.extend(
+                            (hold.state == PendingState::Open).then(|| (id, Some(Operation::Pend(pend).digest()))),
+                        );
+                    }
+                    hold.sides = Sides::Both;
+                }
+                Changed::Outcome(_) | Changed::Key(_) => {}
+            }
+        }
+        commits.into_iter().for_each(|(id, digest)| self.add_commit(id, digest));
+    }
+
+    /// Gives a committed name its record if that is lost. Without the transaction, the record can only list the postings, and the
+    /// name is unknown, too: then it returns true.
+    pub(super) fn add_record(&mut self, transaction: Option<&Transaction>) -> bool {
+        if !self.txn.first.is_name_home() || self.outcome().is_none_or(|it| it.record.is_some()) {
+            return false;
+        }
+        let postings =
+            self.rows.iter().filter_map(|row| if let Changed::Posted(it) = row { Some(it.transfer) } else { None });
+        let operations = Vec::from_iter((0..).zip(postings.map(Operation::Transfer)));
+        let mut ledgers = Vec::from_iter(self.rows.iter().filter_map(accounts).map(|(_, it)| it));
+        ledgers.sort_unstable();
+        ledgers.dedup();
+        let (name, at) =
+            (format!("incomplete:{}", self.txn.id.0).parse().expect("digits may be in a name"), self.at.date);
+        self.is_completed = true;
+        let Some(outcome) = self.outcome() else { return false };
+        let decision = Decision { outcome: outcome.outcome, blame: outcome.blame, at };
+        let known = transaction.and_then(|it| Record::of(it, decision));
+        let is_rebuilt = known.is_none();
+        let record = known.unwrap_or(Record { decision, ledgers, operations, ..Record::cancelled(name, at) });
+        outcome.record = Some(to_vec(&record).into());
+        is_rebuilt
+    }
+}
+
+fn begun(&Pend { transfer, timeout }: &Pend, at: Moment, begun_by: TxnId) -> PendingTransfer {
+    let (sides, made_at, state, expires_at) =
+        (Sides::Both, at.date, PendingState::Open, timeout.map(|it| at.date + it));
+    PendingTransfer {
+        transfer,
+        sides,
+        made_at,
+        timeout,
+        expires_at,
+        state,
+        ended_at: None,
+        posted: 0,
+        begun_by,
+        ended_by: None,
+    }
+}

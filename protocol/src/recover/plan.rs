@@ -1,0 +1,177 @@
+//! Chooses a replica of each group, and finds out what may be lost (rule 1).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::collect::{Contents, ReplicaLog, Salvage};
+use crate::ids::{AccountId, GroupId, NodeId, ShardId, Slot};
+use crate::ledger::salvage::{Holding, Stage};
+use crate::model::{Members, Subject};
+use crate::placement::layout::Layout;
+use crate::quorum::Quorum;
+use crate::time::Moment;
+
+/// What a merge will use, and what it cannot vouch for.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Plan {
+    /// The groups of which something was collected.
+    pub groups: Vec<GroupPlan>,
+    /// The shards that no healthy group has.
+    pub damaged: Vec<ShardId>,
+    /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them is in the
+    /// backup, and in the rows of other groups.
+    pub missing: Vec<ShardId>,
+    /// Nothing is lost that has a lower timestamp, or an earlier date; `None` if nothing is lost at all.
+    pub exact_until: Option<Moment>,
+}
+
+/// What is left of a group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupPlan {
+    /// The group.
+    pub group: GroupId,
+    /// The nodes whose replicas were collected.
+    pub nodes: Vec<NodeId>,
+    /// The number of its voters; 0 if that is not known.
+    pub voters: usize,
+    /// The node whose state is used; `None` if none has one.
+    pub chosen: Option<NodeId>,
+    /// Whether that state has everything that the group has acknowledged.
+    pub is_healthy: bool,
+    /// The entry that could not be applied to its end.
+    pub stopped: Option<Slot>,
+    /// Up to here, the state is certain and complete.
+    pub mark: Moment,
+}
+
+/// A salvage that is used.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    /// Its index among all salvages.
+    pub(super) salvage: usize,
+    /// `None` for a backup.
+    pub(super) group: Option<GroupId>,
+    pub(super) is_healthy: bool,
+    pub(super) contents: &'a Contents,
+}
+
+impl<'a> Source<'a> {
+    /// Its last certain state.
+    pub(super) fn certain(self) -> &'a Stage {
+        if self.is_healthy { &self.contents.accepted } else { &self.contents.chosen }
+    }
+
+    /// That state, and the one after an uncertain tail.
+    pub(super) fn stages(self) -> impl Iterator<Item = &'a Stage> {
+        std::iter::once(self.certain()).chain((!self.is_healthy).then_some(&self.contents.accepted))
+    }
+
+    fn holdings(self) -> impl Iterator<Item = &'a Holding> {
+        self.stages().flat_map(|stage| &stage.holdings)
+    }
+}
+
+/// Whether the voters that survive would elect a replica with this log. It then has every chosen entry.
+fn is_electable(best: &ReplicaLog, all: &[&ReplicaLog], members: &Members) -> bool {
+    let is_behind =
+        |it: &ReplicaLog| (it.accepted, it.length) <= (best.accepted, best.length) || it.length <= best.chosen;
+    let votes = members.voters.iter().filter(|voter| {
+        all.iter().any(|it| it.node == voter.node && voter.is(it.incarnation) && !it.maybe_truncated && is_behind(it))
+    });
+    !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())
+}
+
+fn choose(group: GroupId, salvages: &[Salvage]) -> (GroupPlan, Option<Source<'_>>) {
+    let of_group = salvages.iter().enumerate().filter_map(|(index, it)| {
+        Some((index, it.replica.as_ref().filter(|log| log.group == group)?, it.contents.as_ref()))
+    });
+    let logs = Vec::from_iter(of_group.clone().map(|(_, log, _)| log));
+    let usable = of_group.filter_map(|(index, log, contents)| Some((index, log, contents?)));
+    let reach = |log: &ReplicaLog, contents: &Contents| contents.stopped.unwrap_or(log.length);
+    // A replica that has only learned entries may have more of them than one with a higher ballot.
+    let known = usable.clone().map(|(_, log, it)| log.chosen.min(reach(log, it))).max().unwrap_or_default();
+    let best = usable.max_by_key(|(_, log, it)| {
+        let is_past_stop = it.stopped.is_some() || reach(log, it) > known;
+        (reach(log, it) >= known, is_past_stop, it.stopped.is_none(), log.accepted, log.length, log.chosen)
+    });
+    let nodes = BTreeSet::from_iter(logs.iter().map(|log| log.node)).into_iter().collect();
+    let mark = Moment::default();
+    let plan = GroupPlan { group, nodes, voters: 0, chosen: None, is_healthy: false, stopped: None, mark };
+    let Some((salvage, log, contents)) = best else { return (plan, None) };
+    // During a change of members, the old voters may have chosen entries, too.
+    let (old, new) = (contents.chosen.members.as_ref(), contents.accepted.members.as_ref());
+    let is_healthy = contents.stopped.is_none()
+        && new.is_some()
+        && old.into_iter().chain(new).all(|members| is_electable(log, &logs, members))
+        && logs.iter().all(|other| other.chosen <= log.length);
+    let source = Source { salvage, group: Some(group), is_healthy, contents };
+    let (voters, mark) = (new.map_or(0, |it| it.voters.len()), source.certain().mark);
+    (GroupPlan { voters, chosen: Some(log.node), is_healthy, stopped: contents.stopped, mark, ..plan }, Some(source))
+}
+
+/// The shards of which these sources do not have everything. A copy only counts beside its source, which tells whether the move
+/// was cancelled: by still having the shard.
+fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
+    let has_group = |group| sources.iter().any(|it| it.group == Some(group));
+    let is_owned =
+        |shard| sources.iter().flat_map(|it| it.holdings()).any(|it| it.shard == shard && it.source.is_none());
+    let all = sources.iter().filter(|it| counts(it)).flat_map(|it| it.holdings());
+    let holdings =
+        Vec::from_iter(all.filter(|it| it.source.is_none_or(|group| has_group(group) && !is_owned(it.shard))));
+    let guests = BTreeSet::from_iter(holdings.iter().flat_map(|it| &it.guests));
+    let complete = holdings.iter().filter(|it| it.away.iter().all(|account| guests.contains(account)));
+    let covered = BTreeSet::from_iter(complete.map(|it| it.shard));
+    (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
+}
+
+/// The plan for some salvages, and those of them that it uses.
+pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<Source<'a>>) {
+    let groups = BTreeSet::from_iter(salvages.iter().filter_map(|it| Some(it.replica?.group)));
+    let (groups, sources): (_, Vec<_>) = groups.into_iter().map(|group| choose(group, salvages)).unzip();
+    let mut sources = Vec::from_iter(sources.into_iter().flatten());
+    let (damaged, missing) = (uncovered(layout, &sources, |it| it.is_healthy), uncovered(layout, &sources, |_| true));
+    // A mark speaks for the shards of its state, wherever they have gone since.
+    let stale = sources.iter().filter(|it| !it.is_healthy && it.holdings().next().is_some());
+    let marks = stale.map(|it| it.certain().mark).chain(missing.first().map(|_| Moment::default()));
+    let mut exact_until = marks.reduce(Moment::earliest);
+    for (salvage, it) in salvages.iter().enumerate().filter(|(_, it)| it.replica.is_none()) {
+        let Some(contents) = &it.contents else { continue };
+        exact_until = exact_until.map(|mark| mark.latest(contents.chosen.mark));
+        sources.push(Source { salvage, group: None, is_healthy: false, contents });
+    }
+    (Plan { groups, damaged, missing, exact_until }, sources)
+}
+
+/// Tells which healthy source owns an account or a key.
+pub(super) struct Owners<'a> {
+    layout: &'a Layout,
+    shards: BTreeMap<ShardId, (usize, &'a Holding)>,
+    guests: BTreeMap<AccountId, usize>,
+}
+
+impl<'a> Owners<'a> {
+    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>]) -> Owners<'a> {
+        let mut owners = Owners { layout, shards: BTreeMap::new(), guests: BTreeMap::new() };
+        for (index, source) in sources.iter().enumerate().filter(|(_, it)| it.is_healthy) {
+            for holding in source.holdings().filter(|it| it.source.is_none()) {
+                owners.shards.insert(holding.shard, (index, holding));
+                owners.guests.extend(holding.guests.iter().map(|guest| (*guest, index)));
+            }
+        }
+        owners
+    }
+
+    pub(super) fn of_shard(&self, shard: ShardId) -> Option<usize> {
+        self.shards.get(&shard).map(|(source, _)| *source)
+    }
+
+    pub(super) fn of(&self, subject: Subject<'_>) -> Option<usize> {
+        match subject {
+            Subject::Key(key) => self.of_shard(self.layout.shard_of_key(key)),
+            Subject::Name(name) => self.of_shard(self.layout.shard_of_name(name)),
+            Subject::Account(account) => self.guests.get(&account).copied().or_else(|| {
+                let (source, holding) = self.shards.get(&self.layout.shard_of(account)?)?;
+                holding.away.binary_search(&account).is_err().then_some(*source)
+            }),
+        }
+    }
+}
