@@ -131,6 +131,15 @@ pub enum StorageError {
         /// The description of the process that holds the lock.
         holder: String,
     },
+    /// A recovery has read it.
+    #[error(
+        "{path}: `drachma recover` has collected this node for a new cluster, so it must not start again; see \
+         docs/guides/recover.md. Only if you abandon the recovery, and the new cluster has never served, delete this file"
+    )]
+    Collected {
+        /// The mark.
+        path: PathBuf,
+    },
     /// Synced data is missing or invalid.
     #[error(
         "{path}: damaged at offset {offset}: {what}. The node does not skip damage, because acknowledged entries may \

@@ -39,6 +39,10 @@ impl Layout {
         self.data.join("boot")
     }
 
+    pub(super) fn collected(&self) -> PathBuf {
+        self.data.join("collected")
+    }
+
     pub(super) fn log(&self) -> PathBuf {
         self.data.join("log")
     }

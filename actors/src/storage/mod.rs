@@ -14,6 +14,7 @@
 //! | `history/*.rows` | the part of the history that a running node does not keep in memory, see [`drachma_protocol::lsm`] |
 //! | `aside/g1-ID`, ... | the files of a replica that has left the node |
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
+//! | `collected` | only after `drachma recover` has read the directory: no node starts from it |
 //!
 //! [`format()`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only thread
 //! that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is written
@@ -37,6 +38,7 @@ mod reader;
 mod shared;
 mod snapshot_files;
 mod snapshot_thread;
+mod survivor;
 mod thread;
 
 #[cfg(test)]
@@ -66,6 +68,7 @@ pub use map_file::cluster_map;
 pub use open::{LogFiles, open};
 pub use reader::LogReader;
 pub use snapshot_files::load;
+pub use survivor::{Survivor, refuse_collected};
 
 /// The owner of a directory.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -47,6 +47,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     let layout = Layout::new(data);
     let stored = identify(&layout, cluster, node)?;
     let lock = lock(&layout)?;
+    super::refuse_collected(data)?;
     let map = map_file::cluster_map(data, cluster, node)?;
     if map.node(node).is_none() {
         return Err(StorageError::NotJoined { path: data.to_owned(), node });
@@ -174,7 +175,7 @@ fn boot_id() -> Result<String, StorageError> {
 
 /// Checks that the machine was not restarted, because unsynced writes survive a crash of the process, but not of the
 /// machine (hazard S31).
-fn check_boot(layout: &Layout) -> Result<(), StorageError> {
+pub(super) fn check_boot(layout: &Layout) -> Result<(), StorageError> {
     let path = layout.boot();
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),

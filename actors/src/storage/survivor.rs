@@ -1,0 +1,131 @@
+//! The data directory of a stopped node, as `drachma recover` reads it.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use drachma_config::Settings;
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ledger::Ledger;
+use drachma_protocol::ledger::snapshot::file::SnapshotName;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::recover::{Collector, ReplicaLog};
+
+use super::files::{self, Layout};
+use super::history::HistoryFiles;
+use super::{Identity, LogReader, StorageError, open};
+use crate::{factory, panics};
+
+const MARK: &str =
+    "`drachma recover` has collected this directory, so no node starts from it. See docs/guides/recover.md\n";
+
+/// Checks that no recovery has collected a directory. Its node would acknowledge what the new cluster lacks (hazard B17).
+///
+/// # Errors
+/// If one has.
+pub fn refuse_collected(data: &Path) -> Result<(), StorageError> {
+    let path = Layout::new(data).collected();
+    match path.try_exists().map_err(StorageError::io(&path))? {
+        true => Err(StorageError::Collected { path }),
+        false => Ok(()),
+    }
+}
+
+/// A locked data directory.
+pub struct Survivor {
+    /// The directory.
+    pub path: PathBuf,
+    /// Its owner.
+    pub identity: Identity,
+    /// Its cluster map.
+    pub map: ClusterMap,
+    /// The settings with which its cluster was founded.
+    pub founded: Settings,
+    /// Its replicas of data groups.
+    pub replicas: Vec<ReplicaLog>,
+    log: LogReader,
+    _lock: File,
+}
+
+impl Survivor {
+    /// Locks a directory, and checks its log.
+    ///
+    /// # Errors
+    /// If it is not a data directory or is in use, or its identity, map or log is damaged.
+    pub fn open(data: &Path) -> Result<Survivor, StorageError> {
+        let (layout, path) = (Layout::new(data), data.to_owned());
+        let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;
+        let lock = open::lock(&layout)?;
+        let map = super::cluster_map(data, identity.cluster, identity.node)?;
+        let founded = Settings::adopted(&identity.founding, "the founding")
+            .map_err(|_| StorageError::BadIdentity { path: layout.identity(), what: "its founding is invalid" })?;
+        let has_lost_writes = match open::check_boot(&layout) {
+            Err(StorageError::LostWrites { .. }) => true,
+            checked => checked.map(|()| false)?,
+        };
+        let log = LogReader::open(data)?;
+        let replica = |group: GroupId| {
+            let mut replica = ReplicaLog::new(group, identity.node, &log.groups().get(&group)?.recovered());
+            replica.maybe_truncated |= has_lost_writes;
+            Some(replica)
+        };
+        let replicas = map.data_groups().filter_map(|fact| replica(fact.group)).collect();
+        Ok(Survivor { path, identity, map, founded, replicas, log, _lock: lock })
+    }
+
+    /// The state of its cluster before the first change.
+    pub fn origin(&self) -> StreamOrigin {
+        let genesis = self.founded.genesis(GroupId::NONE);
+        let (accounts, initial_balance) = (genesis.accounts, genesis.initial_balance);
+        StreamOrigin { layout: genesis.map.layout, accounts, initial_balance, ancestors: genesis.ancestors }
+    }
+
+    /// Marks the directory durably, so that no node starts from it. Then deletes the temporary files of earlier processes.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    pub fn mark(&self) -> Result<(), StorageError> {
+        let layout = Layout::new(&self.path);
+        files::replace_file(&layout.collected(), MARK.as_bytes())?;
+        HistoryFiles::new(layout).clear()
+    }
+
+    /// Applies the whole log of a replica to its snapshot, or all of it before the first step that panics (hazard B18). `reached`
+    /// gets the part that is done, from 0 to 1.
+    ///
+    /// # Errors
+    /// If the snapshot or the log cannot be read.
+    pub fn replay(&mut self, replica: &ReplicaLog, mut reached: impl FnMut(f64)) -> Result<Collector, StorageError> {
+        let &ReplicaLog { group, chosen, length, .. } = replica;
+        let (genesis, log) = (self.founded.genesis(group), Layout::new(&self.path).log());
+        let broken = |what: String| StorageError::Io { path: log.clone(), error: std::io::Error::other(what) };
+        let start = self.log.groups().get(&group).map_or(Slot(0), |log| log.start());
+        let name = SnapshotName { cluster: self.identity.cluster, group, slot: start };
+        let mut stop = None;
+        // A panic leaves the state half changed, so the replay begins again, and then stops before that step.
+        'replay: loop {
+            let ledger = match start {
+                Slot(0) => Ledger::new(factory::seed(), &genesis),
+                _ => super::load(&self.path, name, factory::seed(), &genesis)?,
+            };
+            let mut collector = Collector::new(ledger, chosen, stop);
+            while let Some(slot) = collector.wants().filter(|slot| *slot < length) {
+                reached(slot.0.saturating_sub(start.0) as f64 / length.0.saturating_sub(start.0).max(1) as f64);
+                let entries = self.log.entries(group, (slot, length))?;
+                if entries.is_empty() {
+                    return Err(broken(format!("{group} lacks slot {slot}")));
+                }
+                for entry in entries {
+                    if collector.wants().is_some() && !panics::survives(|| collector.apply(entry)) {
+                        if stop.is_some_and(|stop| stop <= collector.step()) {
+                            return Err(broken(format!("the replay of {group} panics even before the failing step")));
+                        }
+                        stop = Some(collector.step());
+                        continue 'replay;
+                    }
+                }
+            }
+            return Ok(collector);
+        }
+    }
+}
