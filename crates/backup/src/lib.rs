@@ -4,6 +4,7 @@
 
 mod error;
 mod read;
+mod recover;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -12,5 +13,6 @@ mod write;
 
 pub use error::Error;
 pub use read::{Backup, Windows};
+pub use recover::Assembly;
 pub use store::Activity;
 pub use verify::Verified;

@@ -12,7 +12,7 @@ use crate::message::command::FORMAT;
 use crate::message::cut::Check;
 use crate::model::{Change, Key};
 use crate::time::{Date, Timestamp};
-use crate::wire::codec::{DecodeError, Nothing, from_slice, to_vec, wire_enum, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_slice, to_vec, wire_enum, wire_struct};
 
 use super::{Books, BooksError, Window};
 
@@ -93,6 +93,30 @@ pub fn hash_of(object: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&object[object.len().saturating_sub(32)..])
 }
 
+/// The encoding of a value, compressed with LZ4.
+///
+/// # Errors
+/// If it is too large to be read again.
+pub fn pack(value: &impl Encode) -> Result<Bytes, Flaw> {
+    let bytes = to_vec(value);
+    if bytes.len() > PART_LIMIT {
+        return Err(Flaw::Invalid("a part is too large"));
+    }
+    // The compressor's buffer is as large as its input.
+    Ok(Bytes::copy_from_slice(&lz4_flex::block::compress_prepend_size(&bytes)))
+}
+
+/// The reverse of [`pack`].
+///
+/// # Errors
+/// If the bytes are not such a value.
+pub fn unpack<T: Decode>(bytes: &[u8]) -> Result<T, Flaw> {
+    let size = bytes.first_chunk().map(|size| u32::from_le_bytes(*size) as usize);
+    let plain = size.filter(|size| *size <= PART_LIMIT);
+    let plain = plain.and_then(|_| lz4_flex::block::decompress_size_prepended(bytes).ok());
+    Ok(from_slice(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
+}
+
 /// The content of object 0.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BackupFounding {
@@ -167,12 +191,7 @@ impl Part {
     /// # Errors
     /// If it is too large to be read again.
     pub fn pack(&self) -> Result<Bytes, Flaw> {
-        let bytes = to_vec(self);
-        if bytes.len() > PART_LIMIT {
-            return Err(Flaw::Invalid("a part is too large"));
-        }
-        // The compressor's buffer is as large as its input.
-        Ok(Bytes::copy_from_slice(&lz4_flex::block::compress_prepend_size(&bytes)))
+        pack(self)
     }
 
     /// The reverse of [`pack`](Part::pack).
@@ -180,10 +199,7 @@ impl Part {
     /// # Errors
     /// If the bytes are not a part.
     pub fn unpack(bytes: &[u8]) -> Result<Part, Flaw> {
-        let size = bytes.first_chunk().map(|size| u32::from_le_bytes(*size) as usize);
-        let plain = size.filter(|size| *size <= PART_LIMIT);
-        let plain = plain.and_then(|_| lz4_flex::block::decompress_size_prepended(bytes).ok());
-        Ok(from_slice(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
+        unpack(bytes)
     }
 
     /// Applies all of it but its transactions to the books. `tip` is the state after it.

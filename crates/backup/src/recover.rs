@@ -1,0 +1,72 @@
+//! A recovery's use of backups: it reads one as a further source, and its result is one.
+
+use bytes::Bytes;
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::stream::chain::{Part, Tip};
+
+use crate::store::{Store, random};
+use crate::{Backup, Error};
+
+/// The size at which an object is stored, in bytes.
+const OBJECT_BYTES: usize = 8 << 20;
+
+impl Backup {
+    /// Passes every part to `each`, with the state after it.
+    ///
+    /// # Errors
+    /// Those of `each`; if an object is missing or damaged.
+    pub async fn each_part<E: From<Error>>(&self, mut each: impl FnMut(&Part, &Tip) -> Result<(), E>) -> Result<(), E> {
+        let mut parts = self.parts(self.first.clone());
+        while let Some(part) = parts.next().await? {
+            each(&part, &parts.tip)?;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}
+
+/// A new backup that is written from its parts, without a cluster.
+pub struct Assembly {
+    backup: Backup,
+    tip: Tip,
+    packed: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl Assembly {
+    /// Founds a backup in an empty location. Its cluster id is random, so that no cluster can extend it.
+    ///
+    /// # Errors
+    /// If the location is not empty, or cannot be written.
+    pub async fn create(url: &str, origin: StreamOrigin) -> Result<Assembly, Error> {
+        let cluster = ClusterId(u128::from_le_bytes(random()?));
+        let backup = Backup::create_in(Store::open(url, None, true)?, cluster, origin).await?;
+        Ok(Assembly { backup, tip: Tip::EMPTY, packed: Vec::new(), bytes: 0 })
+    }
+
+    /// Appends a part.
+    ///
+    /// # Errors
+    /// If it cannot come here, or cannot be stored.
+    pub async fn add(&mut self, part: &Part) -> Result<(), Error> {
+        let flawed = |flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw);
+        self.tip.pass(part, self.backup.origin().layout.shards()).map_err(flawed)?;
+        let packed = part.pack().map_err(flawed)?;
+        self.bytes += packed.len();
+        self.packed.push(packed);
+        if self.bytes >= OBJECT_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    /// Stores the parts that are still in memory.
+    ///
+    /// # Errors
+    /// If the store fails, or has another writer.
+    pub async fn flush(&mut self) -> Result<(), Error> {
+        self.bytes = 0;
+        if !self.packed.is_empty() && self.backup.append(std::mem::take(&mut self.packed), &self.tip).await?.is_none() {
+            return Err(Error::Usage(format!("another process writes to {}; stop it", self.backup.store.url)));
+        }
+        Ok(())
+    }
+}
