@@ -64,7 +64,6 @@ pub(crate) enum Command {
     /// Kill nodes (SIGKILL) to simulate a crash
     Fail(TargetArgs),
     /// Restart nodes, and wait until they have caught up
-    #[command(alias = "recover")]
     Start(TargetArgs),
     /// List, add, remove or replace replicas
     #[command(subcommand)]
@@ -85,6 +84,8 @@ pub(crate) enum Command {
         after_help = "Run it with --prepare to get the new cluster's configuration, start that cluster, and run it again."
     )]
     Restore(commands::restore::RestoreArgs),
+    /// Build a new cluster from the disks that survive a lost majority
+    Recover(commands::recover::RecoverArgs),
     /// Create, renew or show node and user certificates
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
@@ -208,6 +209,7 @@ pub fn main() -> ExitCode {
         }
         Command::Backup(args) => commands::backup::backup(args, globals),
         Command::Restore(args) => commands::restore::restore(&args, globals),
+        Command::Recover(args) => commands::recover::recover(&args, globals),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {
@@ -265,7 +267,10 @@ mod tests {
             "stop n1",
             "fail n1,n2",
             "start all",
-            "recover g1 --timeout 5s",
+            "start g1 --timeout 5s",
+            "recover --data a --data b --into new --suspense 1=9000 --yes",
+            "recover collect --data a --data b out",
+            "recover merge out --backup b --key k --output json",
             "member replace-disk n1 --discard --timeout 5s",
             "member list",
             "member add g1 n4 n5 --dry-run",
@@ -403,6 +408,8 @@ mod tests {
             "transfer list --ledger 1",
             "transfer list --code 1 --limit 0",
             "up --yes",
+            "recover g1",
+            "recover merge out --suspense EUR",
             "ping --timeout 5",
             "frobnicate",
         ]

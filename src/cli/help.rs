@@ -39,6 +39,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
             "config",
             "backup",
             "restore",
+            "recover",
         ],
     ),
     ("Local cluster", &["up", "down", "start", "stop", "fail"]),

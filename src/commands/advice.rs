@@ -6,6 +6,7 @@ use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::members::MembersResult;
 use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
 
+use super::recover::RUNBOOK;
 use crate::exit::Failure;
 use crate::named::rows;
 
@@ -50,7 +51,9 @@ impl From<Error> for Failure {
 /// The failure of an order that was sent to a group's leader again and again.
 pub(super) fn of_repeated_order(error: Error) -> Failure {
     match error {
-        Error::NoLeader(_) => Failure::unavailable(format!("{error}; `drachma status` shows its replicas")),
+        Error::NoLeader(_) => {
+            Failure::unavailable(format!("{error}; `drachma status` shows its replicas")).hint(RUNBOOK)
+        }
         Error::Client(_) => Failure::unavailable(format!("{error}; `drachma leader` shows the leaders")),
         error => error.into(),
     }
@@ -83,7 +86,8 @@ fn message(error: &Error) -> String {
 
 fn hint(error: &Error) -> Option<String> {
     let hint = match error {
-        Error::NoLeader(_) => "`drachma status` shows which nodes are down",
+        Error::NoLeader(_) => &format!("`drachma status` shows which nodes are down; {RUNBOOK}"),
+        Error::DiskNeeded { .. } => RUNBOOK,
         Error::NoSuchNode(_) => {
             "`drachma node list` shows the nodes; a new one must join first, see `drachma node --help`"
         }

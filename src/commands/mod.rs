@@ -37,6 +37,7 @@ pub mod pending;
 pub mod performance;
 pub mod ping;
 pub mod placement;
+pub mod recover;
 pub mod reshard;
 pub mod restore;
 pub mod rights;

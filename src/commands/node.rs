@@ -174,7 +174,7 @@ fn die_with(parent: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-fn start_logging(log: &LogSettings) -> Result<(), Failure> {
+pub(super) fn start_logging(log: &LogSettings) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(&log.level).map_err(Failure::usage)?;
     let ansi = std::io::stderr().is_terminal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| logging::Stderr).with_ansi(ansi);

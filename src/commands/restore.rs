@@ -37,7 +37,7 @@ const QUIET: Duration = Duration::from_secs(1);
 const ANEW: &str = "repeat the first run's options, or delete the new cluster's data directories and start again";
 
 /// The arguments of `drachma restore`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct RestoreArgs {
     /// The backup: a directory, file://PATH or s3://BUCKET/PREFIX
     url: String,
@@ -236,6 +236,23 @@ async fn founded_cut(
 
 async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Outcome {
     let cut = founded_cut(&args.url, backup, chosen, context).await?;
+    let replayed = copy(args, backup, cut, context).await?;
+    if context.format == output::Format::Table {
+        output::remark(
+            "The cluster is restored, and serves now. Audit it, and start a new backup in another location.",
+        );
+    }
+    report(context.format, ChangeCursor::before(backup.cluster(), cut), &replayed)
+}
+
+/// Restores a whole backup into a cluster that was founded for that.
+pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Result<(), Failure> {
+    let args = RestoreArgs { url: url.to_owned(), ..RestoreArgs::default() };
+    copy(&args, backup, backup.end(), context).await.map(drop)
+}
+
+/// Moves every shard from the backup into the cluster. Returns what [`replay`] does.
+async fn copy(args: &RestoreArgs, backup: &Backup, cut: Timestamp, context: &Context) -> Result<(Books, u64), Failure> {
     let mut sender = Sender::open(&args.url, context).await?;
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {
@@ -254,12 +271,7 @@ async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, co
     // No shard serves before all copies are complete, so a restore that fails has shown nothing to any client.
     let ends = sender.copies.keys().map(|shard| (*shard, MoveMessage::End(restore.end(*shard))));
     sender.send(ends.collect()).await?;
-    if context.format == output::Format::Table {
-        output::remark(
-            "The cluster is restored, and serves now. Audit it, and start a new backup in another location.",
-        );
-    }
-    report(context.format, ChangeCursor::before(backup.cluster(), cut), &replayed)
+    Ok(replayed)
 }
 
 /// Delivers messages to the leaders of the new cluster, through failovers.

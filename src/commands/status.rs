@@ -86,8 +86,8 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     let mut exit = Exit::Done;
     for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
-        exit =
-            Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why))).report(context.format);
+        let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why)));
+        exit = failure.hint(super::recover::RUNBOOK).report(context.format);
     }
     Ok(exit)
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_actors::signals::StopSignals;
+use drachma_actors::storage;
 use drachma_client::books::Books;
 use drachma_client::{Client, ClientError};
 use drachma_config::{Settings, TlsMode};
@@ -40,7 +41,7 @@ pub struct UpArgs {
 }
 
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
-const READY: Duration = Duration::from_secs(60);
+pub(super) const READY: Duration = Duration::from_secs(60);
 
 /// Starts the cluster; runs until interrupted, unless detached.
 ///
@@ -162,6 +163,9 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
         cluster.format_all()?;
         return Ok(OldData::Deleted);
     }
+    for node in &found.filled {
+        storage::refuse_collected(&data::directory(cluster.data(), *node)).map_err(Failure::usage)?;
+    }
     cluster.join()?;
     for warning in cluster.settings().warnings() {
         output::remark(format!("warning: {}: {warning}", cluster.settings().origin()));
@@ -180,7 +184,7 @@ fn names(nodes: &[NodeId]) -> String {
 }
 
 /// Asks the user to confirm something that cannot be undone.
-fn confirm(deed: &str) -> Result<(), Failure> {
+pub(super) fn confirm(deed: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(deed).hint("add --yes to confirm"));
     }
@@ -200,12 +204,12 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
     ))
     .hint(
         "restore the missing directories. If a disk is lost for good, start the other nodes with `drachma node --id \
-         NODE`; then run `drachma member replace-disk NODE` for the lost one. To delete everything and start over, use \
-         `drachma up --fresh`",
+         NODE`; then run `drachma member replace-disk NODE` for the lost one. If a group has lost its majority, follow \
+         docs/guides/recover.md. To delete everything and start over, use `drachma up --fresh`",
     )
 }
 
-async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), Failure> {
+pub(super) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), Failure> {
     let end = Instant::now() + patience;
     let left = || end.saturating_duration_since(Instant::now());
     let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();

@@ -44,7 +44,7 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
 }
 
 /// The nodes that have an entry in `data`, whose name is their id and `suffix`; in order.
-pub(super) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
+pub(crate) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
     let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
     let mut nodes: Vec<NodeId> =
         entries.filter_map(|it| it.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();

@@ -36,14 +36,14 @@ macro_rules! kinds {
 
 kinds! {
     NO_LEADER: "no_leader", Replica, shown_after(3), "start the nodes of GROUP that are down, and check the network between them";
-    NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them";
+    NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them; if their disks are lost, follow docs/guides/recover.md";
     PLACEMENT_DOWN: "placement_down", Warning, shown_after(10), "start the nodes of the placement group; if they are lost for good, run `drachma placement reset`";
     WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/guides/runbook.md";
     LOG_FORKED: "log_forked", Group, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/guides/runbook.md";
     GROUP_WENT_BACK: "group_went_back", Warning, logged_after(0), "stop that group, and follow `group_went_back` in docs/guides/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
-    QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry";
+    QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/guides/recover.md";
     GROUP_HANGS: "group_hangs", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";
     MEMBER_DOWN: "member_down", Warning, shown_after(3), "start PEER; if it is lost for good, run `drachma member replace PEER NEW`";
     MEMBER_LAGS: "member_lags", Warning, shown_after(10), "check the disk and network of PEER, and stop no other node of GROUP meanwhile";

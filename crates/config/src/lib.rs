@@ -314,6 +314,12 @@ impl Settings {
         Settings { id: Some(id), ..self }
     }
 
+    /// The same cluster with its nodes' directories in this one.
+    #[must_use]
+    pub fn with_data_dir(self, data_dir: PathBuf) -> Settings {
+        Settings { data_dir, ..self }
+    }
+
     /// The initial state of a group.
     pub fn genesis(&self, group: GroupId) -> Genesis {
         Genesis {

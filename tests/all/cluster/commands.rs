@@ -405,11 +405,11 @@ fn stops_and_starts_nodes(up: &Up) {
     up.table(0, &format!("start {leader}"));
     assert_eq!(set(&up.rows(9, "ping"), "state"), ["up".to_owned()].into());
     assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
-    // By the names that scenario files use for it; a whole group.
+    // A whole group.
     up.table(0, "fail g3");
     assert_eq!(up.json(3, "transfer 1 6001 1 --id b2 --timeout 1s")[0]["outcome"], "unavailable");
     up.json(3, "leader");
-    up.table(0, "recover g3");
+    up.table(0, "start g3");
     up.rows(3, "leader");
 }
 

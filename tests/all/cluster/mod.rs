@@ -33,6 +33,7 @@ mod placement_group;
 mod planted;
 mod quarantine;
 mod reads;
+mod recover;
 mod reshard;
 mod restarts;
 mod restore;

@@ -18,7 +18,7 @@ use crate::rig::{PATIENCE, Rig, configuration, content, text, transfer, until};
 const N1: NodeId = NodeId(1);
 
 /// Appends a chosen entry to g1 on a stopped node, which fails an assertion when it is applied. Returns its slot.
-fn poison(rig: &Rig) -> Slot {
+pub(super) fn poison(rig: &Rig) -> Slot {
     let config = rig.cluster.settings().node_config(N1, data::directory(rig.cluster.data(), N1)).unwrap();
     let opened = storage::open(&config.data, config.cluster, N1, config.storage).unwrap();
     let start = opened.groups[&GroupId(1)].chosen;

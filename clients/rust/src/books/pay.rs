@@ -316,7 +316,7 @@ impl Books {
         let titles = self.titles(&related, until.left()).await?;
         let name_of = |txn: TxnId| titles.get(&txn).map(|(name, _)| name.clone());
 
-        let (groups, count) = (self.groups(&stored.record), held.len());
+        let (groups, count) = (self.groups(name, &stored.record), held.len());
         let captured: Vec<_> =
             reserved.iter().zip(&holds).map(|(step, hold)| (step.leg as usize, hold.posted)).collect();
         let receipt = self.render(stored, false, until).await?;
@@ -340,9 +340,10 @@ impl Books {
         Ok(Details { receipt, hold, captured, reversed, reversals, groups, by })
     }
 
-    fn groups(&self, record: &Record) -> Vec<crate::GroupId> {
+    /// A record that a recovery has rebuilt does not have the true name.
+    fn groups(&self, name: &TxnName, record: &Record) -> Vec<crate::GroupId> {
         let accounts = record.operations.iter().flat_map(|(_, it)| it.subjects()).filter_map(|it| it?.account());
-        let accounts = std::iter::once(self.txn(&record.name).first).chain(accounts);
+        let accounts = std::iter::once(self.txn(name).first).chain(accounts);
         let mut seen = BTreeSet::new();
         accounts.filter_map(|account| self.client.group_of(account)).filter(|group| seen.insert(*group)).collect()
     }

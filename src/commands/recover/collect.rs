@@ -1,0 +1,130 @@
+//! `drachma recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
+
+use std::path::{Path, PathBuf};
+
+use drachma_actors::storage::{self, StorageError, Survivor};
+use drachma_config::LogSettings;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::recover::Salvage;
+
+use super::file::{EXTENSION, SalvageFile};
+use super::{Bar, at, begin_file, finish, occupy, unfinished};
+use crate::commands::{node, up};
+use crate::exit::Failure;
+use crate::local::data;
+use crate::output::{self, Cell, Format};
+
+/// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least one.
+pub(super) fn survivors(places: &[PathBuf]) -> Result<Vec<Survivor>, Failure> {
+    let mut survivors: Vec<Survivor> = Vec::new();
+    for place in places {
+        for directory in directories(place)? {
+            let new = Survivor::open(&directory).map_err(unusable)?;
+            let (cluster, node) = (new.identity.cluster, new.identity.node);
+            if let Some(old) = survivors.iter().find(|it| it.identity.cluster != cluster || it.identity.node == node) {
+                let what = if old.identity.cluster == cluster { "the same node" } else { "different clusters" };
+                let (old, new) = (old.path.display(), new.path.display());
+                return Err(Failure::usage(format!("{old} and {new} belong to {what}; leave one out")));
+            }
+            survivors.push(new);
+        }
+    }
+    Ok(survivors)
+}
+
+/// A data directory itself, or those that it contains.
+fn directories(place: &Path) -> Result<Vec<PathBuf>, Failure> {
+    if storage::identity(place).map_err(unusable)?.is_some() {
+        return Ok(vec![place.to_owned()]);
+    }
+    let mut found = Vec::new();
+    for node in data::named(place, "") {
+        let directory = data::directory(place, node);
+        if !data::is_empty(&directory)? {
+            found.push(directory);
+        }
+    }
+    if found.is_empty() {
+        std::fs::metadata(place).map_err(at(place))?;
+        return Err(Failure::usage(format!("{} is not a data directory, and contains none", place.display())));
+    }
+    Ok(found)
+}
+
+fn unusable(error: StorageError) -> Failure {
+    Failure::usage(&error).hint(match error {
+        StorageError::InUse { .. } => "stop all nodes of the cluster first, also the healthy ones",
+        _ => "for a recovery, repair this directory, or name only the other ones with --data; it then counts as lost",
+    })
+}
+
+/// Shows the replicas, asks, and collects them into `out`.
+pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: Format) -> Result<(), Failure> {
+    let rows = survivors.iter().flat_map(|survivor| {
+        survivor.replicas.iter().map(|it| {
+            let doubt = it.maybe_truncated.then_some("log tail may be lost");
+            let remark = it.incarnation.is_witness().then_some("witness").into_iter().chain(doubt);
+            let place = [Cell::text(survivor.path.display()), Cell::text(it.node), Cell::text(it.group)];
+            let log = [Cell::number(it.length), Cell::number(it.chosen), Cell::list(remark)];
+            Vec::from_iter(place.into_iter().chain(log))
+        })
+    });
+    output::print(format, &["directory", "node", "group", "length", "chosen", "remark"], &Vec::from_iter(rows))?;
+    let target = |node: NodeId| out.join(format!("{node}.{EXTENSION}"));
+    for it in &survivors {
+        // A damaged file is replaced, but not the only copy of another cluster's data.
+        let old = SalvageFile::open(&target(it.identity.node));
+        if old.is_ok_and(|(old, _)| old.salvages.iter().any(|(old, _)| old.cluster != it.identity.cluster)) {
+            return Err(Failure::usage(format!(
+                "{} has files of another cluster; choose another directory",
+                out.display()
+            )));
+        }
+    }
+    let nodes = output::list(survivors.iter().map(|it| it.identity.node));
+    if !yes {
+        up::confirm(&format!("this saves the data of {nodes} in {}; these nodes then refuse to start", out.display()))?;
+    }
+    let _lock = occupy(out)?;
+    // A damaged page of the history ends the process, and is only reported in the log.
+    node::start_logging(&LogSettings { level: "error".to_owned(), json: format == Format::Json })?;
+    survivors.iter().try_for_each(Survivor::mark).map_err(Failure::usage)?;
+    for survivor in survivors {
+        let path = target(survivor.identity.node);
+        save(survivor, &path)?;
+        output::remark(format!("Wrote {}", path.display()));
+    }
+    Ok(())
+}
+
+fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
+    let (mut file, mut warnings) = (SalvageFile::new(begin_file(path)?, &unfinished(path)), Vec::new());
+    for replica in std::mem::take(&mut survivor.replicas) {
+        let (mut bar, name, mut blocks) = (Bar::new(), format!("{} on {}", replica.group, replica.node), 0);
+        let replayed = (!replica.incarnation.is_witness())
+            .then(|| survivor.replay(&replica, |done| bar.show(done, || format!("replaying {name}"))));
+        let contents = match replayed {
+            Some(Ok(collector)) => Some(collector.finish(|block| {
+                blocks += 1;
+                bar.show(1.0, || format!("saved {blocks} blocks of {name}"));
+                file.push(block)
+            })?),
+            Some(Err(error)) => {
+                warnings.push(format!("the state of {name} cannot be used: {error}"));
+                None
+            }
+            None => None,
+        };
+        drop(bar);
+        if let Some(slot) = contents.as_ref().and_then(|it| it.stopped) {
+            output::remark(format!(
+                "The entry at slot {slot} of {name} cannot be applied; saved all before its failing step"
+            ));
+        }
+        let (cluster, origin) = (survivor.identity.cluster, survivor.origin());
+        file.add(Salvage { cluster, origin, replica: Some(replica), contents });
+    }
+    warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
+    file.seal((survivor.identity.node, survivor.map.clone(), warnings))?;
+    finish(path)
+}

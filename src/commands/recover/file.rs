@@ -1,0 +1,110 @@
+//! Salvage files. Each has all replicas of one node, so that none can be lost unnoticed when files are copied between machines.
+//!
+//! The blocks come first, then the head, and then the head's length in 8 bytes. Blocks and head are compressed and sealed like the
+//! objects of a backup. The head has the place and the hash of every block.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::command::FORMAT;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::recover::{Block, Salvage};
+use drachma_protocol::stream::chain::{self, Envelope, Flaw, OBJECT_LIMIT};
+use drachma_protocol::wire::codec::{Decode, Encode};
+
+use super::at;
+use crate::exit::Failure;
+
+/// The extension of the files.
+pub(super) const EXTENSION: &str = "salvage";
+
+/// The node, its cluster map, and a warning for each replica that was unusable.
+pub(super) type Source = (NodeId, ClusterMap, Vec<String>);
+
+/// The offset, length and SHA-256 of a block.
+type Extent = (u64, u64, Bytes);
+
+/// A salvage file that is being written or read.
+pub(super) struct SalvageFile {
+    file: File,
+    path: PathBuf,
+    length: u64,
+    /// Each salvage with its blocks.
+    pub(super) salvages: Vec<(Salvage, Vec<Extent>)>,
+    /// The blocks of the next salvage.
+    blocks: Vec<Extent>,
+}
+
+impl SalvageFile {
+    /// Begins to write an empty file. `path` is for errors.
+    pub(super) fn new(file: File, path: &Path) -> SalvageFile {
+        SalvageFile { file, path: path.to_owned(), length: 0, salvages: Vec::new(), blocks: Vec::new() }
+    }
+
+    fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
+        let content = chain::pack(value).map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
+        let bytes = Envelope { level: FORMAT, is_encrypted: false, content }.seal();
+        let (offset, length) = (self.length, bytes.len() as u64);
+        self.file.write_all_at(&bytes, offset).map_err(at(&self.path))?;
+        self.length += length;
+        Ok((offset, length, chain::hash_of(&bytes)))
+    }
+
+    /// Adds a block of the next salvage.
+    pub(super) fn push(&mut self, block: &Block) -> Result<(), Failure> {
+        self.append(block).map(|extent| self.blocks.push(extent))
+    }
+
+    /// Adds a salvage, after its blocks.
+    pub(super) fn add(&mut self, salvage: Salvage) {
+        self.salvages.push((salvage, std::mem::take(&mut self.blocks)));
+    }
+
+    /// Writes the head.
+    pub(super) fn seal(mut self, source: Source) -> Result<(), Failure> {
+        let head = (source, std::mem::take(&mut self.salvages));
+        let (_, length, _) = self.append(&head)?;
+        self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(at(&self.path))
+    }
+
+    /// Reads the head of a file.
+    pub(super) fn open(path: &Path) -> Result<(SalvageFile, Source), Failure> {
+        let mut file = SalvageFile::new(File::open(path).map_err(at(path))?, path);
+        file.length = file.file.metadata().map_err(at(path))?.len();
+        let (end, mut length) = (file.length.saturating_sub(8), [0; 8]);
+        length.copy_from_slice(&file.bytes(end, 8)?);
+        let length = u64::from_be_bytes(length);
+        let (source, salvages): (Source, _) = file.unseal(&file.bytes(end.saturating_sub(length), length)?)?;
+        source.1.check().map_err(|what| file.flawed(Flaw::Invalid(what)))?;
+        Ok((SalvageFile { salvages, ..file }, source))
+    }
+
+    /// Reads a block of the salvage with this index.
+    pub(super) fn block(&self, salvage: usize, number: u64) -> Result<Block, Failure> {
+        let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
+        let (offset, length, hash) = extent.ok_or_else(|| self.flawed(Flaw::Invalid("a block is missing")))?;
+        let bytes = self.bytes(*offset, *length)?;
+        if chain::hash_of(&bytes) == *hash { self.unseal(&bytes) } else { Err(self.flawed(Flaw::Checksum)) }
+    }
+
+    fn bytes(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
+        if length > OBJECT_LIMIT as u64 || offset.saturating_add(length) > self.length {
+            return Err(self.flawed(Flaw::Invalid("it is truncated, or not a salvage file")));
+        }
+        let mut bytes = vec![0; length as usize];
+        self.file.read_exact_at(&mut bytes, offset).map_err(at(&self.path))?;
+        Ok(bytes.into())
+    }
+
+    fn unseal<T: Decode>(&self, bytes: &Bytes) -> Result<T, Failure> {
+        Envelope::open(bytes).and_then(|it| chain::unpack(&it.content)).map_err(|flaw| self.flawed(flaw))
+    }
+
+    fn flawed(&self, flaw: Flaw) -> Failure {
+        Failure::failed(format!("{} {flaw}", self.path.display()))
+            .hint("copy it again, or repeat `drachma recover collect` for that node with this release")
+    }
+}
