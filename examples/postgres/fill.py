@@ -56,7 +56,7 @@ SCHEMA_LOCK = 0x64726163686D61
 
 def prepare(database: psycopg.Connection) -> None:
     """Creates the tables unless they exist."""
-    # A copy that hangs in a transaction must not block the others for ever.
+    # A copy that hangs in a transaction must not block the others indefinitely.
     database.execute("SET idle_in_transaction_session_timeout = '30s'")
     with database.transaction():
         database.execute("SELECT pg_advisory_xact_lock(%s)", [SCHEMA_LOCK])

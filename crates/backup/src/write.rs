@@ -77,7 +77,7 @@ impl Backup {
         backup.up_to(numbers.last()).await
     }
 
-    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues for ever. It waits
+    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely. It waits
     /// while a group is down.
     ///
     /// # Errors

@@ -4,7 +4,7 @@
 //! 2. Fetch the rows below the lowest mark, or fewer if they would not fit the window. If something has moved, begin again.
 //! 3. Sort them, and join the sides of transfers. A side without its partner ends the stream, so every reader audits.
 //!
-//! A mark is true for ever, so the reader keeps the best one of each group, and a stale replica does no harm. If a quiet group holds
+//! A mark stays true, so the reader keeps the best one of each group, and a stale replica does no harm. If a quiet group holds
 //! the others back, its leader is asked to advance (hazard B8).
 
 use std::collections::BTreeMap;

@@ -185,7 +185,7 @@ impl<'a> Source<'a> {
                     if window.until > Timestamp(0) && is_last(&window) {
                         break;
                     }
-                    // Replicas may lag for a while, but a cursor that the cluster never gave out must not be awaited for ever.
+                    // Replicas may lag for a while, but the stream may never reach a cursor that the cluster did not give out.
                     if window.is_current && current_since.get_or_insert_with(Instant::now).elapsed() > context.timeout {
                         return Err(Failure::unavailable("the change stream has not reached that date or cursor")
                             .hint("check the cursor; `drachma status` shows whether a group is behind"));
