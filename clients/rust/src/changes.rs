@@ -152,6 +152,13 @@ impl Changes {
         self
     }
 
+    /// Fails with `Denied` as soon as the user may not read everything, instead of leaving out rows.
+    #[must_use]
+    pub fn with_all_rights(mut self) -> Changes {
+        self.reader.require_all_rights();
+        self
+    }
+
     /// Continues where changes of keys are missing, and reports that in [`Window::trimmed`].
     #[must_use]
     pub fn across_gaps(self) -> Changes {

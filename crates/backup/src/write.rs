@@ -36,7 +36,7 @@ const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 const BREAK: Duration = Duration::from_millis(200);
 /// A run gives up the keys after this number of scans.
 const SCANS: u32 = 10;
-/// Only a reader of everything may ask this. The stream of another user would silently lack rows.
+/// Only a reader of everything may ask this. Another user's origin would silently lack the opening accounts.
 const PROBE: KeysQuestion = KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) };
 
 impl Backup {
@@ -171,7 +171,7 @@ impl<'a> Run<'a> {
         let changes = loop {
             let asked = client.changes(ChangeCursor::before(client.cluster(), tip.end), ChangeFilter::ALL, TIMEOUT);
             if let Some(changes) = backup.streamed(asked.await)? {
-                break changes.window_bytes(WINDOW_BYTES).across_gaps();
+                break changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights();
             }
         };
         let (draft, sighting) = (Draft::default(), (began, goal));
@@ -300,10 +300,6 @@ impl<'a> Run<'a> {
     async fn store(&mut self) -> Result<bool, Error> {
         if self.draft.parts.is_empty() {
             return Ok(true);
-        }
-        // Rights may have been narrowed since the run began, and an object with a hole would stay in the chain.
-        if let Err(ChangesError::Denied) = self.client.shard_keys(PROBE, TIMEOUT).await {
-            return Err(ChangesError::Denied.into());
         }
         let Draft { mut parts, idle, changes, current_at, .. } = std::mem::take(&mut self.draft);
         let idle = idle.map(|it| it.pack()).transpose();

@@ -97,8 +97,10 @@ pub struct RowsQuestion {
     pub filter: ChangeFilter,
     /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its replicas.
     pub position: Option<Cursor>,
+    /// Asks for `Denied` unless the user may read everything. Otherwise the page silently lacks what the user may not read.
+    pub needs_all_rights: bool,
 }
-wire_struct!(RowsQuestion { epoch, since, until, filter, position });
+wire_struct!(RowsQuestion { epoch, since, until, filter, position, needs_all_rights });
 
 /// Some of the rows that a [`RowsQuestion`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]

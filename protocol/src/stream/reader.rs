@@ -68,6 +68,7 @@ pub enum StreamError {
 pub struct Reader {
     holdings: u64,
     filter: ChangeFilter,
+    needs_all_rights: bool,
     window_bytes: usize,
     since: Timestamp,
     end: Option<Timestamp>,
@@ -111,6 +112,7 @@ impl Reader {
         Reader {
             holdings: all_holdings(layout),
             filter,
+            needs_all_rights: false,
             window_bytes,
             since,
             end: None,
@@ -125,6 +127,11 @@ impl Reader {
     /// Changes the size of windows.
     pub fn set_window_bytes(&mut self, bytes: usize) {
         self.window_bytes = bytes;
+    }
+
+    /// Makes replicas refuse a user who may not read everything, instead of leaving out rows.
+    pub fn require_all_rights(&mut self) {
+        self.needs_all_rights = true;
     }
 
     /// Lets a window end exactly at `end`, and none beyond.
@@ -233,8 +240,8 @@ impl Reader {
         let Window { since, until, .. } = fetching.window;
         let question = |(group, position): &(GroupId, Option<Cursor>)| {
             let epoch = self.groups[group].mark.expect("rows are fetched after the marks of all groups").epoch;
-            let question =
-                RowsQuestion { epoch, since, until, filter: self.filter.clone(), position: position.clone() };
+            let (filter, position, needs_all_rights) = (self.filter.clone(), position.clone(), self.needs_all_rights);
+            let question = RowsQuestion { epoch, since, until, filter, position, needs_all_rights };
             (*group, Question::Replica(ChangesCall::Rows(question)))
         };
         let questions = fetching.open.iter().map(question).collect();

@@ -245,7 +245,8 @@ impl Draw<'_> {
                     1 => Some(self.bookmark()),
                     _ => Cursor::new(&self.bytes()),
                 };
-                ChangesCall::Rows(RowsQuestion { epoch: Epoch(self.below(3).into()), since, until, filter, position })
+                let (epoch, needs_all_rights) = (Epoch(self.below(3).into()), self.once_in(3));
+                ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position, needs_all_rights })
             }
         }
     }

@@ -184,6 +184,9 @@ impl Ledger {
                 mark: timeline.mark(),
                 last: timeline.last(),
             }),
+            ChangesCall::Rows(question) if question.needs_all_rights && !by.reads_everything() => {
+                return Err(Why::Denied);
+            }
             ChangesCall::Rows(question) => {
                 let epoch = planted!(Bug::RowsOfAnyEpoch => question.epoch, else map.epoch);
                 let mark = planted!(Bug::RowsBeyondMark => question.until, else timeline.mark().timestamp);

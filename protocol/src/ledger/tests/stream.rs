@@ -173,6 +173,16 @@ fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
     };
     assert_eq!(kinds(rows(&mut cluster, of_4, &user(1, "other"), 1)), ["Posted", "Posted"]);
     assert_eq!(rows(&mut cluster, ChangeFilter::ALL, &user(2, "shop"), 1), []);
+
+    // A backup must not get fewer rows when its user's rights are narrowed between two pages.
+    let mut reader = Reader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
+    reader.require_all_rights();
+    reader.begin(&[G1, G2]);
+    let mark = |world| ask(world, &ChangesCall::Mark(Nothing {}), &Grant::UNRESTRICTED).ok().map(Response::Changes);
+    let Ok(Step::Ask(questions)) = reader.on_answers(cluster.iter().map(mark).collect()) else { panic!("no rows") };
+    let (_, Question::Replica(call)) = &questions[0] else { panic!("{questions:?}") };
+    assert!(matches!(ask(&cluster[0], call, &Grant::UNRESTRICTED), Ok(ChangesAnswer::Rows(_))));
+    assert_eq!(ask(&cluster[0], call, &user(1, "shop")), Err(Why::Denied));
 }
 
 #[test]

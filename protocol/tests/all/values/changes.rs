@@ -27,13 +27,13 @@ prop_compose! {
 }
 
 pub(crate) fn call() -> BoxedStrategy<ChangesCall> {
-    let rows = (u64s().prop_map(Epoch), timestamp(), timestamp(), filter(), option::of(cursor()));
+    let rows = (u64s().prop_map(Epoch), timestamp(), timestamp(), filter(), option::of(cursor()), proptest::bool::ANY);
     let keys = (u16s().prop_map(ShardId), option::of(key()), timestamp());
     prop_oneof![
         Just(ChangesCall::Origin(Nothing {})),
         Just(ChangesCall::Mark(Nothing {})),
-        rows.prop_map(|(epoch, since, until, filter, position)| {
-            ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position })
+        rows.prop_map(|(epoch, since, until, filter, position, needs_all_rights)| {
+            ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position, needs_all_rights })
         }),
         keys.prop_map(|(shard, from, mark)| ChangesCall::Keys(KeysQuestion { shard, from, mark })),
     ]
