@@ -49,7 +49,9 @@ pub enum Error {
         expected: ClusterId,
     },
     /// The cluster was set back since it was backed up.
-    #[error("{0} has changes that the cluster lacks, as after a return to old disks; choose another location")]
+    #[error(
+        "the history in {0} differs from the cluster's, as after a return to old disks; start a new backup in another location"
+    )]
     Diverged(String),
     /// The cut is beyond the end.
     #[error("the backup ends at timestamp {}, before {}; `drachma backup verify` lists the restorable periods", end.0, cut.0)]

@@ -3,6 +3,7 @@
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_protocol::stream::chain`].
 
 mod error;
+mod fork;
 mod read;
 mod store;
 #[cfg(test)]

@@ -111,6 +111,16 @@ impl Backup {
         Ok(After { number, hash, tip: link.tip })
     }
 
+    /// The place before the object that covers a timestamp, by binary search.
+    pub(crate) async fn before(&self, timestamp: Timestamp) -> Result<After, Error> {
+        let (mut before, mut beyond) = (self.first.clone(), self.last.number);
+        while beyond - before.number > 1 {
+            let middle = self.after(before.number.midpoint(beyond)).await?;
+            if middle.tip.end <= timestamp { before = middle } else { beyond = middle.number }
+        }
+        Ok(before)
+    }
+
     pub(crate) fn parts(&self, after: After) -> Parts<'_> {
         Parts { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
     }
@@ -228,13 +238,7 @@ impl Windows<'_> {
     pub async fn next(&mut self) -> Result<Option<Window>, Error> {
         let backup = self.parts.backup;
         if !self.has_begun {
-            // A binary search for the last object that ends at or before `since`.
-            let (mut before, mut beyond) = (backup.first.clone(), backup.last.number);
-            while beyond - before.number > 1 {
-                let middle = backup.after(before.number.midpoint(beyond)).await?;
-                if middle.tip.end <= self.since { before = middle } else { beyond = middle.number }
-            }
-            (self.parts, self.has_begun) = (backup.parts(before), true);
+            (self.parts, self.has_begun) = (backup.parts(backup.before(self.since).await?), true);
         }
         while let Some(part) = self.parts.next().await? {
             if let Part::Changes(Stretch { until, trimmed, mut rows, .. }) = part

@@ -14,12 +14,13 @@ use drachma_protocol::model::Change;
 use drachma_protocol::stream::chain::{BackupFounding, KeyState, Link, Part, Tip, hash_of};
 use drachma_protocol::time::{Date, Timestamp};
 
+use crate::fork::is_kept;
 use crate::read::After;
 use crate::store::{PAUSE, Store, random};
 use crate::{Backup, Error};
 
 /// The size of a window's rows in memory, in bytes.
-const WINDOW_BYTES: usize = 4 << 20;
+pub(crate) const WINDOW_BYTES: usize = 4 << 20;
 /// The size at which an object is stored, in bytes.
 const OBJECT_BYTES: usize = 8 << 20;
 /// How long changes wait for their object.
@@ -29,11 +30,13 @@ const CHECK_PERIOD: Duration = Duration::from_secs(3600);
 /// The timeout of a check, which reads all accounts and keys.
 const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// The timeout of other requests. They are repeated after it.
-const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
+pub(crate) const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
 /// How often the leaders are asked how far they are.
 const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 /// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
 const BREAK: Duration = Duration::from_millis(200);
+/// After this long without a window, the cluster may have been restarted on older disks.
+const OUTAGE: Duration = Duration::from_millis(500);
 /// A run gives up the keys after this number of scans.
 const SCANS: u32 = 10;
 /// Only a reader of everything may ask this. Another user's origin would silently lack the opening accounts.
@@ -155,6 +158,8 @@ struct Run<'a> {
     /// The number of timeouts since the last window.
     timeouts: u32,
     scans: u32,
+    /// The timestamp of the last transaction, and when the last window came.
+    newest: (Option<Timestamp>, Instant),
 }
 
 impl<'a> Run<'a> {
@@ -168,6 +173,7 @@ impl<'a> Run<'a> {
         if goal <= tip.newest && tip.newest > Timestamp(0) {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
+        let newest = (backup.compare_end(client).await?, Instant::now());
         let changes = loop {
             let asked = client.changes(ChangeCursor::before(client.cluster(), tip.end), ChangeFilter::ALL, TIMEOUT);
             if let Some(changes) = backup.streamed(asked.await)? {
@@ -175,7 +181,20 @@ impl<'a> Run<'a> {
             }
         };
         let (draft, sighting) = (Draft::default(), (began, goal));
-        Ok(Run { backup, client, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
+        Ok(Run {
+            backup,
+            client,
+            changes,
+            follows,
+            tip,
+            draft,
+            goal,
+            first: None,
+            sighting,
+            timeouts: 0,
+            scans: 0,
+            newest,
+        })
     }
 
     async fn run(mut self) -> Result<Ending, Error> {
@@ -225,6 +244,11 @@ impl<'a> Run<'a> {
         self.timeouts = self.timeouts.saturating_add(1);
         let Some(window) = self.backup.streamed(self.changes.next(timeout).await)?.flatten() else { return Ok(false) };
         self.timeouts = 0;
+        if let Some(newest) = self.newest.0.filter(|_| self.newest.1.elapsed() >= OUTAGE) {
+            self.backup.confirm(self.client, newest).await?;
+        }
+        let last = window.rows.iter().rfind(|row| is_kept(row)).map(|row| row.at.timestamp);
+        self.newest = (last.or(self.newest.0), Instant::now());
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
@@ -312,7 +336,7 @@ impl<'a> Run<'a> {
 
 impl Backup {
     /// The answer of the stream; `None` if the request must be repeated.
-    fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
+    pub(crate) fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
         self.store.wait_for(answer.as_ref().err().map(ToString::to_string));
         match answer {
             Err(ChangesError::Waiting(_)) => Ok(None),

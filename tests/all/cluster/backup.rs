@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use drachma::local::ports;
+use drachma::local::{data, ports};
 use drachma_client::Status;
-use drachma_protocol::ids::GroupId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use serde_json::Value;
 
 use crate::rig::{PATIENCE, Rig, configuration, text, transfer, until};
@@ -119,6 +119,40 @@ fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     assert!(periods.len() > 1, "{verified}");
     assert_eq!(periods.last().unwrap()["to"], verified["cursor"]);
     rig.expect(0, "backup verify b", "--without-keys");
+}
+
+#[test]
+fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
+    let mut rig = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
+    let (disk, copy) = (data::directory(rig.cluster.data(), NodeId(1)), rig.scratch.0.join("copy"));
+    rig.pay_across(1..11);
+    rig.says(0, "backup early");
+    rig.cluster.stop_all().unwrap();
+    assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
+    rig.start_all();
+    rig.pay_across(11..21);
+
+    let (objects, log) = (rig.scratch.0.join("b/changes"), rig.scratch.0.join("backup.log"));
+    let mut follow = rig.command(&["backup", "b", "--follow", "--timeout", "30s"]);
+    let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    until("the first object is stored", || objects.join("000000000001").exists());
+    let said = || fs::read_to_string(&log).unwrap();
+    let waits = said().matches("waiting for").count();
+    rig.cluster.stop_all().unwrap();
+    until("the backup waits", || said().matches("waiting for").count() > waits);
+    fs::remove_dir_all(&disk).unwrap();
+    fs::rename(&copy, &disk).unwrap();
+    rig.start_all();
+    // Now the cluster is beyond the end of the backup.
+    rig.pay_across(21..41);
+
+    until("the continuous backup ends", || follower.0.try_wait().unwrap().is_some());
+    assert!(said().contains("old disks"), "{}", said());
+    rig.expect(2, "backup b", "old disks");
+    assert_eq!(rig.backup_json("verify b")["transactions"], 20);
+    // This one has nothing that was lost.
+    rig.says(0, "backup early");
+    assert_eq!(rig.backup_json("verify early")["transactions"], 30);
 }
 
 /// Starts SeaweedFS on eight ports. The filer has the fifth, and S3 the seventh.

@@ -1,0 +1,82 @@
+//! Notices a cluster that was set back to copies of its disks. It keeps its id, but its history has forked from the backup's.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
+
+use drachma_client::{ChangeCursor, ChangeFilter, Client};
+use drachma_protocol::ids::TxnId;
+use drachma_protocol::model::{Change, Changed};
+use drachma_protocol::stream::chain::Part;
+use drachma_protocol::time::Timestamp;
+
+use crate::write::{TIMEOUT, WINDOW_BYTES};
+use crate::{Backup, Error};
+
+/// Identifies a sequence of transactions. It leaves out keys, whose changes the cluster drops.
+#[derive(Default)]
+struct Trace {
+    hasher: DefaultHasher,
+    last: Option<(Timestamp, TxnId)>,
+}
+
+impl Trace {
+    fn add(&mut self, rows: &[Change]) {
+        for row in rows.iter().filter(|row| is_kept(row)) {
+            let place = (row.at.timestamp, row.txn);
+            if self.last.replace(place) != Some(place) {
+                (row.at.timestamp.0, row.txn.id.0, row.txn.first.0).hash(&mut self.hasher);
+            }
+        }
+    }
+}
+
+/// Whether the cluster keeps a row permanently.
+pub(crate) fn is_kept(row: &Change) -> bool {
+    !matches!(row.what, Changed::Key(_))
+}
+
+impl Backup {
+    /// Compares the backup, from its last object with rows to its end, with the cluster. Returns the timestamp of its last
+    /// transaction.
+    pub(crate) async fn compare_end(&self, client: &Client) -> Result<Option<Timestamp>, Error> {
+        let (before, mut own) = (self.before(self.last.tip.newest).await?, Trace::default());
+        if before.number < self.last.number {
+            let number = before.number + 1;
+            let (link, ..) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
+            for packed in &link.parts {
+                if let Part::Changes(stretch) = Part::unpack(packed).map_err(|flaw| self.store.flawed(number, flaw))? {
+                    own.add(&stretch.rows);
+                }
+            }
+        }
+        if self.trace(client, before.tip.end..self.end()).await?.hasher.finish() != own.hasher.finish() {
+            return Err(Error::Diverged(self.store.url.clone()));
+        }
+        Ok(own.last.map(|(timestamp, _)| timestamp))
+    }
+
+    /// Checks that the cluster still has a transaction with this timestamp.
+    pub(crate) async fn confirm(&self, client: &Client, timestamp: Timestamp) -> Result<(), Error> {
+        let found = self.trace(client, timestamp..timestamp.next()).await?.last;
+        found.map(drop).ok_or_else(|| Error::Diverged(self.store.url.clone()))
+    }
+
+    /// Reads a part of the cluster's stream. Waits while a group is down.
+    async fn trace(&self, client: &Client, part: Range<Timestamp>) -> Result<Trace, Error> {
+        let from = ChangeCursor::before(client.cluster(), part.start);
+        let mut changes = loop {
+            if let Some(changes) = self.streamed(client.changes(from, ChangeFilter::LEDGER, TIMEOUT).await)? {
+                break changes.window_bytes(WINDOW_BYTES).with_all_rights();
+            }
+        };
+        changes.stop_at(Some(part.end));
+        let mut trace = Trace::default();
+        loop {
+            match self.streamed(changes.next(TIMEOUT).await)? {
+                Some(Some(window)) => trace.add(&window.rows),
+                Some(None) => return Ok(trace),
+                None => {}
+            }
+        }
+    }
+}
