@@ -107,7 +107,8 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
             output::json_line(&json!({ "changes": changes, "bytes": bytes, "cursor": cursor, "hash": hash }))?
         }
         Format::Table => output::line(format!(
-            "Stored {changes} new changes ({}) in {url}\nend        {}\ncursor     {cursor}\nlast hash  {hash}",
+            "Stored {changes} new changes ({}) in {url}\nend        {}\ncursor     {cursor}\nlast hash  {hash}\n\
+             `drachma backup verify` checks whether all of it can be restored",
             output::bytes(bytes),
             moment(backup.end())
         ))?,

@@ -106,6 +106,7 @@ async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
     for (source, text) in [(object(&other, 2), "another backup"), (object(&directory, 1), "does not continue")] {
         fs::copy(source, &second).unwrap();
         assert!(complaint(&directory).await.contains(text), "{text}");
+        assert!(matches!(writer(&directory).await, Err(Error::Object { .. })), "{text}");
     }
     fs::remove_file(&second).unwrap();
     assert!(complaint(&directory).await.contains("000000000002 is missing"));

@@ -37,6 +37,9 @@ const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 const BREAK: Duration = Duration::from_millis(200);
 /// After this long without a window, the cluster may have been restarted on older disks.
 const OUTAGE: Duration = Duration::from_millis(500);
+/// A run checks this many earlier objects, or this many bytes of them.
+const SAMPLE_OBJECTS: usize = 32;
+const SAMPLE_BYTES: usize = 32 << 20;
 /// A run gives up the keys after this number of scans.
 const SCANS: u32 = 10;
 /// Only a reader of everything may ask this. Another user's origin would silently lack the opening accounts.
@@ -46,7 +49,7 @@ impl Backup {
     /// Opens the backup of a cluster for writing, and founds it if the location is empty.
     ///
     /// # Errors
-    /// If the user may not read everything; if the location has another cluster's backup, or an incomplete one; if the store
+    /// If the user may not read everything; if the location has another cluster's backup, or one with a missing or damaged object; if the store
     /// overwrites objects; those of [`Backup::open`].
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         client.shard_keys(PROBE, None).await?;
@@ -77,7 +80,20 @@ impl Backup {
                 backup.after(number).await?;
             }
         }
+        backup.sample(&numbers).await?;
         backup.up_to(numbers.last()).await
+    }
+
+    /// Checks some objects, from a random one on. Reading all would make each run as long as a verification.
+    async fn sample(&self, numbers: &[u64]) -> Result<(), Error> {
+        let (start, mut bytes) = (usize::from_le_bytes(random()?) % numbers.len().max(1), 0);
+        for number in numbers[start..].iter().chain(&numbers[..start]).take(SAMPLE_OBJECTS) {
+            bytes += self.link(*number).await?.ok_or_else(|| Error::Missing(self.store.place(*number)))?.2;
+            if bytes >= SAMPLE_BYTES {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely. It waits

@@ -80,6 +80,7 @@ fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     bytes[100] ^= 1;
     fs::write(&first, bytes).unwrap();
     rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
+    rig.expect(1, "backup b --key key", "b/changes/000000000001 is damaged");
     fs::copy(foreign, &first).unwrap();
     rig.expect(1, "backup verify b --key key", "belongs to another backup");
     fs::remove_file(&first).unwrap();
