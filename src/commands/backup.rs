@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, Subcommand};
-use drachma_backup::{Activity, Backup, Error, Verified};
+use drachma_backup::{Activity, Backup, Error, Verified, moment};
 use drachma_client::{ChangeCursor, ChangesError};
 use drachma_formats::bytes::to_hex;
-use drachma_formats::date;
 use drachma_protocol::stream::chain::{FIRST, Flaw};
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
@@ -161,11 +160,6 @@ async fn shown<T>(
     };
     progress.end();
     ended
-}
-
-/// The approximate date of a timestamp.
-fn moment(timestamp: Timestamp) -> String {
-    if timestamp <= FIRST { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
 }
 
 fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {

@@ -78,11 +78,6 @@ impl From<drachma_backup::Error> for Stopped {
 pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     block_on(async {
         let backup = Backup::open(&args.url, args.key.as_deref()).await?;
-        backup
-            .origin()
-            .layout
-            .check()
-            .map_err(|why| Failure::failed(format!("the backup's layout is invalid: {why}")))?;
         let chosen = chosen_cut(args, &backup).await?;
         match &args.prepare {
             Some(file) => prepare(args, &backup, chosen.unwrap_or(backup.end()), file, globals).await,

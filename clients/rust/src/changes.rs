@@ -94,7 +94,7 @@ impl Client {
             groups.get(random() as usize % groups.len().max(1)).copied().unwrap_or(GroupId::NONE)
         };
         match insist(&self.inner, group, &ChangesCall::Origin(Nothing {}), self.until(deadline)).await? {
-            ChangesAnswer::Origin(origin) if origin.layout.check().is_ok() => Ok(origin),
+            ChangesAnswer::Origin(origin) if origin.is_possible() => Ok(origin),
             _ => Err(StreamError::Protocol.into()),
         }
     }

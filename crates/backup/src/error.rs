@@ -1,8 +1,9 @@
 //! The errors of backups.
 
 use drachma_client::ChangesError;
+use drachma_formats::date;
 use drachma_protocol::ids::ClusterId;
-use drachma_protocol::stream::chain::Flaw;
+use drachma_protocol::stream::chain::{FIRST, Flaw};
 use drachma_protocol::time::Timestamp;
 
 /// Why a backup cannot be written, read or restored.
@@ -54,7 +55,7 @@ pub enum Error {
     )]
     Diverged(String),
     /// The cut is beyond the end.
-    #[error("the backup ends at timestamp {}, before {}; `drachma backup verify` lists the restorable periods", end.0, cut.0)]
+    #[error("the backup ends at {}, before {}; `drachma backup verify` lists the restorable periods", moment(*end), moment(*cut))]
     BeyondEnd {
         /// The cut.
         cut: Timestamp,
@@ -63,8 +64,8 @@ pub enum Error {
     },
     /// The cut is in a gap of the keys (hazard B24).
     #[error(
-        "the backup has no valid keys at timestamp {}; pass --without-keys, or choose a period that `drachma backup verify` lists",
-        .0.0
+        "the backup has no valid keys at {}; pass --without-keys, or choose a period that `drachma backup verify` lists",
+        moment(*.0)
     )]
     NoKeys(Timestamp),
     /// Every scan of the keys was overtaken by their changes.
@@ -75,9 +76,17 @@ pub enum Error {
     /// The cluster refuses the change stream.
     #[error(transparent)]
     Changes(#[from] ChangesError),
+    /// The opening accounts alone exceed the machine's memory.
+    #[error("the backup has {0} opening accounts, which do not fit into this machine's memory; use a larger one")]
+    TooLarge(u64),
     /// A temporary file failed.
     #[error("cannot use a temporary file: {0}; set TMPDIR to a directory with more space")]
     Temporary(#[source] std::io::Error),
+}
+
+/// The approximate date of a timestamp, for people.
+pub fn moment(timestamp: Timestamp) -> String {
+    if timestamp <= FIRST { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
 }
 
 fn advice(flaw: &Flaw) -> &'static str {

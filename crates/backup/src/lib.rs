@@ -11,7 +11,7 @@ mod tests;
 mod verify;
 mod write;
 
-pub use error::Error;
+pub use error::{Error, moment};
 pub use read::{Backup, Windows};
 pub use store::Activity;
 pub use verify::Verified;

@@ -14,6 +14,15 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::store::{Activity, Store};
 
+/// An estimate of the memory for an account in the books.
+const ACCOUNT_BYTES: u64 = 256;
+
+/// The size of the machine's memory, if the system tells it.
+pub(crate) fn machine_memory() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
 /// A place in the chain, after an object.
 #[derive(Clone)]
 pub(crate) struct After {
@@ -48,8 +57,8 @@ impl Backup {
     /// The backup with these bytes of its founding, and nothing after it.
     pub(crate) fn found(mut store: Store, bytes: &Bytes) -> Result<Backup, Error> {
         let founding: BackupFounding = store.unseal(0, bytes)?;
-        if founding.origin.layout.check().is_err() {
-            return Err(store.flawed(0, Flaw::Invalid("its layout of shards is impossible")));
+        if !founding.origin.is_possible() {
+            return Err(store.flawed(0, Flaw::Invalid("its shards or opening accounts are impossible")));
         }
         let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY };
         store.be_patient();
@@ -121,6 +130,13 @@ impl Backup {
         Ok(before)
     }
 
+    /// Checks that the opening accounts fit into this many bytes. A founding of a few bytes can name a billion.
+    pub(crate) fn fits(&self, memory: Option<u64>) -> Result<(), Error> {
+        let accounts = self.origin().accounts;
+        let is_too_large = memory.is_some_and(|memory| accounts > memory / ACCOUNT_BYTES);
+        if is_too_large { Err(Error::TooLarge(accounts)) } else { Ok(()) }
+    }
+
     pub(crate) fn parts(&self, after: After) -> Parts<'_> {
         Parts { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
     }
@@ -144,6 +160,7 @@ impl Backup {
         if cut > self.end() {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
+        self.fits(machine_memory())?;
         let (mut books, mut parts, mut has_keys) = (Books::new(self.origin()), self.parts(self.first.clone()), true);
         // Keys and checks at the very cut follow its last changes.
         while parts.tip.end <= cut {

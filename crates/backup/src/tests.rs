@@ -124,6 +124,21 @@ async fn b13_the_second_writer_of_an_object_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_forged_founding_does_not_exhaust_the_memory() {
+    let founded = async |accounts, initial_balance| {
+        let directory = tempfile::tempdir().unwrap();
+        let origin = StreamOrigin { layout: Layout::hash(2), accounts, initial_balance, ancestors: Vec::new() };
+        Backup::create_in(Store::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+    };
+    for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
+        assert!(matches!(founded(accounts, balance).await, Err(Error::Object { flaw: Flaw::Invalid(_), .. })));
+    }
+    let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
+    assert!(matches!(largest.fits(Some(64 << 30)), Err(Error::TooLarge(_))) && largest.fits(Some(1 << 40)).is_ok());
+    assert!(crate::read::machine_memory().is_some() || !cfg!(target_os = "linux"));
+}
+
+#[tokio::test]
 async fn b27_a_higher_format_level_is_neither_read_nor_continued() {
     let (directory, _) = written(&three()).await;
     let envelope = Envelope::open(&fs::read(object(&directory, 3)).unwrap().into()).unwrap();

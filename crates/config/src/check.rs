@@ -10,6 +10,7 @@ use drachma_formats::text_file::position;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::ledger::Limits;
+use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;
@@ -402,7 +403,7 @@ fn capacity(source: &Source<'_>, raw: &raw::Limits) -> Result<Capacity, Settings
 }
 
 fn accounts(source: &Source<'_>, raw: &raw::DataSet) -> Result<u64, SettingsError> {
-    source.number("accounts", &raw.accounts, 0, 0..=1_000_000_000).map(|number| number as u64)
+    source.number("accounts", &raw.accounts, 0, 0..=StreamOrigin::ACCOUNTS_LIMIT as _).map(|number| number as u64)
 }
 
 fn initial_balance(source: &Source<'_>, raw: &raw::DataSet, accounts: u64) -> Result<u128, SettingsError> {

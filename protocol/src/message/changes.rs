@@ -53,6 +53,18 @@ pub struct StreamOrigin {
 }
 wire_struct!(StreamOrigin { layout, accounts, initial_balance, ancestors });
 
+impl StreamOrigin {
+    /// The maximum number of opening accounts.
+    pub const ACCOUNTS_LIMIT: u64 = 1_000_000_000;
+
+    /// Whether a cluster can be founded with it. Check an origin from outside before any other use.
+    pub fn is_possible(&self) -> bool {
+        self.layout.check().is_ok()
+            && self.accounts <= StreamOrigin::ACCOUNTS_LIMIT
+            && self.initial_balance.checked_mul(self.accounts.into()).is_some()
+    }
+}
+
 /// How far a replica is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaMark {
