@@ -131,7 +131,7 @@ fn metrics(activity: &Activity, began: SystemTime) -> String {
 }
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.
-async fn shown<T>(
+pub(super) async fn shown<T>(
     activity: Receiver<Activity>,
     verb: &str,
     work: impl Future<Output = Result<T, Error>>,

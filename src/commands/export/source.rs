@@ -13,6 +13,7 @@ use drachma_protocol::stream::{ChangeCursor, Opening, Window};
 use drachma_protocol::time::{Date, Timestamp};
 
 use super::tally::{Event, Tally};
+use crate::commands::backup::shown;
 use crate::commands::{Context, rights};
 use crate::exit::{Exit, Failure};
 use crate::progress::Progress;
@@ -79,7 +80,7 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Opens the source, and checks that it has the moment.
+    /// Opens the source, and checks that it has the moment. A backup is verified.
     pub(super) async fn open(context: Option<&'a Context>, args: &SourceArgs) -> Result<Source<'a>, Failure> {
         let at = args.at.map(Date);
         if let Some(at) = args.at.filter(|at| *at > date::now()) {
@@ -123,6 +124,10 @@ impl<'a> Source<'a> {
             let end = ChangeCursor::before(cluster, cut);
             return Err(Failure::usage(format!("the cursor is outside the backup, which ends at {end}"))
                 .hint("name an earlier cursor, or continue the backup with `drachma backup`"));
+        }
+        if let Place::Backup(backup) = &place {
+            // Only the checks after the moment prove that nothing before it is missing.
+            shown(backup.activity(), "verified", backup.verify()).await?;
         }
         Ok(Source { place, origin, start: ChangeCursor::start(cluster), end, limit })
     }

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use drachma_protocol::message::cut::Check;
+use drachma_protocol::stream::chain::{Envelope, Link, Part};
+use drachma_protocol::wire::codec::{from_slice, to_vec};
 use serde_json::Value;
 
 use super::shell::objects;
@@ -68,6 +71,8 @@ fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
         assert_eq!(trial(&rig, &format!(" {moment}")), live, "{moment}");
     }
     rig.says(0, "backup saved");
+    let streams = ["", " --keys k", " --ledger EUR --account shop", &cursor.replace("--cursor", " --from")]
+        .map(|words| (format!("changes --backup saved{words}"), printed(&rig, &format!("changes{words}"))));
     saves_moved_accounts(&rig);
     refuses_bad_input(&rig, &cursor);
 
@@ -82,6 +87,23 @@ fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     let end = files(&rig, "end");
     assert_eq!(columns(&end["accounts.jsonl"], accounts), ["alice 3800 0", "bank -5000 0", "shop 1200 0"]);
     assert_eq!(columns(&end["holds.jsonl"], "name state posted"), ["card posted 1200"]);
+    for (line, expected) in streams {
+        assert!(!expected.is_empty() && printed(&rig, &line) == expected, "{line}");
+    }
+    rig.expect(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
+    refuses_wrong_books(&rig, &at);
+}
+
+/// Adds a check that the books do not match to the last object, which stays intact.
+fn refuses_wrong_books(rig: &Rig, at: &str) {
+    let last = fs::read_dir(rig.scratch.0.join("saved/changes")).unwrap().map(|it| it.unwrap().path()).max().unwrap();
+    let envelope = Envelope::open(&fs::read(&last).unwrap().into()).unwrap();
+    let mut link: Link = from_slice(&envelope.content).unwrap();
+    link.parts.push(Part::Check(Check { cut: link.tip.end, sums: Default::default(), keys: None }).pack().unwrap());
+    fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
+    for command in ["export wrong", "trial-balance --ledger EUR"] {
+        rig.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
+    }
 }
 
 fn saves_moved_accounts(rig: &Rig) {
