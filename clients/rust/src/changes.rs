@@ -149,6 +149,7 @@ impl Changes {
     #[must_use]
     pub fn window_bytes(mut self, bytes: usize) -> Changes {
         self.reader.set_window_bytes(bytes);
+        self.opening.set_window_bytes(bytes);
         self
     }
 

@@ -13,8 +13,10 @@ use crate::model::{
 use crate::placement::map::ShardMap;
 use crate::time::{Date, Moment, Timestamp};
 
-/// Opening accounts in a window.
+/// The maximum number of opening accounts in a window.
 const OPENING_ACCOUNTS: usize = 4096;
+/// The memory that the rows of one take.
+const OPENING_BYTES: usize = 2 * size_of::<Change>() + size_of::<Transition>();
 
 /// All selected changes with `since <= timestamp < until`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -129,6 +131,7 @@ pub struct Opening {
     origin: StreamOrigin,
     /// The transaction with the id 0 creates the reserved accounts, and each other one the account with its id.
     ids: RangeInclusive<u128>,
+    per_window: usize,
 }
 
 impl Opening {
@@ -136,12 +139,17 @@ impl Opening {
     pub fn new(origin: &StreamOrigin, from: &ChangeCursor) -> Opening {
         let is_wanted = from.timestamp == Timestamp(0) && origin.accounts > 0;
         let first = if is_wanted { from.txn.map_or(0, |txn| txn.id.0.saturating_add(1)) } else { u128::MAX };
-        Opening { origin: origin.clone(), ids: first..=origin.accounts.into() }
+        Opening { origin: origin.clone(), ids: first..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
     }
 
     /// All of them. A cluster without opening accounts has reserved ones, too, although no consumer needs them.
     pub(super) fn with_reserved(origin: &StreamOrigin) -> Opening {
-        Opening { origin: origin.clone(), ids: 0..=origin.accounts.into() }
+        Opening { origin: origin.clone(), ids: 0..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
+    }
+
+    /// Limits the memory that a window takes, unless it has only one transaction.
+    pub fn set_window_bytes(&mut self, bytes: usize) {
+        self.per_window = (bytes / OPENING_BYTES).clamp(1, OPENING_ACCOUNTS);
     }
 
     fn transaction(&self, id: u128, rows: &mut Vec<Change>) {
@@ -167,7 +175,9 @@ impl Iterator for Opening {
     type Item = Window;
 
     fn next(&mut self) -> Option<Window> {
-        let (ids, mut rows) = (Vec::from_iter(self.ids.by_ref().take(OPENING_ACCOUNTS)), Vec::new());
+        // The first transaction has a row for each shard.
+        let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
+        let (ids, mut rows) = (Vec::from_iter(self.ids.by_ref().take(count)), Vec::new());
         ids.iter().for_each(|id| self.transaction(*id, &mut rows));
         (!ids.is_empty()).then(|| Window { rows, ..Window::default() })
     }

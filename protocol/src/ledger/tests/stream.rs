@@ -6,13 +6,13 @@ use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
 use super::phases::{pend, post};
 use super::*;
-use crate::ids::ShardId;
+use crate::ids::{ClusterId, ShardId};
 use crate::ledger::Checking;
 use crate::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use crate::message::client::{Response, Why};
 use crate::message::cut::{Check, CutAnswer, CutQuestion};
 use crate::model::{Change, ChangeFilter, Changed, Operation, Reply, Sides, Transition, UserRole};
-use crate::stream::{Books, BooksError, Question, Reader, Step, StreamError, Window};
+use crate::stream::{Books, BooksError, ChangeCursor, Opening, Question, Reader, Step, StreamError, Window};
 use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 
@@ -214,6 +214,20 @@ fn b10_a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_histo
     let nothing = ChangeFilter { code: Some(999), ..ChangeFilter::LEDGER };
     let windows = read_with(&mut cluster, (nothing, &Grant::UNRESTRICTED), usize::MAX, |_| {}).unwrap();
     assert!(windows.len() >= 3 && windows.last().unwrap().is_current, "{windows:?}");
+}
+
+#[test]
+fn b10_the_windows_of_the_opening_accounts_are_bounded_too() {
+    let whole = Opening::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
+    let rows = |opening: Opening| Vec::from_iter(opening.flat_map(|window| window.rows));
+    for bytes in [0, 3_000] {
+        let mut opening = whole.clone();
+        opening.set_window_bytes(bytes);
+        let fits =
+            |it: Window| it.transactions().count() == 1 || it.rows.iter().map(Change::bytes).sum::<usize>() <= bytes;
+        assert!(opening.clone().all(fits));
+        assert_eq!(rows(opening), rows(whole.clone()));
+    }
 }
 
 #[test]
