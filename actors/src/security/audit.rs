@@ -72,6 +72,8 @@ impl Audit {
                     [&event.subject, &event.reason].map(|it| &it[..it.floor_char_boundary(TEXT_LIMIT)]);
                 tracing::info!(target: "audit", user = user(), %group, call = "Submit", %kind, subject, reason, steps, "{TEXT}");
             }
+            // There is one for each 32 KiB of a backup. The offer and the commit of each shard are logged.
+            Call::Operator(OperatorCall::Restore(call)) if call.is_piece() => {}
             Call::Operator(call) if call.is_change() => {
                 tracing::info!(target: "audit", user = user(), %group, ?call, "{TEXT}")
             }

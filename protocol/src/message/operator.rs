@@ -829,6 +829,11 @@ impl RestoreCall {
     pub fn new(message: &MoveMessage) -> RestoreCall {
         RestoreCall { message: to_vec(message).into() }
     }
+
+    /// Whether it has rows. They only take effect between an offer and a commit.
+    pub fn is_piece(&self) -> bool {
+        matches!(from_slice(&self.message), Ok(MoveMessage::Piece(_)))
+    }
 }
 
 /// Without the rows, because the audit log shows every call that changes the cluster.

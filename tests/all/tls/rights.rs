@@ -3,13 +3,17 @@
 use std::process::Output;
 
 use drachma_client::{LookupError, Status};
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, SessionId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, SessionId, ShardId, Slot, TransferId, TxnId};
+use drachma_protocol::ledger::Restore;
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::cut::{CutCall, CutQuestion};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::message::operator::{LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall};
+use drachma_protocol::message::moves::{MoveMessage, Piece};
+use drachma_protocol::message::operator::{
+    LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall, RestoreCall,
+};
 use drachma_protocol::model::{NewAccount, Operation, Pend, Transaction, Transfer, UserRole};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Nothing, to_vec};
@@ -107,6 +111,26 @@ fn every_call_by_every_role() {
     let log = rig.log(N1);
     assert!(log.lines().any(|line| line.contains("denied a request") && line.contains("reader")), "{log}");
     assert_eq!(log.lines().filter(|line| line.contains("changes the cluster")).count(), 3, "{log}");
+    a_restore_needs_an_operator_who_manages_everything(&rig);
+}
+
+fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
+    let bounds = ["both", "ledgers --ledgers 1", "keys --keys a", "names --names a"];
+    rig.add_users(&bounds.map(|user| format!("{user} --role operator,manager")).each_ref().map(String::as_str));
+    let offer = Restore::offer(ShardId(0));
+    let piece =
+        Piece { stream: offer.stream, number: 0, rows: Default::default(), history: Default::default(), seal: None };
+    let [offer, piece] = [MoveMessage::Offer(offer), MoveMessage::Piece(piece)]
+        .map(|message| Call::Operator(OperatorCall::Restore(RestoreCall::new(&message))));
+    for user in ["operator", "manager", "ledgers", "keys", "names", "both"] {
+        let mut line = rig.caller_as(user, N1);
+        for call in [&piece, &offer] {
+            assert_eq!(line.answer(1, call.clone()).has_denial(), user != "both", "{user}");
+        }
+    }
+    let logged = || rig.log(N1).lines().filter(|line| line.contains("RestoreCall") && line.contains("both")).count();
+    rig.until("the offer is logged", || logged() > 0);
+    assert_eq!(logged(), 1, "pieces are not logged");
 }
 
 #[test]
