@@ -145,6 +145,23 @@ impl Ask {
             let refresh = context.client.refresh_map(context.timeout);
             tokio::join!(commands::rights::require_operator(context), refresh).0?;
         }
+        // Boxed, because it is as large as the largest command.
+        let command = Box::pin(self.dispatch(context, globals));
+        if self.needs_data() { context.with_data(command).await } else { command.await }
+    }
+
+    /// Whether it reads or writes accounts or keys.
+    fn needs_data(&self) -> bool {
+        match self {
+            Ask::Status(_) | Ask::Health(_) | Ask::Leader(_) | Ask::Ping | Ask::Whoami | Ask::Performance => false,
+            Ask::Group(_) | Ask::Events(_) | Ask::Placement(_) | Ask::Shard(_) | Ask::Log(_) | Ask::InDoubt => false,
+            Ask::Audit | Ask::Db(_) | Ask::Committed(_) | Ask::Pending(_) | Ask::Reshard(_) | Ask::Changes(_) => true,
+            Ask::Ledger(_) | Ask::TrialBalance(_) | Ask::Export(_) | Ask::Account(_) | Ask::Balance(_) => true,
+            Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => true,
+        }
+    }
+
+    async fn dispatch(&self, context: &Context, globals: &Globals) -> Outcome {
         match self {
             Ask::Whoami => commands::rights::whoami(context).await,
             Ask::Status(args) => commands::status::status(context, args.actors).await,

@@ -79,7 +79,7 @@ impl From<Error> for Failure {
 /// If the backup cannot be written, or is not correct.
 pub fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
     match (&args.command, &args.url) {
-        (None, Some(url)) => ask(globals, async |context| write(url, &args, context).await),
+        (None, Some(url)) => ask(globals, async |context| context.with_data(write(url, &args, context)).await),
         (Some(BackupCommand::Verify { url }), None) if !args.follow && args.metrics.is_none() => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
             let verified = shown(backup.activity(), "verified", backup.verify()).await?;

@@ -140,7 +140,12 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
                 window.is_current
             }
             Ok(None) => return Ok(ended(stream.cursor(), context.format)),
-            Err(error) => waits.bear(error).map(|()| false)?,
+            Err(error) => {
+                if error == ChangesError::Waiting(Vec::new()) {
+                    context.require_restored().await?;
+                }
+                waits.bear(error).map(|()| false)?
+            }
         };
     }
     Ok(Exit::Done)

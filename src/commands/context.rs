@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use drachma_admin::{Admin, Error};
@@ -13,12 +14,15 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, OperatorCall};
 
 use super::level::LevelArgs;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::{data, tls};
 use crate::named::{LedgerArg, Target};
 use crate::output::{self, Format};
 use crate::target::Topology;
+
+/// How long a command waits to learn whether a restore is unfinished.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a running cluster, and the output format.
 pub struct Context {
@@ -36,13 +40,16 @@ pub struct Context {
     pub timeout: Duration,
     /// The consistency level of commands that do not set one.
     pub usual: LevelArgs,
+    /// The cluster is not known to wait for a restore, so a shell need not ask again.
+    pub is_filled: AtomicBool,
 }
 
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
         let books = Books::new(client.clone());
-        Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default() }
+        let is_filled = AtomicBool::new(!settings.is_restored());
+        Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default(), is_filled }
     }
 
     /// Connects as specified by the global options.
@@ -55,7 +62,14 @@ impl Context {
         let verified = globals.endpoints.is_empty() || globals.config.is_some();
         if verified {
             // If the nodes' directories are on this machine, they have the cluster's id.
+            let is_plain = !settings.is_restored() && settings.known_id().is_none();
             settings = present(globals, &settings);
+            if is_plain && settings.is_restored() {
+                let data = data_dir(globals, &settings);
+                let why =
+                    format!("{} has a restored cluster, which {} does not name", data.display(), settings.origin());
+                return Err(Failure::usage(why).hint("use the configuration that `drachma restore --prepare` wrote"));
+            }
         }
         let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
         let timeout = timeout(globals, &settings);
@@ -78,6 +92,35 @@ impl Context {
             ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
         })?;
         Ok(Context { verified, ..Context::new(client, settings, globals.output, timeout) })
+    }
+
+    /// Runs a command that needs the cluster's data, unless the cluster waits for a restore: it would only time out, or find nothing.
+    ///
+    /// # Errors
+    /// Those of the command; exit status 3 if a restore is unfinished.
+    pub async fn with_data(&self, command: impl Future<Output = Outcome>) -> Outcome {
+        if !self.is_filled.load(Ordering::Relaxed) {
+            self.require_restored().await?;
+            self.is_filled.store(true, Ordering::Relaxed);
+        }
+        let outcome = command.await;
+        // Without the cluster's configuration, only a failure justifies the question.
+        if !self.verified && matches!(outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. })) {
+            self.require_restored().await?;
+        }
+        outcome
+    }
+
+    /// Asks the leaders whether they wait for a restore.
+    ///
+    /// # Errors
+    /// Exit status 3 if one does.
+    pub async fn require_restored(&self) -> Result<(), Failure> {
+        if !self.client.awaits_restore(Some(RESTORE_TIMEOUT)).await {
+            return Ok(());
+        }
+        Err(Failure::unavailable("the restore of this cluster is unfinished")
+            .hint("wait for `drachma restore URL`, or run it again: it continues where it stopped"))
     }
 
     /// The number of an account in a command.

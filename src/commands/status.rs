@@ -11,9 +11,7 @@ use drachma_admin::shard::describe;
 use drachma_admin::{Admin, Role, Standing, node};
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{
-    LeaderPhase, MoveStatus, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
-};
+use drachma_protocol::message::operator::{LeaderPhase, MoveStatus, NodeStatus};
 use drachma_protocol::model::Members;
 
 use super::{Context, health, outlook};
@@ -71,8 +69,10 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     output::print(context.format, &REPLICAS, &rows)?;
     overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
-    if awaits_restore(context, &groups).await {
-        output::remark("hint: this cluster serves nothing until `drachma restore` has filled it from its backup");
+    if context.settings.is_restored()
+        && let Err(unfinished) = context.require_restored().await
+    {
+        output::remark(format!("hint: {unfinished}"));
     }
     hints(context, &groups, &nodes).await.into_iter().for_each(output::remark);
     placement.and_then(|group| growth_hint(&group, nodes.keys().copied())).into_iter().for_each(output::remark);
@@ -90,22 +90,6 @@ async fn show_replicas(context: &Context) -> Outcome {
             Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why))).report(context.format);
     }
     Ok(exit)
-}
-
-/// Whether the cluster was founded for a restore, and every leader confirms that its group has no shard yet.
-async fn awaits_restore(context: &Context, groups: &[Group]) -> bool {
-    if !context.settings.is_restored() || groups.is_empty() {
-        return false;
-    }
-    for group in groups {
-        let Some((leader, _)) = group.leader() else { return false };
-        let answer =
-            context.client.operator(leader, group.id, OperatorCall::Shards(NoArguments {}), context.timeout).await;
-        if !matches!(answer, Ok(OperatorAnswer::Shards(page)) if page.shards.is_empty()) {
-            return false;
-        }
-    }
-    true
 }
 
 /// The moves in progress, as each replica reports them.

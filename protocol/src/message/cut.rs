@@ -37,8 +37,10 @@ pub enum CutQuestion {
     Reach(Moment),
     /// The group's part of a check, for a reader of everything. `Moved` as for `Sums`.
     Check(CheckQuestion),
+    /// Whether the group still waits for a shard from a backup.
+    AwaitsRestore(Nothing),
 }
-wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check });
+wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore });
 
 /// Asks for the digests of the state at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -123,8 +125,10 @@ pub enum CutAnswer {
     Complete(bool),
     /// The digests of the group's state.
     Check(Check),
+    /// True until the restore has committed the group's last shard.
+    AwaitsRestore(bool),
 }
-wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check });
+wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check, 6 => AwaitsRestore });
 
 /// How far a group is.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -80,7 +80,14 @@ fn b15_b16_three_groups_are_restored_into_two() {
     let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
     assert_eq!(ancestor, old.cluster.settings().cluster_id());
     assert_ne!(ancestor, new.cluster.settings().cluster_id());
+    for line in ["audit", "changes", "balance 1", "transfer 1 2 1", "account list", "get a", "backup none"] {
+        new.expect(3, line, "restore of this cluster is unfinished");
+    }
+    let data = new.cluster.data().display().to_string();
+    let output = crate::rig::command(&old.scratch.0, &["--config", &shape, "--data", &data, "audit"]).output().unwrap();
+    assert!(crate::rig::text(&output.stderr).contains("has a restored cluster"), "{output:?}");
     interrupted(&mut new, &url, cut);
+    new.expect(3, "audit", "restore of this cluster is unfinished");
     new.says(0, &format!("restore {url}"));
     new.expect(2, &format!("restore {url}"), "already restored");
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::changes::{self, Budget, Reading};
 use super::cursor::cursor;
-use crate::ids::ShardId;
+use crate::ids::{GroupId, ShardId};
 use crate::ledger::Ledger;
 use crate::ledger::access::Access;
 use crate::ledger::commit::Participation;
@@ -59,6 +59,11 @@ impl Timeline<'_> {
     pub(super) fn shards(self) -> Vec<Ownership> {
         let (map, group) = (self.state.shards.map(), self.state.shards.group());
         map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard)).collect()
+    }
+
+    /// Whether one of the group's shards has yet to arrive from a backup.
+    pub(crate) fn awaits_restore(self) -> bool {
+        self.state.shards.map().owners.contains(&GroupId::NONE)
     }
 
     /// How far the group is.

@@ -84,6 +84,7 @@ impl Waiting {
         let (timeline, by) = (ledger.timeline(), &self.ticket.by);
         match &self.ticket.call.question {
             CutQuestion::Now(_) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
+            CutQuestion::AwaitsRestore(_) => Step::Answer(Ok(CutAnswer::AwaitsRestore(timeline.awaits_restore()))),
             CutQuestion::Complete(question) => {
                 let has_ended = question.until <= self.ticket.today.max(ledger.date());
                 let may_wait = now.since(self.since) < COMPLETE_TIMEOUT.min(Span(self.ticket.call.deadline.0 / 2));

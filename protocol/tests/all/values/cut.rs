@@ -21,6 +21,7 @@ pub(crate) fn timestamp() -> impl Strategy<Value = Timestamp> {
 pub(crate) fn call() -> impl Strategy<Value = CutCall> {
     let question = prop_oneof![
         Just(CutQuestion::Now(Nothing {})),
+        Just(CutQuestion::AwaitsRestore(Nothing {})),
         super::moment().prop_map(CutQuestion::Reach),
         (timestamp(), cursor()).prop_map(|(cut, bookmark)| CutQuestion::Check(CheckQuestion { cut, bookmark })),
         (u32s(), timestamp(), cursor()).prop_map(|(ledger, cut, bookmark)| CutQuestion::Sums(SumsQuestion {
@@ -45,6 +46,7 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
         (timestamp(), vec(row, 0..4), any::<bool>())
             .prop_map(|(cut, codes, overflowed)| CutAnswer::Sums(TrialBalance { cut, codes, overflowed })),
         any::<bool>().prop_map(CutAnswer::Complete),
+        any::<bool>().prop_map(CutAnswer::AwaitsRestore),
         (
             timestamp(),
             [u128s(), u128s(), u128s()],
