@@ -124,6 +124,15 @@ async fn b13_the_second_writer_of_an_object_changes_nothing() {
 }
 
 #[tokio::test]
+async fn b12_a_directory_that_vanishes_is_not_created_again_with_a_hole() {
+    let (directory, mut backup) = written(&three()).await;
+    fs::remove_dir_all(directory.path()).unwrap();
+    let tip = backup.last.tip.clone();
+    assert!(matches!(backup.append(Vec::new(), &tip).await, Err(Error::Store { .. })));
+    assert!(!directory.path().exists());
+}
+
+#[tokio::test]
 async fn a_forged_founding_does_not_exhaust_the_memory() {
     let founded = async |accounts, initial_balance| {
         let directory = tempfile::tempdir().unwrap();

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use drachma::local::{data, ports};
-use drachma_client::Status;
+use drachma_client::{ChangeCursor, Status, Timestamp};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use serde_json::Value;
 
+use super::disks::{Mounted, mount};
 use crate::rig::{PATIENCE, Rig, configuration, text, transfer, until};
 
 /// A process that ends with its test.
@@ -104,6 +106,55 @@ fn b13_two_writers_make_one_chain_and_another_cluster_is_refused() {
 
     let other = Rig::start("backup-other", &configuration(1, &[&[1], &[1]]));
     other.expect(2, &format!("backup {}", rig.scratch.path("b")), "has a backup of cluster");
+    b14_every_object_and_its_name_are_synced(&other);
+    a_full_store_keeps_what_it_has(&other);
+}
+
+fn b14_every_object_and_its_name_are_synced(rig: &Rig) {
+    let strace = || {
+        let mut command = Command::new("strace");
+        command
+            .args(["-f", "-y", "-o", "calls", "-e", "trace=fsync,fdatasync,link,linkat"])
+            .current_dir(&rig.scratch.0);
+        command
+    };
+    if !strace().arg("true").output().is_ok_and(|it| it.status.success()) {
+        return eprintln!("skipped the syncs of a backup: strace is missing, or not allowed");
+    }
+    let backup = rig.command(&["backup", "new/synced", "--timeout", "30s"]);
+    let output = strace().arg(backup.get_program()).args(backup.get_args()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let calls = fs::read_to_string(rig.scratch.0.join("calls")).unwrap();
+    let mut lines = calls.lines();
+    for (call, path) in [
+        ("sync(", "/new>"),
+        ("sync(", "/founding#"),
+        ("link", "/founding\""),
+        ("sync(", "/synced>"),
+        ("sync(", "/000000000001#"),
+        ("link", "/000000000001\""),
+        ("sync(", "/changes>"),
+    ] {
+        assert!(lines.any(|line| line.contains(call) && line.contains(path)), "{call} {path}, in this order:\n{calls}");
+    }
+}
+
+fn a_full_store_keeps_what_it_has(rig: &Rig) {
+    let directory = rig.scratch.0.join("small");
+    fs::create_dir(&directory).unwrap();
+    if !mount("size=256k", &directory) {
+        return eprintln!("skipped the full store: mounting a file system needs root");
+    }
+    let _mounted = Mounted(directory.clone());
+    let before = rig.backup_json("small/b");
+    assert!(fs::write(directory.join("filler"), vec![1; 1 << 20]).is_err());
+    rig.pay_across(1..11);
+    let output = rig.cli(&["backup", "small/b", "--timeout", "30s"]);
+    assert!(output.status.code() == Some(3) && text(&output.stderr).contains("No space left"), "{output:?}");
+    assert_eq!(rig.backup_json("verify small/b")["hash"], before["hash"]);
+    fs::remove_file(directory.join("filler")).unwrap();
+    rig.says(0, "backup small/b");
+    assert_eq!(rig.backup_json("verify small/b")["transactions"], 10);
 }
 
 #[test]
@@ -120,6 +171,52 @@ fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     assert!(periods.len() > 1, "{verified}");
     assert_eq!(periods.last().unwrap()["to"], verified["cursor"]);
     rig.expect(0, "backup verify b", "--without-keys");
+
+    let from: ChangeCursor = periods.last().unwrap()["from"].as_str().unwrap().parse().unwrap();
+    let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
+    rig.expect(2, &format!("restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
+    rig.says(0, &format!("restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
+    a_restore_outlasts_its_own_death_and_that_of_a_leader(&rig);
+}
+
+fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
+    old.pay_across(1..101);
+    old.says(0, "backup b");
+    old.scratch.file("shape.toml", &configuration(4, &[&[1, 2, 3], &[4]]));
+    let words = ["--config", "shape.toml", "restore", "b", "--without-keys", "--prepare", "new.toml"];
+    let output = crate::rig::command(&old.scratch.0, &words).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut new = Rig::start("backup-restored", &fs::read_to_string(old.scratch.0.join("new.toml")).unwrap());
+
+    // Without g2, no run can finish.
+    new.cluster.kill(NodeId(4)).unwrap();
+    let (leader, line) = (new.leader(1), format!("restore {} --without-keys --timeout 30s", old.scratch.path("b")));
+    let applied = || match new.ask(leader, 1, OperatorCall::Shards(NoArguments {})) {
+        OperatorAnswer::Shards(page) => page.applied,
+        other => panic!("{other:?}"),
+    };
+    let begin = || {
+        let (before, run) = (applied(), Running(new.spawn(&line)));
+        until("the restore has reached g1", || applied() > before);
+        run
+    };
+    drop(begin());
+    let mut run = begin();
+    new.cluster.kill(leader).unwrap();
+    new.await_leader(GroupId(1), Some(leader));
+    new.start_all();
+    let mut said = String::new();
+    run.0.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    assert!(run.0.wait().unwrap().success(), "{said}");
+
+    for line in ["balance 1", "balance 1100"] {
+        assert_eq!(new.says(0, line), old.says(0, line));
+    }
+    assert_ne!(
+        text(&new.cli(&["get", "b", "--timeout", "30s"]).stdout),
+        text(&old.cli(&["get", "b", "--timeout", "30s"]).stdout)
+    );
+    new.says(0, "audit");
 }
 
 #[test]

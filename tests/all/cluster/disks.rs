@@ -127,9 +127,9 @@ fn a_loss_that_includes_a_move_cannot_be_accepted() {
 }
 
 /// A file system in memory, which is unmounted when this is dropped.
-struct Mounted(PathBuf);
+pub(super) struct Mounted(pub(super) PathBuf);
 
-fn mount(options: &str, path: &Path) -> bool {
+pub(super) fn mount(options: &str, path: &Path) -> bool {
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "none"]).arg(path).output();
     mounted.is_ok_and(|output| output.status.success())
 }

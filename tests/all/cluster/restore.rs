@@ -47,6 +47,38 @@ fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
     send(ShardId(0), MoveMessage::End(restore.end(ShardId(0))));
 }
 
+/// The last transaction of the backup has the name `late`.
+fn every_option_finds_its_cut(old: &Rig, url: &str) {
+    let said = old.says(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
+    let all = super::shell::objects(&said);
+    let [.., previous, late] = &all[..] else { panic!("{said}") };
+    let [before, after, date, id] =
+        [&previous["cursor"], &late["cursor"], &late["date"], &late["id"]].map(|it| it.as_str().unwrap());
+    for (options, dropped) in [
+        (format!("--at {date}"), 1),
+        (format!("--before {id}"), 1),
+        (format!("--cursor {before}"), 1),
+        (format!("--cursor {after}"), 0),
+    ] {
+        let said = old.says(0, &format!("restore {url} {options} --prepare cut.toml --output json"));
+        let report = super::shell::objects(said.lines().next().unwrap()).remove(0);
+        assert_eq!(
+            report["transactions"].to_string().trim_matches('"'),
+            (all.len() - dropped).to_string(),
+            "{options}"
+        );
+        std::fs::remove_file(old.scratch.0.join("cut.toml")).unwrap();
+    }
+    let beyond = ChangeCursor::before(old.client.cluster(), Timestamp(u64::MAX));
+    for (options, part) in [
+        ("--at 2200-01-01".to_owned(), "ends before this date"),
+        (format!("--cursor {beyond}"), "ends before this cursor"),
+        (format!("--cursor {:032x}-{:016x}", 1, 1), "another cluster"),
+    ] {
+        old.expect(2, &format!("restore {url} {options} --prepare cut.toml"), part);
+    }
+}
+
 #[test]
 fn b15_b16_three_groups_are_restored_into_two() {
     let three = configuration(3, &[&[1], &[2], &[3]]).replace("199999, group = \"g1\"", "199999, group = \"g3\"");
@@ -70,6 +102,7 @@ fn b15_b16_three_groups_are_restored_into_two() {
     old.expect(2, &format!("restore {url}"), "not created for a restore");
     old.expect(2, &format!("restore {url} --at 2001-01-01"), "no change before this date");
     old.expect(2, &format!("restore {url} --before never"), "no transaction `never`");
+    every_option_finds_its_cut(&old, &url);
     std::fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
     let words = ["--config", &shape, "restore", &url, "--before", "late", "--prepare", &prepared];
     let output = crate::rig::command(&old.scratch.0, &words).output().unwrap();

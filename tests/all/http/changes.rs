@@ -1,11 +1,11 @@
 //! `GET /v1/changes`. The hazards are those of the change stream.
 
-use drachma_client::{ChangeCursor, ClusterId};
+use drachma_client::{ChangeCursor, ClusterId, Timestamp};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, leg, one};
 use super::{checks, run, start_with};
-use crate::rig::Rig;
+use crate::rig::{Rig, configuration, until};
 
 #[test]
 fn the_change_stream_is_read_in_pages() {
@@ -20,8 +20,32 @@ fn the_change_stream_is_read_in_pages() {
             b26_a_tenant_sees_nothing_of_the_others,
             a_wrong_cursor_or_filter_is_refused,
             b9_dropped_changes_of_keys_are_reported,
+            b10_the_polls_of_one_token_take_only_its_share,
         ],
     );
+}
+
+#[test]
+fn b15_a_cursor_beyond_the_restored_cut_is_refused() {
+    let [cut, beyond] = [10, 11].map(|timestamp| ChangeCursor::before(ClusterId(7), Timestamp(timestamp)));
+    let restore = format!("[restore]\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");
+    let rig = Rig::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
+    let resumed = ChangeCursor { cluster: rig.client.cluster(), ..cut };
+    Api::new(&rig).get(&format!("/v1/changes?from={beyond}")).fails(409, "cursor_diverged").says(&resumed.to_string());
+}
+
+fn b10_the_polls_of_one_token_take_only_its_share(rig: &Rig, api: &Api) {
+    let [greedy] = rig.tokens(["greedy --role reader"]).map(|token| api.as_user(&token));
+    let path = format!("/v1/changes?from={}&limit=10000", now(&greedy));
+    // Each waits, and is charged 25 MiB of the token's 128 MiB.
+    let polls = [(); 6].map(|()| greedy.send("GET", &path, ""));
+    polls.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let answered = || polls.iter().find(|stream| stream.peek(&mut [0]).is_ok());
+    until("a poll is refused", || answered().is_some());
+    let refused = answered().unwrap();
+    refused.set_nonblocking(false).unwrap();
+    Reply::read(refused).fails(429, "overloaded");
+    get(api, "from=now&limit=10000").is(200);
 }
 
 /// A request that is no long poll.

@@ -160,6 +160,34 @@ fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row
 }
 
 #[test]
+fn b19_rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
+    let (expected, mut cluster) = (all_rows(&mut story()), story());
+    for world in &mut cluster {
+        world.ledger = reloaded(world);
+    }
+    let all = all_rows(&mut cluster);
+    assert_eq!(all, expected);
+    assert!(
+        all.iter().all(|row| row.at.timestamp > Timestamp(0) && row.at.date >= Date(20) && row.txn != TxnId::default())
+    );
+    assert!(Changed::KINDS.iter().all(|(kind, _)| all.iter().any(|row| row.what.kind() == *kind)));
+}
+
+#[test]
+fn b21_no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
+    let mut cluster = story();
+    let legs = [move_money(19, 6, 7, 1), move_money(21, 8, 9, 1)];
+    cluster[0].committed(&of(20, &legs.map(Operation::Transfer)));
+    let all = all_rows(&mut cluster);
+    let is_outcome = |row: &Change, leg| matches!(&row.what, Changed::Outcome(it) if it.id == TxnId::from(leg));
+    let outcomes = legs.each_ref().map(|leg| all.iter().find(|row| is_outcome(row, leg)).expect("it has its own id"));
+    let posting = all.iter().find(|row| row.what.sided().is_some_and(|(it, _)| it.id == legs[0].id)).unwrap();
+    for cursor in all.iter().map(|row| ChangeCursor::after(ClusterId(1), row)) {
+        assert_eq!(outcomes.map(|row| cursor.has_passed(row)), [cursor.has_passed(posting); 2]);
+    }
+}
+
+#[test]
 fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
     let mut cluster = story();
     let kinds = |rows: Vec<Change>| Vec::from_iter(rows.iter().map(|row| row.what.kind()));

@@ -283,6 +283,25 @@ mod tests {
     }
 
     #[test]
+    fn b5_a_leaders_clock_is_no_mark() {
+        let mut ledger = Ledger::new(1, &genesis());
+        let (mark, bookmark) = (ledger.timeline().mark(), ledger.timeline().now().bookmark);
+        // A deposed leader's clock runs on, while its successor writes below it.
+        let (today, cut) = (Date(9_000_000), mark.timestamp.next());
+        for question in [
+            CutQuestion::Sums(SumsQuestion { ledger: 1, cut, bookmark: bookmark.clone() }),
+            CutQuestion::Check(CheckQuestion { cut, bookmark }),
+            CutQuestion::Reach(Moment { timestamp: cut, ..mark }),
+            CutQuestion::Reach(Moment { date: today, ..mark }),
+        ] {
+            let call = CutCall { question, deadline: Span(1_000) };
+            let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
+            let step = Waiting { ticket, since: Time(0) }.examine(&mut ledger, Timestamp(0), true, Time(0));
+            assert!(matches!(step, Step::Wait(entry) if entry != Moment::default()), "only an entry moves the mark");
+        }
+    }
+
+    #[test]
     fn a_reader_advances_timestamps_only_a_little_beyond_the_date() {
         let limit = Timestamp::from(Date(0) + ADVANCE_LIMIT).0;
         assert_eq!([1, limit, limit + 1].map(|cut| ask(&["a"], cut).1), [false, true, false]);
