@@ -403,7 +403,7 @@ fn capacity(source: &Source<'_>, raw: &raw::Limits) -> Result<Capacity, Settings
 }
 
 fn accounts(source: &Source<'_>, raw: &raw::DataSet) -> Result<u64, SettingsError> {
-    source.number("accounts", &raw.accounts, 0, 0..=StreamOrigin::ACCOUNTS_LIMIT as _).map(|number| number as u64)
+    source.number("accounts", &raw.accounts, 0, 0..=StreamOrigin::ACCOUNTS_LIMIT.into()).map(|number| number as u64)
 }
 
 fn initial_balance(source: &Source<'_>, raw: &raw::DataSet, accounts: u64) -> Result<u128, SettingsError> {

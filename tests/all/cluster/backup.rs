@@ -212,10 +212,7 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
     for line in ["balance 1", "balance 1100"] {
         assert_eq!(new.says(0, line), old.says(0, line));
     }
-    assert_ne!(
-        text(&new.cli(&["get", "b", "--timeout", "30s"]).stdout),
-        text(&old.cli(&["get", "b", "--timeout", "30s"]).stdout)
-    );
+    new.expect(1, "get b", "does not exist");
     new.says(0, "audit");
 }
 

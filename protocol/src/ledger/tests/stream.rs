@@ -179,7 +179,8 @@ fn b21_no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers()
     let legs = [move_money(19, 6, 7, 1), move_money(21, 8, 9, 1)];
     cluster[0].committed(&of(20, &legs.map(Operation::Transfer)));
     let all = all_rows(&mut cluster);
-    let is_outcome = |row: &Change, leg| matches!(&row.what, Changed::Outcome(it) if it.id == TxnId::from(leg));
+    let is_outcome =
+        |row: &Change, leg: &Transfer| matches!(&row.what, Changed::Outcome(it) if it.id == TxnId::from(leg));
     let outcomes = legs.each_ref().map(|leg| all.iter().find(|row| is_outcome(row, leg)).expect("it has its own id"));
     let posting = all.iter().find(|row| row.what.sided().is_some_and(|(it, _)| it.id == legs[0].id)).unwrap();
     for cursor in all.iter().map(|row| ChangeCursor::after(ClusterId(1), row)) {
