@@ -3,6 +3,7 @@
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_protocol::stream::chain`].
 
 mod error;
+mod fork;
 mod read;
 mod store;
 #[cfg(test)]
@@ -10,7 +11,7 @@ mod tests;
 mod verify;
 mod write;
 
-pub use error::Error;
+pub use error::{Error, moment};
 pub use read::{Backup, Windows};
 pub use store::Activity;
 pub use verify::Verified;

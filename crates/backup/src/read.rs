@@ -14,6 +14,15 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::store::{Activity, Store};
 
+/// An estimate of the memory for an account in the books.
+const ACCOUNT_BYTES: u64 = 256;
+
+/// The size of the machine's memory, if the system tells it.
+pub(crate) fn machine_memory() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
 /// A place in the chain, after an object.
 #[derive(Clone)]
 pub(crate) struct After {
@@ -48,8 +57,8 @@ impl Backup {
     /// The backup with these bytes of its founding, and nothing after it.
     pub(crate) fn found(mut store: Store, bytes: &Bytes) -> Result<Backup, Error> {
         let founding: BackupFounding = store.unseal(0, bytes)?;
-        if founding.origin.layout.check().is_err() {
-            return Err(store.flawed(0, Flaw::Invalid("its layout of shards is impossible")));
+        if !founding.origin.is_possible() {
+            return Err(store.flawed(0, Flaw::Invalid("its shards or opening accounts are impossible")));
         }
         let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY };
         store.be_patient();
@@ -111,6 +120,23 @@ impl Backup {
         Ok(After { number, hash, tip: link.tip })
     }
 
+    /// The place before the object that covers a timestamp, by binary search.
+    pub(crate) async fn before(&self, timestamp: Timestamp) -> Result<After, Error> {
+        let (mut before, mut beyond) = (self.first.clone(), self.last.number);
+        while beyond - before.number > 1 {
+            let middle = self.after(before.number.midpoint(beyond)).await?;
+            if middle.tip.end <= timestamp { before = middle } else { beyond = middle.number }
+        }
+        Ok(before)
+    }
+
+    /// Checks that the opening accounts fit into this many bytes. A founding of a few bytes can name a billion.
+    pub(crate) fn fits(&self, memory: Option<u64>) -> Result<(), Error> {
+        let accounts = self.origin().accounts;
+        let is_too_large = memory.is_some_and(|memory| accounts > memory / ACCOUNT_BYTES);
+        if is_too_large { Err(Error::TooLarge(accounts)) } else { Ok(()) }
+    }
+
     pub(crate) fn parts(&self, after: After) -> Parts<'_> {
         Parts { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
     }
@@ -134,6 +160,7 @@ impl Backup {
         if cut > self.end() {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
+        self.fits(machine_memory())?;
         let (mut books, mut parts, mut has_keys) = (Books::new(self.origin()), self.parts(self.first.clone()), true);
         // Keys and checks at the very cut follow its last changes.
         while parts.tip.end <= cut {
@@ -228,13 +255,7 @@ impl Windows<'_> {
     pub async fn next(&mut self) -> Result<Option<Window>, Error> {
         let backup = self.parts.backup;
         if !self.has_begun {
-            // A binary search for the last object that ends at or before `since`.
-            let (mut before, mut beyond) = (backup.first.clone(), backup.last.number);
-            while beyond - before.number > 1 {
-                let middle = backup.after(before.number.midpoint(beyond)).await?;
-                if middle.tip.end <= self.since { before = middle } else { beyond = middle.number }
-            }
-            (self.parts, self.has_begun) = (backup.parts(before), true);
+            (self.parts, self.has_begun) = (backup.parts(backup.before(self.since).await?), true);
         }
         while let Some(part) = self.parts.next().await? {
             if let Part::Changes(Stretch { until, trimmed, mut rows, .. }) = part
