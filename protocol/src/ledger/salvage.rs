@@ -21,9 +21,9 @@ use crate::wire::codec::{Decode, Encode, wire_struct};
 
 /// A replica's state at one point of its log, without its rows, keys and accounts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Stage {
+pub(crate) struct Stage {
     /// See [`Timeline::mark`](super::Timeline::mark).
-    pub mark: Moment,
+    pub(crate) mark: Moment,
     /// Its next moment, which is above all its rows and votes.
     pub(crate) next: Moment,
     pub(crate) members: Option<Members>,

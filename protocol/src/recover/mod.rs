@@ -27,8 +27,6 @@ mod keys;
 mod mend;
 mod merge;
 mod plan;
-#[cfg(test)]
-mod tests;
 
 pub use collect::{BackupCollector, Block, Collector, Contents, ReplicaLog, Salvage, Step};
 pub use merge::{Finding, Merge, MergeError, Merged, Repair};

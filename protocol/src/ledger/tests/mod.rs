@@ -21,6 +21,7 @@ mod pass;
 mod phases;
 mod random;
 mod recorded;
+mod recover;
 mod reserved;
 mod restore;
 mod rights;

@@ -1,0 +1,307 @@
+//! Tests the recovery from a lost majority: real collectors on the logs of two groups, and their merge.
+
+use std::collections::BTreeMap;
+
+use super::account_moves::move_accounts;
+use super::bundles::{bundle, id};
+use super::keys::{Over, key_of, of, pair, pay, put};
+use super::moving::{S0, move_shard};
+use super::names::{name_in, named};
+use super::phases::{pend, post};
+use super::*;
+use crate::ids::{ClusterId, Incarnation, NodeId, ShardId};
+use crate::message::changes::StreamOrigin;
+use crate::message::command::Forget;
+use crate::model::{Change, Changed, Flags, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value};
+use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
+use crate::stream::chain::{Part, Tip};
+use crate::stream::{Books, Verifier};
+use crate::wire::codec::{Nothing, from_slice};
+
+type Disk = (Salvage, Vec<Block>);
+
+const SUSPENSE: AccountId = AccountId(110);
+
+/// The first `count` of a group's three replicas. Each has `length` entries, of which it knows `chosen` to be chosen.
+fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Option<recover::Step>) -> Vec<Disk> {
+    let (group, incarnation) = (world.ledger.shards.group(), |number| Incarnation::new(u128::from(number) << 8, false));
+    let member = |it: u16| Member { replica: ReplicaId(it.into()), node: NodeId(it), incarnation: incarnation(it) };
+    let (accepted, genesis) = (attempt(1).ballot, genesis(group, Limits::default()));
+    let start =
+        LeaderStart { ballot: accepted, members: Some((1..=3).map(member).collect()), capacity: Capacity::default() };
+    let first =
+        to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) });
+    let (chosen, mut blocks) = (Slot(chosen as u64), Vec::new());
+    let mut collector = Collector::new(Ledger::new(3, &genesis), chosen, stop);
+    for entry in [&first].into_iter().chain(&world.log[1..length]) {
+        if collector.wants().is_some() {
+            collector.apply(entry.clone().into());
+        }
+    }
+    let contents = collector.finish(|block| from_slice(&to_vec(block)).map(|block| blocks.push(block))).unwrap();
+    let origin = StreamOrigin { layout: genesis.map.layout, accounts: 20, initial_balance: 10, ancestors: Vec::new() };
+    let disk = |number| {
+        let (node, incarnation, length) = (NodeId(number), incarnation(number), Slot(length as u64));
+        let replica = Some(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated: false });
+        let salvage =
+            Salvage { cluster: ClusterId(7), origin: origin.clone(), replica, contents: Some(contents.clone()) };
+        (from_slice(&to_vec(&salvage)).unwrap(), blocks.clone())
+    };
+    (1..=count).map(disk).collect()
+}
+
+/// A majority, which does not know yet that any entry but the first is chosen.
+fn healthy(world: &World) -> Vec<Disk> {
+    disks(world, 2, (1, world.log.len()), None)
+}
+
+/// One replica, which has only the first entries.
+fn survivor(world: &World, length: usize) -> Vec<Disk> {
+    disks(world, 1, (length, length), None)
+}
+
+struct Recovered {
+    plan: Plan,
+    books: Books,
+    rows: Vec<Change>,
+    findings: Vec<Finding>,
+}
+
+/// Merges, and verifies the result like a backup.
+fn merge_with(disks: [Vec<Disk>; 2], suspense: Option<AccountId>) -> Result<Recovered, MergeError> {
+    let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().flatten().unzip();
+    let merge = Merge::new(&salvages, BTreeMap::from_iter(suspense.map(|it| (1, it))))?;
+    let (origin, mut tip, mut ids) = (merge.origin(), Tip::EMPTY, Vec::new());
+    let mut verifier = Verifier::new(&origin);
+    let mut all = Recovered { plan: merge.plan().clone(), books: Books::new(&origin), rows: vec![], findings: vec![] };
+    let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
+    merge.run(read, |merged| {
+        match merged {
+            Merged::Finding(finding) => all.findings.push(finding),
+            Merged::Part(part) => {
+                tip.pass(&part, 3).unwrap();
+                verifier.apply(&part, &tip, &mut ids).unwrap();
+                if let Part::Changes(stretch) = &part {
+                    stretch.transactions().for_each(|rows| all.books.apply(rows).unwrap());
+                    all.rows.extend(stretch.rows.iter().cloned());
+                }
+                part.settle(&tip, &mut all.books).unwrap();
+            }
+        }
+        Ok(())
+    })?;
+    ids.sort_unstable();
+    assert!(ids.windows(2).all(|pair| pair[0] != pair[1]), "an id has two outcomes");
+    assert!(tip.has_keys_at(tip.end) && verifier.sums().is_ok());
+    Ok(all)
+}
+
+fn merge(disks: [Vec<Disk>; 2]) -> Recovered {
+    merge_with(disks, Some(SUSPENSE)).unwrap()
+}
+
+impl Recovered {
+    fn balances<const N: usize>(&self, accounts: [u128; N]) -> [i128; N] {
+        let accounts = accounts.map(|id| self.books.account(AccountId(id)).expect("it exists"));
+        accounts.map(|it| it.credits_posted as i128 - it.debits_posted as i128)
+    }
+
+    fn value(&self, key: &Key) -> Option<&str> {
+        self.books.keys.get(key).map(|value| str::from_utf8(value.as_bytes()).unwrap())
+    }
+
+    fn kinds(&self) -> Vec<&'static str> {
+        self.findings.iter().map(|it| it.what.kind()).collect()
+    }
+
+    fn record(&self) -> Record {
+        let record = |row: &Change| if let Changed::Outcome(it) = &row.what { it.decoded() } else { None };
+        self.rows.iter().find_map(record).expect("there is a name")
+    }
+}
+
+/// Commits a transaction without replies at its home, and returns the command that would resolve it in the other group.
+fn commit(home: &mut World, other: &mut World, transaction: Transaction) -> Command {
+    let (replies, counter) = (vec![Reply::Done(Nothing {}); transaction.operations.len()], home.log.len() as u64);
+    let over = Over::new(transaction, counter);
+    assert_eq!([votes(&home.one(over.begin())), votes(&other.one(over.prepare()))], [[VoteKind::Yes]; 2]);
+    let (txn, attempt, verdict) = (over.txn, attempt_at(home.ledger.shards.group(), counter), Verdict::Commit);
+    let outputs =
+        home.one(Command::Decide(Decide { txn, attempt, verdict, at: other.ledger.timeline().next(), replies }));
+    let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() })
+}
+
+fn commit_both(home: &mut World, other: &mut World, transaction: Transaction) {
+    let resolve = commit(home, other, transaction);
+    other.one(resolve);
+}
+
+#[test]
+fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decision() {
+    let (mut g1, mut g2) = pair();
+    let (own, other) = (key_of(G1, 0), key_of(G2, 0));
+    commit_both(&mut g1, &mut g2, of(1, &[pay(1, 11, 4), pay(2, 3, 1), put(&own, "a"), put(&other, "b")]));
+    let undecided = Over::new(of(2, &[pay(4, 12, 1)]), 9);
+    g1.one(undecided.begin());
+    g2.one(undecided.prepare());
+
+    let after = merge([survivor(&g1, 2), healthy(&g2)]);
+    assert_eq!(after.balances([1, 11, 2, 3, 4, 12]), [6, 14, 9, 11, 10, 10]);
+    assert_eq!((after.value(&own), after.value(&other)), (Some("a"), Some("b")));
+    assert_eq!(after.kinds(), ["completed", "aborted"]);
+    assert_eq!((after.plan.damaged, after.plan.missing), (vec![ShardId(0), ShardId(2)], vec![]));
+    assert!(after.plan.exact_until.is_some_and(|mark| mark.timestamp <= after.rows[0].at.timestamp));
+
+    let after = merge([survivor(&g1, 1), healthy(&g2)]);
+    assert_eq!(after.balances([1, 11, 2, 3]), [6, 14, 10, 10], "the survivor has never seen its private part");
+    assert_eq!(merge([vec![], healthy(&g2)]).plan.missing, [ShardId(0), ShardId(2)]);
+}
+
+#[test]
+fn b25_bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
+    let (mut g1, mut g2) = pair();
+    let all = [move_money(1, 1, 11, 4), move_money(2, 2, 12, 11)];
+    g1.one(bundle(id(1, 1), &all));
+    g2.one(bundle(id(1, 1), &all));
+    g1.one(bundle(id(1, 2), &[move_money(3, 3, 13, 1)]));
+    let after = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!((after.plan.exact_until, after.balances([1, 11, 2, 12, 3])), (None, [6, 14, 10, 10, 10]));
+    let ends = [Outcome::Committed, Outcome::Rejected(Reason::ExceedsCredits)].map(Repair::BundleEnded);
+    assert!(after.findings.iter().map(|it| &it.what).eq(ends.iter().chain([&Repair::Aborted])), "{:?}", after.findings);
+
+    let (mut g1, mut g2) = pair();
+    let (at_home, away) = (name_in(G2, "shop", 0), name_in(G1, "shop", 0));
+    let transaction = named(&at_home, &[], &[pay(1, 2, 3), Operation::Close(AccountId(3))]);
+    let (txn, attempt) = (transaction.txn(&names::map()), attempt_at(G2, 1));
+    commit_both(&mut g2, &mut g1, transaction);
+    g2.one(Command::Forget(Forget { ended: vec![(txn, attempt)], bundles: vec![] }));
+    let after = merge([survivor(&g1, 1), healthy(&g2)]);
+    assert_eq!((after.balances([1, 2]), after.kinds()), ([7, 13], vec!["completed"]));
+    assert!(after.books.account(AccountId(3)).unwrap().flags.has(Flags::CLOSED));
+
+    let (mut g1, mut g2) = pair();
+    commit_both(&mut g1, &mut g2, named(&away, &[], &[pay(1, 11, 3)]));
+    assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).record().name, away, "the survivor has prepared it");
+    let after = merge([survivor(&g1, 1), healthy(&g2)]);
+    assert_eq!(after.kinds(), ["completed", "record_rebuilt"]);
+    assert!(after.record().name.as_str().starts_with("incomplete:") && after.record().operations.len() == 1);
+}
+
+#[test]
+fn b18_an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does() {
+    let (mut g1, g2) = pair();
+    g1.run([1, 2, 3].map(|number| transfers(&[move_money(number, number, 9, 1)])));
+    g1.transfer(move_money(4, 4, 9, 1));
+    let with_stop = |done| merge([disks(&g1, 3, (3, 3), Some(recover::Step { slot: Slot(1), done })), healthy(&g2)]);
+    let stopped = (0..).map(with_stop).take_while(|after| after.plan.groups[0].stopped.is_some());
+    let mut paid = Vec::from_iter(stopped.map(|after| after.balances([1, 2, 3, 4])));
+    paid.dedup();
+    assert_eq!(paid, [[10, 10, 10, 10], [9, 10, 10, 10], [9, 9, 10, 10], [9, 9, 9, 10]]);
+}
+
+#[test]
+fn what_a_completed_transaction_lacks_is_recreated_or_posted_from_suspense() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&of(1, &[Operation::Close(AccountId(5))]));
+    g1.create(&[NewAccount::new(AccountId(101), 1)]);
+    g1.committed(&of(2, &[pay(2, 1, 10), pay(3, 101, 5), Operation::Open(AccountId(5))]));
+    commit_both(&mut g1, &mut g2, of(3, &[pay(1, 11, 17), pay(101, 11, 2), pay(5, 11, 1)]));
+    let lost = || [survivor(&g1, 2), healthy(&g2)];
+    let after = merge(lost());
+    assert_eq!(after.balances([1, 2, 5, 11, 101, 110]), [0, 10, 9, 30, -2, -7]);
+    assert_eq!(after.kinds(), ["completed", "account_reopened", "suspense", "account_recreated"]);
+    assert_eq!(merge_with(lost(), None).err(), Some(MergeError::NoSuspense(vec![(1, 7)])));
+    for unfit in [9, 500] {
+        assert!(matches!(merge_with(lost(), Some(AccountId(unfit))), Err(MergeError::Suspense(..))), "{unfit}");
+    }
+}
+
+#[test]
+fn rows_that_have_moved_with_an_account_give_their_transaction_an_outcome_and_its_hold_a_beginning() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&of(1, &[pay(1, 2, 3)]));
+    g1.committed(&pend(2, 3, 2, 4, None));
+    g1.committed(&post(3, (2, 3, 2), Some(1)));
+    move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
+    let after = merge([survivor(&g1, 1), healthy(&g2)]);
+    assert_eq!((after.balances([1, 2, 3]), after.books.holds().count()), ([7, 14, 9], 0));
+    let outcome = |row: &Change| if let Changed::Outcome(it) = &row.what { Some(it.id.id.0) } else { None };
+    assert_eq!(Vec::from_iter(after.rows.iter().filter_map(outcome)), [1, 2, 3]);
+}
+
+#[test]
+fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
+    let (mut g1, mut g2) = pair();
+    let key = key_of(G1, 0);
+    g1.committed(&of(1, &[pay(2, 3, 1), put(&key, "adopted")]));
+    // A deposed leader goes on alone, and its successor uses the id for a transfer to g2.
+    let mut deposed = g1.clone();
+    deposed.committed(&of(2, &[pay(1, 2, 5), put(&key, "dropped")]));
+    deposed.transfer(move_money(3, 4, 5, 1));
+    g1.time = 50;
+    commit_both(&mut g1, &mut g2, of(2, &[pay(1, 11, 2)]));
+    let after = merge([disks(&deposed, 1, (1, 4), None), healthy(&g2)]);
+    assert_eq!(after.kinds(), ["adopted", "dropped", "dropped", "completed"]);
+    assert_eq!((after.balances([1, 2, 3, 4, 11]), after.value(&key)), ([8, 9, 11, 10, 12], Some("adopted")));
+
+    let (mut g1, mut g2) = pair();
+    commit(&mut g1, &mut g2, of(1, &[pay(1, 2, 1), put(&key_of(G2, 0), "x")]));
+    let decided = || disks(&g1, 1, (2, 3), None);
+    let after = merge([decided(), healthy(&g2)]);
+    assert_eq!((after.kinds(), after.value(&key_of(G2, 0))), (vec!["adopted"], Some("x")));
+    let after = merge([decided(), healthy(&pair().1)]);
+    assert_eq!((after.kinds(), after.balances([1])), (vec!["dropped", "aborted"], [10]), "g2 has not prepared it");
+}
+
+#[test]
+fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
+    let (mut g1, mut g2) = pair();
+    let map = names::map();
+    let key = (0..).map(|number| key_of(G1, number)).find(|key| map.shard_of_key(key) == S0).unwrap();
+    g1.committed(&of(1, &[put(&key, "old")]));
+    g1.committed(&of(2, &[put(&key, "new")]));
+    move_shard(S0, &mut g1, &mut g2);
+    assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).value(&key), Some("new"));
+    let copied = g2.log.len() - 1;
+    assert_eq!(merge([survivor(&g1, 2), survivor(&g2, copied)]).value(&key), Some("new"), "from the complete copy");
+    assert_eq!(merge([survivor(&g1, 2), survivor(&g2, 1)]).value(&key), Some("old"));
+
+    let (mut g1, mut g2) = pair();
+    let (left, right) = (key_of(G1, 0), key_of(G2, 0));
+    g1.committed(&of(1, &[put(&left, "l")]));
+    g2.committed(&of(2, &[put(&right, "r")]));
+    let over = Over::new(of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
+    g1.one(over.begin());
+    g2.one(over.prepare());
+    let value = |text: &'static str| Value::new(text);
+    let swapped = Reply::Swapped(Swapped { left: value("l"), right: value("r") });
+    let (txn, at) = (over.txn, g2.ledger.timeline().next());
+    g1.one(Command::Decide(Decide { txn, attempt: attempt(1), verdict: Verdict::Commit, at, replies: vec![swapped] }));
+    let after = merge([healthy(&g1), survivor(&g2, 3)]);
+    assert_eq!((after.value(&left), after.value(&right)), (Some("r"), Some("l")));
+    g1.one(Command::Forget(Forget { ended: vec![(txn, attempt(1))], bundles: vec![] }));
+    let after = merge([healthy(&g1), survivor(&g2, 3)]);
+    assert_eq!((after.kinds(), after.value(&right)), (vec!["completed", "key_lost"], Some("r")));
+}
+
+#[test]
+fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
+    let (mut g1, g2) = pair();
+    g1.transfer(move_money(1, 1, 2, 1));
+    let is_healthy = |change: &dyn Fn(&mut Salvage, &mut ReplicaLog)| {
+        let mut disks = healthy(&g1);
+        let (other, _) = &mut disks[1];
+        let mut log = other.replica.unwrap();
+        change(other, &mut log);
+        other.replica = Some(log);
+        merge([disks, healthy(&g2)]).plan.groups[0].is_healthy
+    };
+    assert!(is_healthy(&|witness, _| witness.contents = None));
+    assert!(!is_healthy(&|witness, log| (witness.contents, log.length) = (None, Slot(3))), "it has more entries");
+    assert!(!is_healthy(&|_, log| log.maybe_truncated = true));
+    assert!(!is_healthy(&|_, log| log.incarnation = Incarnation::new(99 << 8, false)), "it was never admitted");
+    let mut foreign = healthy(&g2);
+    foreign[0].0.cluster = ClusterId(8);
+    assert_eq!(merge_with([healthy(&g1), foreign], None).err(), Some(MergeError::Clusters(ClusterId(7), ClusterId(8))));
+}
