@@ -94,7 +94,7 @@ impl Client {
             groups.get(random() as usize % groups.len().max(1)).copied().unwrap_or(GroupId::NONE)
         };
         match insist(&self.inner, group, &ChangesCall::Origin(Nothing {}), self.until(deadline)).await? {
-            ChangesAnswer::Origin(origin) if origin.layout.check().is_ok() => Ok(origin),
+            ChangesAnswer::Origin(origin) if origin.is_possible() => Ok(origin),
             _ => Err(StreamError::Protocol.into()),
         }
     }
@@ -149,6 +149,14 @@ impl Changes {
     #[must_use]
     pub fn window_bytes(mut self, bytes: usize) -> Changes {
         self.reader.set_window_bytes(bytes);
+        self.opening.set_window_bytes(bytes);
+        self
+    }
+
+    /// Fails with `Denied` as soon as the user may not read everything, instead of leaving out rows.
+    #[must_use]
+    pub fn with_all_rights(mut self) -> Changes {
+        self.reader.require_all_rights();
         self
     }
 

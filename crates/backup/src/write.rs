@@ -14,12 +14,13 @@ use drachma_protocol::model::Change;
 use drachma_protocol::stream::chain::{BackupFounding, KeyState, Link, Part, Tip, hash_of};
 use drachma_protocol::time::{Date, Timestamp};
 
+use crate::fork::is_kept;
 use crate::read::After;
 use crate::store::{PAUSE, Store, random};
 use crate::{Backup, Error};
 
 /// The size of a window's rows in memory, in bytes.
-const WINDOW_BYTES: usize = 4 << 20;
+pub(crate) const WINDOW_BYTES: usize = 4 << 20;
 /// The size at which an object is stored, in bytes.
 const OBJECT_BYTES: usize = 8 << 20;
 /// How long changes wait for their object.
@@ -29,21 +30,26 @@ const CHECK_PERIOD: Duration = Duration::from_secs(3600);
 /// The timeout of a check, which reads all accounts and keys.
 const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// The timeout of other requests. They are repeated after it.
-const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
+pub(crate) const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
 /// How often the leaders are asked how far they are.
 const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 /// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
 const BREAK: Duration = Duration::from_millis(200);
+/// After this long without a window, the cluster may have been restarted on older disks.
+const OUTAGE: Duration = Duration::from_millis(500);
+/// A run checks this many earlier objects, or this many bytes of them.
+const SAMPLE_OBJECTS: usize = 32;
+const SAMPLE_BYTES: usize = 32 << 20;
 /// A run gives up the keys after this number of scans.
 const SCANS: u32 = 10;
-/// Only a reader of everything may ask this. The stream of another user would silently lack rows.
+/// Only a reader of everything may ask this. Another user's origin would silently lack the opening accounts.
 const PROBE: KeysQuestion = KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) };
 
 impl Backup {
     /// Opens the backup of a cluster for writing, and founds it if the location is empty.
     ///
     /// # Errors
-    /// If the user may not read everything; if the location has another cluster's backup, or an incomplete one; if the store
+    /// If the user may not read everything; if the location has another cluster's backup, or one with a missing or damaged object; if the store
     /// overwrites objects; those of [`Backup::open`].
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         client.shard_keys(PROBE, None).await?;
@@ -74,10 +80,23 @@ impl Backup {
                 backup.after(number).await?;
             }
         }
+        backup.sample(&numbers).await?;
         backup.up_to(numbers.last()).await
     }
 
-    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues for ever. It waits
+    /// Checks some objects, from a random one on. Reading all would make each run as long as a verification.
+    async fn sample(&self, numbers: &[u64]) -> Result<(), Error> {
+        let (start, mut bytes) = (usize::from_le_bytes(random()?) % numbers.len().max(1), 0);
+        for number in numbers[start..].iter().chain(&numbers[..start]).take(SAMPLE_OBJECTS) {
+            bytes += self.link(*number).await?.ok_or_else(|| Error::Missing(self.store.place(*number)))?.2;
+            if bytes >= SAMPLE_BYTES {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely. It waits
     /// while a group is down.
     ///
     /// # Errors
@@ -155,6 +174,8 @@ struct Run<'a> {
     /// The number of timeouts since the last window.
     timeouts: u32,
     scans: u32,
+    /// The timestamp of the last transaction, and when the last window came.
+    newest: (Option<Timestamp>, Instant),
 }
 
 impl<'a> Run<'a> {
@@ -168,14 +189,28 @@ impl<'a> Run<'a> {
         if goal <= tip.newest && tip.newest > Timestamp(0) {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
+        let newest = (backup.compare_end(client).await?, Instant::now());
         let changes = loop {
             let asked = client.changes(ChangeCursor::before(client.cluster(), tip.end), ChangeFilter::ALL, TIMEOUT);
             if let Some(changes) = backup.streamed(asked.await)? {
-                break changes.window_bytes(WINDOW_BYTES).across_gaps();
+                break changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights();
             }
         };
         let (draft, sighting) = (Draft::default(), (began, goal));
-        Ok(Run { backup, client, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
+        Ok(Run {
+            backup,
+            client,
+            changes,
+            follows,
+            tip,
+            draft,
+            goal,
+            first: None,
+            sighting,
+            timeouts: 0,
+            scans: 0,
+            newest,
+        })
     }
 
     async fn run(mut self) -> Result<Ending, Error> {
@@ -225,6 +260,11 @@ impl<'a> Run<'a> {
         self.timeouts = self.timeouts.saturating_add(1);
         let Some(window) = self.backup.streamed(self.changes.next(timeout).await)?.flatten() else { return Ok(false) };
         self.timeouts = 0;
+        if let Some(newest) = self.newest.0.filter(|_| self.newest.1.elapsed() >= OUTAGE) {
+            self.backup.confirm(self.client, newest).await?;
+        }
+        let last = window.rows.iter().rfind(|row| is_kept(row)).map(|row| row.at.timestamp);
+        self.newest = (last.or(self.newest.0), Instant::now());
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
@@ -301,10 +341,6 @@ impl<'a> Run<'a> {
         if self.draft.parts.is_empty() {
             return Ok(true);
         }
-        // Rights may have been narrowed since the run began, and an object with a hole would stay in the chain.
-        if let Err(ChangesError::Denied) = self.client.shard_keys(PROBE, TIMEOUT).await {
-            return Err(ChangesError::Denied.into());
-        }
         let Draft { mut parts, idle, changes, current_at, .. } = std::mem::take(&mut self.draft);
         let idle = idle.map(|it| it.pack()).transpose();
         parts.extend(idle.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?);
@@ -316,7 +352,7 @@ impl<'a> Run<'a> {
 
 impl Backup {
     /// The answer of the stream; `None` if the request must be repeated.
-    fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
+    pub(crate) fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
         self.store.wait_for(answer.as_ref().err().map(ToString::to_string));
         match answer {
             Err(ChangesError::Waiting(_)) => Ok(None),
