@@ -247,6 +247,8 @@ bugs! {
     LabelUnchecked = "label-unchecked", Safety:
         "An account whose number is derived from a name may be created in any ledger (hazard H20).";
     AnyOutcomeCommits = "any-outcome-commits", Safety: "A name that was rejected counts as committed in a condition.";
+    ReversalUnordered = "reversal-unordered", Safety:
+        "A reversal takes effect although its payment has no outcome yet (hazard B20).";
     RepeatRedated = "repeat-redated", Safety: "The repeat of a named transaction is told today's date.";
     BlameNotStored = "blame-not-stored", Safety: "The row of a rejection lacks its cause.";
     CancelWithoutRecord = "cancel-without-record", Safety: "A cancelled name gets no record.";
@@ -330,6 +332,20 @@ bugs! {
     DepartedRowsRead = "departed-rows-read", Safety: "The stream has the outcomes that a move has left behind.";
     TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing (hazard B9).";
     BookmarkSkips = "bookmark-skips", Safety: "A reader's bookmark passes rows that belong to a later window.";
+    OutcomesUnfiltered = "outcomes-unfiltered", Safety:
+        "The stream shows every reader all outcomes, because they have no ledger (hazard B26).";
+    NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format level above its own (hazard B27).";
+    // Backup and restore.
+    StaleScan = "stale-scan", Safety: "A replica returns a page of keys although its mark is below the backup's end.";
+    ScanKeepsOldKeys = "scan-keeps-old-keys", Safety: "A scan is added to the keys from before the gap (hazard B24).";
+    CutInGap = "cut-in-gap", Safety: "A cut counts as restorable although its keys are not known (hazard B24).";
+    OutcomesUnchecked = "outcomes-unchecked", Safety: "A check of a backup compares sums, but not outcomes (hazard B22).";
+    BalancesCopied = "balances-copied", Safety:
+        "Restored running balances begin with a copy of the totals after their transaction, and are not recomputed.";
+    ServedBeforeAllCopies = "served-before-all-copies", Safety:
+        "A restored shard serves as soon as its own copy is complete.";
+    OldCursorAccepted = "old-cursor-accepted", Safety:
+        "A restored cluster takes a cursor of the old one that is beyond its cut (hazard B15).";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }

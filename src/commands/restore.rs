@@ -9,13 +9,13 @@ use clap::Args;
 use drachma_admin::Admin;
 use drachma_backup::Backup;
 use drachma_formats::date;
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::ledger::Restore;
 use drachma_protocol::message::client::{Call, Request, Response, Why};
-use drachma_protocol::message::moves::{CopyProgress, CopyState, MoveMessage, Piece};
+use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
 use drachma_protocol::model::{Change, TxnName};
-use drachma_protocol::stream::{Books, ChangeCursor};
+use drachma_protocol::stream::{Books, ChangeCursor, Copies, Obstacle, ShardMessage};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
 
@@ -240,20 +240,14 @@ async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, co
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {
         restore.add(transaction, books);
-        sender.push(restore.pieces()).await
+        sender.push(&mut restore).await
     })
     .await?;
-    let mut sealed = Vec::new();
     for tables in restore.tables(&replayed.0) {
         restore.seal(tables).map_err(Failure::failed)?;
-        let pieces = restore.pieces();
-        sealed.extend(pieces.last().map(|last| Piece { rows: Default::default(), ..last.clone() }));
-        sender.push(pieces).await?;
+        sender.push(&mut restore).await?;
     }
-    sender.complete(sealed).await?;
-    // No shard serves before all copies are complete, so a restore that fails has shown nothing to any client.
-    let ends = sender.copies.keys().map(|shard| (*shard, MoveMessage::End(restore.end(*shard))));
-    sender.send(ends.collect()).await?;
+    sender.finish(&restore).await?;
     if context.format == output::Format::Table {
         output::remark(
             "The cluster is restored, and serves now. Audit it, and start a new backup in another location.",
@@ -268,19 +262,18 @@ struct Sender {
     timeout: Duration,
     owners: Vec<GroupId>,
     leaders: BTreeMap<GroupId, NodeId>,
-    /// The progress of the shards that do not serve yet.
-    copies: BTreeMap<ShardId, CopyProgress>,
-    queue: Vec<(ShardId, MoveMessage)>,
+    copies: Copies,
+    queue: Vec<ShardMessage>,
 }
 
 impl Sender {
     /// Offers every shard, and so learns what an earlier run has copied.
     async fn open(url: &str, context: &Context) -> Result<Sender, Failure> {
         let (timeout, owners) = (context.timeout.max(TIMEOUT), context.client.map().map.owners);
-        let offers = (0..owners.len() as u16).map(ShardId).map(|it| (it, MoveMessage::Offer(Restore::offer(it))));
+        let offers = Copies::offers(owners.len());
         let (leaders, copies, queue) = Default::default();
         let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue };
-        sender.send(offers.collect()).await?;
+        sender.send(offers).await?;
         if sender.copies.is_empty() {
             return Err(Failure::usage("this cluster is already restored, and a restore never replaces data")
                 .hint(how_to_prepare(url)));
@@ -289,16 +282,8 @@ impl Sender {
     }
 
     /// Queues the pieces that the cluster lacks, and sends them once they fill a wave.
-    async fn push(&mut self, pieces: Vec<Piece>) -> Result<(), Failure> {
-        for piece in pieces {
-            let shard = piece.stream.id.shard;
-            let Some(copy) = self.copies.get(&shard) else { continue };
-            if piece.number >= copy.pieces {
-                self.queue.push((shard, MoveMessage::Piece(piece)));
-            } else if piece.number + 1 == copy.pieces && piece.history != copy.history {
-                return Err(other_rows(shard));
-            }
-        }
+    async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
+        self.queue.extend(self.copies.lacking(restore).map_err(hindered)?);
         if self.queue.len() < WAVE {
             return Ok(());
         }
@@ -306,28 +291,18 @@ impl Sender {
         self.send(queue).await
     }
 
-    /// Sends the rest, and checks that every copy is complete. `sealed` has the last piece of each shard, without its rows.
-    async fn complete(&mut self, sealed: Vec<Piece>) -> Result<(), Failure> {
+    /// Sends the rest, and makes the shards serve.
+    async fn finish(&mut self, restore: &Restore) -> Result<(), Failure> {
         let queue = std::mem::take(&mut self.queue);
         self.send(queue).await?;
-        let mut again = Vec::new();
-        for last in sealed {
-            let shard = last.stream.id.shard;
-            match self.copies.get(&shard) {
-                Some(copy) if copy.history != last.history => return Err(other_rows(shard)),
-                // The obstacle that an earlier run has met may be gone.
-                Some(copy) if copy.state != CopyState::Complete => {
-                    again.push((shard, MoveMessage::Piece(Piece { number: copy.pieces, ..last })));
-                }
-                _ => {}
-            }
-        }
+        let again = self.copies.seals_again().map_err(hindered)?;
         self.send(again).await?;
-        self.copies.values().find(|copy| copy.state != CopyState::Complete).map_or(Ok(()), |copy| Err(obstacle(copy)))
+        let ends = self.copies.ends(restore).map_err(hindered)?;
+        self.send(ends).await
     }
 
     /// Repeats the messages until each has taken effect. Those of a shard are in order.
-    async fn send(&mut self, messages: Vec<(ShardId, MoveMessage)>) -> Result<(), Failure> {
+    async fn send(&mut self, messages: Vec<ShardMessage>) -> Result<(), Failure> {
         for wave in messages.chunks(WAVE) {
             let (mut left, mut since) = (Vec::from_iter(wave), Instant::now());
             while !left.is_empty() {
@@ -350,7 +325,7 @@ impl Sender {
     }
 
     /// Sends each message once. Returns the positions of those that must be repeated, with the reasons.
-    async fn attempt(&mut self, messages: &[&(ShardId, MoveMessage)]) -> Result<BTreeMap<usize, String>, Failure> {
+    async fn attempt(&mut self, messages: &[&ShardMessage]) -> Result<BTreeMap<usize, String>, Failure> {
         let (mut calls, mut failed, mut asked) = (JoinSet::new(), BTreeMap::new(), Vec::new());
         for (index, (shard, message)) in messages.iter().enumerate() {
             let group = self.owners[usize::from(shard.0)];
@@ -371,7 +346,7 @@ impl Sender {
                 Ok(Response::Operator(OperatorAnswer::Restore(done))) => {
                     let unknown =
                         |_| Failure::failed(format!("unexpected response from {node}. Does it run another version?"));
-                    self.on_progress(messages[index].0, done.decoded().map_err(unknown)?)?;
+                    self.copies.on_progress(messages[index].0, done.decoded().map_err(unknown)?).map_err(hindered)?;
                 }
                 Ok(Response::Refused(refused)) if refused.why == Why::Denied => {
                     return Err(Failure::failed(
@@ -387,24 +362,16 @@ impl Sender {
         }
         Ok(failed)
     }
+}
 
-    fn on_progress(&mut self, shard: ShardId, progress: Option<CopyProgress>) -> Result<(), Failure> {
-        match progress {
-            None => drop(self.copies.remove(&shard)),
-            Some(it) if matches!(it.state, CopyState::Differs | CopyState::DiskFull) => return Err(obstacle(&it)),
-            Some(it) if self.copies.get(&shard).is_some_and(|known| known.pieces > it.pieces) => {}
-            Some(it) => drop(self.copies.insert(shard, it)),
+/// Why the copies cannot be completed.
+fn hindered(obstacle: Obstacle) -> Failure {
+    let copy = match obstacle {
+        Obstacle::Copy(copy) => copy,
+        Obstacle::OtherRows(shard) => {
+            return Failure::failed(format!("an earlier run has copied other rows into shard {shard}")).hint(ANEW);
         }
-        Ok(())
-    }
-}
-
-fn other_rows(shard: ShardId) -> Failure {
-    Failure::failed(format!("an earlier run has copied other rows into shard {shard}")).hint(ANEW)
-}
-
-/// Why a copy cannot be completed.
-fn obstacle(copy: &CopyProgress) -> Failure {
+    };
     let (shard, group) = (copy.stream.id.shard, copy.target);
     let (why, hint) = match copy.state {
         CopyState::DiskFull => ("one of its disks is too full", "free some space, and run the command again"),

@@ -135,7 +135,6 @@ impl Backup {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
         let (mut books, mut parts, mut has_keys) = (Books::new(self.origin()), self.parts(self.first.clone()), true);
-        // Keys and checks at the very cut follow its last changes.
         while parts.tip.end <= cut {
             let since = parts.tip.end;
             let part = match parts.next().await {
@@ -144,14 +143,10 @@ impl Backup {
                 part => part?,
             };
             let Some(part) = part else { break };
-            if let Part::Changes(stretch) = &part {
-                if since == cut && stretch.until > cut {
-                    break;
-                }
-                for rows in stretch.transactions().take_while(|rows| rows[0].at.timestamp < cut) {
-                    books.apply(rows).map_err(|error| parts.wrong(error))?;
-                    each(rows, &books).await?;
-                }
+            let Some(transactions) = part.below(since, cut) else { break };
+            for rows in transactions {
+                books.apply(rows).map_err(|error| parts.wrong(error))?;
+                each(rows, &books).await?;
             }
             part.settle(&parts.tip, &mut books).map_err(|error| parts.wrong(error))?;
             has_keys = parts.tip.has_keys_at(cut);

@@ -11,7 +11,7 @@ use drachma_protocol::ids::{ClusterId, ShardId};
 use drachma_protocol::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_protocol::message::cut::Check;
 use drachma_protocol::model::Change;
-use drachma_protocol::stream::chain::{BackupFounding, KeyState, Link, Part, Tip, hash_of};
+use drachma_protocol::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, Tip, hash_of};
 use drachma_protocol::time::{Date, Timestamp};
 
 use crate::read::After;
@@ -128,10 +128,7 @@ enum Ending {
 /// The parts of the next object.
 #[derive(Default)]
 struct Draft {
-    parts: Vec<Bytes>,
-    /// The last of the windows without rows since `parts`. It stands for them all.
-    idle: Option<Part>,
-    bytes: usize,
+    parts: Packed,
     changes: u64,
     /// With these parts, the backup has all that was acknowledged before this time.
     current_at: Option<SystemTime>,
@@ -191,7 +188,7 @@ impl<'a> Run<'a> {
                 self.add(Part::Check(check))?;
                 self.changes.stop_at(None);
             }
-            if is_checked || self.draft.bytes >= OBJECT_BYTES || stored.elapsed() >= OBJECT_PERIOD {
+            if is_checked || self.draft.parts.bytes >= OBJECT_BYTES || stored.elapsed() >= OBJECT_PERIOD {
                 stored = Instant::now();
                 if !self.store().await? {
                     return Ok(Ending::Overtaken);
@@ -253,7 +250,7 @@ impl<'a> Run<'a> {
         let began = Instant::now();
         while let Some(question) = self.tip.next_scan()
             && began.elapsed() < BREAK
-            && self.draft.bytes < OBJECT_BYTES
+            && self.draft.parts.bytes < OBJECT_BYTES
             && let Some(page) = self.backup.streamed(self.client.shard_keys(question, TIMEOUT).await)?
         {
             self.scans += u32::from(matches!(self.tip.keys, KeyState::Missing(_)));
@@ -273,27 +270,9 @@ impl<'a> Run<'a> {
         Ok(check)
     }
 
-    fn add(&mut self, mut part: Part) -> Result<(), Error> {
-        let flawed = |flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw);
-        let idle = self.draft.idle.take();
-        self.tip.pass(&part, self.backup.origin().layout.shards()).map_err(flawed)?;
-        let before = match &mut part {
-            Part::Changes(stretch) if stretch.trimmed.is_none() => {
-                stretch.complete = self.tip.complete;
-                if stretch.rows.is_empty() {
-                    self.draft.idle = Some(part);
-                    return Ok(());
-                }
-                None
-            }
-            _ => idle,
-        };
-        for part in before.iter().chain([&part]) {
-            let packed = part.pack().map_err(flawed)?;
-            self.draft.bytes += packed.len();
-            self.draft.parts.push(packed);
-        }
-        Ok(())
+    fn add(&mut self, part: Part) -> Result<(), Error> {
+        let added = self.draft.parts.add(part, &mut self.tip, self.backup.origin().layout.shards());
+        added.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))
     }
 
     /// Stores the draft if it has anything. False if another writer was first.
@@ -305,9 +284,8 @@ impl<'a> Run<'a> {
         if let Err(ChangesError::Denied) = self.client.shard_keys(PROBE, TIMEOUT).await {
             return Err(ChangesError::Denied.into());
         }
-        let Draft { mut parts, idle, changes, current_at, .. } = std::mem::take(&mut self.draft);
-        let idle = idle.map(|it| it.pack()).transpose();
-        parts.extend(idle.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?);
+        let Draft { parts, changes, current_at } = std::mem::take(&mut self.draft);
+        let parts = parts.finish().map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?;
         let Some(size) = self.backup.append(parts, &self.tip).await? else { return Ok(false) };
         self.backup.report(changes, size, current_at);
         Ok(true)

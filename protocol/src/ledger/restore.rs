@@ -29,6 +29,7 @@ use crate::model::{
 };
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
+use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::Encode;
 
@@ -308,7 +309,8 @@ fn balance_rows<'a>(
         let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } = *legs[0].0;
         let transfer = TransferId(0);
         let last = BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
-        let mut totals = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.2));
+        let before = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.2));
+        let mut totals = planted!(Bug::BalancesCopied => AccountTotals::of(&last), else before);
         for (_, transfer, change) in legs {
             totals = totals.with(change);
             let after = totals.in_row(BalancesAt { transfer: transfer.id, ..last });

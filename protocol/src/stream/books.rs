@@ -11,6 +11,7 @@ use crate::model::{
     Account, Change, Changed, Checksums, Flags, Key, PendingState, PendingTransfer, Sides, Transfer, Transition,
     UserName, Value, checksum,
 };
+use crate::planted::{Bug, planted};
 use crate::time::Timestamp;
 
 /// What is wrong with a stream.
@@ -187,7 +188,7 @@ impl Books {
         let parts = [
             ("accounts", sums.accounts != check.sums.accounts),
             ("open holds", sums.holds != check.sums.holds),
-            ("outcomes", sums.outcomes != check.sums.outcomes),
+            ("outcomes", planted!(Bug::OutcomesUnchecked => false, else sums.outcomes != check.sums.outcomes)),
             ("keys", keys_differ),
         ];
         let differing = parts.into_iter().find(|(_, differs)| *differs);

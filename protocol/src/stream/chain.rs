@@ -11,6 +11,7 @@ use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
 use crate::message::command::FORMAT;
 use crate::message::cut::Check;
 use crate::model::{Change, Key};
+use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
 use crate::wire::codec::{DecodeError, Nothing, from_slice, to_vec, wire_enum, wire_struct};
 
@@ -186,6 +187,19 @@ impl Part {
         Ok(from_slice(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
     }
 
+    /// The transactions of it that are below a cut; `None` if a replay up to that cut ends before it. `since` is the end of the
+    /// parts before it. Keys and checks at the very cut follow its last changes, so they still count.
+    pub fn below(&self, since: Timestamp, cut: Timestamp) -> Option<Vec<&[Change]>> {
+        match self {
+            _ if since > cut => None,
+            Part::Changes(stretch) if since == cut && stretch.until > cut => None,
+            Part::Changes(stretch) => {
+                Some(stretch.transactions().take_while(|rows| rows[0].at.timestamp < cut).collect())
+            }
+            Part::Keys(_) | Part::Check(_) => Some(Vec::new()),
+        }
+    }
+
     /// Applies all of it but its transactions to the books. `tip` is the state after it.
     ///
     /// # Errors
@@ -193,12 +207,66 @@ impl Part {
     pub fn settle(&self, tip: &Tip, books: &mut Books) -> Result<(), BooksError> {
         match self {
             // Keys that were deleted in the gap must not return (hazard B24).
-            Part::Changes(_) if matches!(tip.keys, KeyState::Missing(_)) => books.keys.clear(),
+            Part::Changes(_) if matches!(tip.keys, KeyState::Missing(_)) => {
+                planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.clear());
+            }
             Part::Changes(_) => {}
             Part::Keys(page) => books.keys.extend(page.rows.iter().cloned()),
             Part::Check(check) => books.check(check, tip.has_keys_at(tip.end))?,
         }
         Ok(())
+    }
+}
+
+/// The packed parts of a writer's next object.
+#[derive(Debug, Default)]
+pub struct Packed {
+    parts: Vec<Bytes>,
+    /// The last of the windows without rows since `parts`. It stands for them all.
+    idle: Option<Part>,
+    /// The size of the parts in bytes.
+    pub bytes: usize,
+}
+
+impl Packed {
+    /// Whether nothing is worth an object.
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    /// Adds the next part of the backup of a cluster with this number of shards, and moves the tip past it.
+    ///
+    /// # Errors
+    /// If the part cannot come here, or is too large.
+    pub fn add(&mut self, mut part: Part, tip: &mut Tip, shards: usize) -> Result<(), Flaw> {
+        let idle = self.idle.take();
+        tip.pass(&part, shards)?;
+        let before = match &mut part {
+            Part::Changes(stretch) if stretch.trimmed.is_none() => {
+                stretch.complete = tip.complete;
+                if stretch.rows.is_empty() {
+                    self.idle = Some(part);
+                    return Ok(());
+                }
+                None
+            }
+            _ => idle,
+        };
+        for part in before.iter().chain([&part]) {
+            let packed = part.pack()?;
+            self.bytes += packed.len();
+            self.parts.push(packed);
+        }
+        Ok(())
+    }
+
+    /// The parts of the [`Link`].
+    ///
+    /// # Errors
+    /// Those of [`Part::pack`].
+    pub fn finish(mut self) -> Result<Vec<Bytes>, Flaw> {
+        self.parts.extend(self.idle.map(|it| it.pack()).transpose()?);
+        Ok(self.parts)
     }
 }
 
@@ -242,7 +310,8 @@ impl Tip {
 
     /// Whether the keys are known at a cut within the last part.
     pub fn has_keys_at(&self, cut: Timestamp) -> bool {
-        matches!(self.keys, KeyState::Valid(from) if from <= cut)
+        let is_known = matches!(self.keys, KeyState::Valid(from) if from <= cut);
+        planted!(Bug::CutInGap => true, else is_known)
     }
 
     /// The page of keys that the backup needs next.

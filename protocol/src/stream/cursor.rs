@@ -6,6 +6,7 @@ use std::str::FromStr;
 use crate::ids::{AccountId, ClusterId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::Change;
+use crate::planted::{Bug, planted};
 use crate::time::Timestamp;
 
 /// A place between two transactions of the change stream. It survives failovers and moves. Store it in the same transaction as the
@@ -67,7 +68,7 @@ impl ChangeCursor {
         if self.cluster != cluster {
             let ancestor = origin.ancestors.iter().find(|(ancestor, _)| *ancestor == self.cluster);
             let (_, cut) = ancestor.ok_or(CursorError::Foreign(self.cluster))?;
-            if (self.timestamp, self.txn) > (*cut, None) {
+            if planted!(Bug::OldCursorAccepted => false, else (self.timestamp, self.txn) > (*cut, None)) {
                 return Err(CursorError::Diverged(ChangeCursor::before(cluster, *cut)));
             }
         }

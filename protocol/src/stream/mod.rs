@@ -15,5 +15,6 @@ mod window;
 pub use books::{Books, BooksError};
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
+pub use restore::{Copies, Obstacle, ShardMessage};
 pub use verifier::{LedgerSums, Verifier};
 pub use window::{Opening, Window};

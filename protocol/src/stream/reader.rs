@@ -186,7 +186,8 @@ impl Reader {
         for (group, answer) in self.groups.values_mut().zip(answers) {
             let progress = |it: ReplicaMark| (it.epoch, it.mark.timestamp, it.mark.date, it.last);
             match answer {
-                Some(Response::Changes(ChangesAnswer::Mark(new))) if new.level > FORMAT => {
+                Some(Response::Changes(ChangesAnswer::Mark(new))) if planted!(Bug::NewerLevelRead => false, else new.level > FORMAT) =>
+                {
                     return Err(StreamError::Level(new.level));
                 }
                 Some(Response::Changes(ChangesAnswer::Mark(new))) => {

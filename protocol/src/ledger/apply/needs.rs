@@ -167,7 +167,7 @@ impl<'a> LockSetBuilder<'a> {
                     };
                     has_name = true;
                     let outcome = self.state.view().outcome(txn);
-                    if planted!(Bug::AnyOutcomeCommits => outcome.is_some(), else outcome == Some(Outcome::Committed)) {
+                    if is_committed(outcome) {
                         continue;
                     }
                     Reason::Condition
@@ -396,6 +396,15 @@ pub(super) fn effects_in(
         }
     }
     if effects.as_slice().is_empty() { Err(OperationError::Moved) } else { Ok(effects) }
+}
+
+/// Whether the condition `Committed` holds for a name with this outcome.
+fn is_committed(outcome: Option<Outcome>) -> bool {
+    planted!(
+        Bug::AnyOutcomeCommits => outcome.is_some(),
+        Bug::ReversalUnordered => outcome.is_none_or(|it| it == Outcome::Committed),
+        else outcome == Some(Outcome::Committed)
+    )
 }
 
 #[cfg(test)]

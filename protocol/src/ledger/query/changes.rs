@@ -197,8 +197,12 @@ impl Ledger {
             }
             ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
             ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
-            ChangesCall::Keys(question) if question.mark > timeline.mark().timestamp => return Err(Why::Lagging),
-            ChangesCall::Keys(question) => ChangesAnswer::Keys(shard_keys(&self.state, question, Budget::of(rows))),
+            ChangesCall::Keys(question) => {
+                if planted!(Bug::StaleScan => false, else question.mark > timeline.mark().timestamp) {
+                    return Err(Why::Lagging);
+                }
+                ChangesAnswer::Keys(shard_keys(&self.state, question, Budget::of(rows)))
+            }
         })
     }
 }
@@ -244,6 +248,7 @@ fn may_read(state: &LedgerState, by: &Grant, row: &Changed) -> bool {
         Changed::Posted(posting) => reads(posting.transfer.ledger),
         Changed::Transition(transition) => reads(transition.ledger()),
         Changed::Key((key, _)) => by.has_for_key(UserRole::Reader, key),
+        Changed::Outcome(_) if planted!(Bug::OutcomesUnfiltered => true, else false) => true,
         Changed::Outcome(decided) => match decided.decoded() {
             Some(record) => by.may_see(&record.name) && record.ledgers.into_iter().all(reads),
             None => Access::whole(state, by).id(UserRole::Reader, decided.id, None).is_ok(),

@@ -16,6 +16,8 @@ use crate::role::Effect;
 const LIMIT: usize = 256;
 /// Rows that a page examines, for each part of the ledger's tables: about a millisecond with the default number.
 const ROWS_PER_PART: usize = 2;
+/// With very few parts, as in the simulator, smaller pages would keep a reader from ever catching up.
+const LEAST_ROWS: usize = 64;
 
 /// The calls that are not answered yet. Users take turns.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +41,7 @@ impl Streams {
         let config = &cx.common.config;
         let answer = match ledger.is_busy() {
             true => Err(Why::Lagging), // The disk may take long.
-            false => ledger.changes(&call, &by, &config.genesis, config.parts * ROWS_PER_PART),
+            false => ledger.changes(&call, &by, &config.genesis, (config.parts * ROWS_PER_PART).max(LEAST_ROWS)),
         };
         cx.effects.reply(origin, answer.map_or_else(Response::refused, Response::Changes));
         if self.0.len() > 0 {
