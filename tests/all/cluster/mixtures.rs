@@ -98,6 +98,7 @@ fn shape(rig: &Rig) -> Shape {
         map: settings.shard_map(),
         accounts: settings.accounts(),
         initial_balance: settings.initial_balance(),
+        ancestors: Vec::new(),
         limits: Limits::default(),
         heartbeat: none,
         leader_timeout: none,

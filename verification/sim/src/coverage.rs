@@ -147,6 +147,22 @@ const GROWTH: &[&str] = &[
     "accounts moved",
 ];
 
+/// The steps of backups and restores.
+const BACKUPS: &[&str] = &[
+    "object stored",
+    "writer resumed",
+    "keys trimmed",
+    "page of keys",
+    "scan finished",
+    "check stored",
+    "restored",
+    "restored without keys",
+    "restore killed",
+    "restore hindered",
+    "leader crashed in a restore",
+    "retry after a restore",
+];
+
 /// A group of counts.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Kind {
@@ -196,6 +212,8 @@ pub enum Kind {
     Close,
     /// Changes of members and groups.
     Growth,
+    /// Backups and restores.
+    Backup,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -204,7 +222,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 25] = [
+    pub const ALL: [Kind; 26] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
@@ -228,6 +246,7 @@ impl Kind {
         Kind::MemberOrder,
         Kind::Close,
         Kind::Growth,
+        Kind::Backup,
         Kind::Timer,
         Kind::Event,
     ];
@@ -258,6 +277,7 @@ impl Kind {
             Kind::MemberOrder => "results of orders to change members",
             Kind::Close => "results of orders to close",
             Kind::Growth => "members and groups",
+            Kind::Backup => "backups and restores",
             Kind::Timer => "timers",
             Kind::Event => "events",
         }
@@ -290,6 +310,7 @@ impl Kind {
             Kind::MemberOrder => MEMBER_ORDERS.to_vec(),
             Kind::Close => CLOSES.to_vec(),
             Kind::Growth => GROWTH.to_vec(),
+            Kind::Backup => BACKUPS.to_vec(),
             Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }

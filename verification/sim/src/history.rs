@@ -11,6 +11,8 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::stream::Window;
 
+use crate::backup::Backup;
+
 /// One transfer as its client saw it.
 #[derive(Clone, Debug)]
 pub struct TransferRecord {
@@ -288,8 +290,6 @@ pub struct AuditRecord {
 pub struct WindowRecord {
     /// The filter of its reader.
     pub filter: ChangeFilter,
-    /// Whether an earlier part was read again. The other windows follow each other, and have no filter.
-    pub is_again: bool,
     /// What was delivered.
     pub window: Window,
 }
@@ -329,6 +329,8 @@ pub struct History {
     pub checks: Vec<Check>,
     /// In the order of their delivery.
     pub windows: Vec<WindowRecord>,
+    /// What the follower of the change stream has stored.
+    pub backup: Backup,
     /// Ids used with several contents.
     pub contests: BTreeMap<TxnId, ContestRecord>,
     /// Sessions that no group may know.

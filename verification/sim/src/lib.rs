@@ -24,6 +24,7 @@
 //! | [`coverage`] | counts of everything that can happen |
 //! | [`trace`], [`trace_event`], `rows` | a hash of every run; after a failure its events, as lines or for a trace viewer |
 
+pub mod backup;
 pub mod checkers;
 pub mod client;
 pub mod clock;

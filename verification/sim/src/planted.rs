@@ -163,7 +163,9 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::TokenNamesHost => {
             "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50".parse().expect("it is a valid list")
         }
-        Bug::NamesUnbounded | Bug::PosterImports => "names=50,rights=300000".parse().expect("it is a valid list"),
+        Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => {
+            "names=50,rights=300000".parse().expect("it is a valid list")
+        }
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => {
             "audits=10000".parse().expect("it is a valid list")
         }
@@ -172,6 +174,15 @@ fn overrides(bug: Bug) -> Overrides {
         }
         Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => {
             "stream=10000".parse().expect("it is a valid list")
+        }
+        Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => {
+            "stream=40000".parse().expect("it is a valid list")
+        }
+        // A replica must lag behind a change of a key while the keys are scanned.
+        Bug::StaleScan => "stream=10000,loss=50".parse().expect("it is a valid list"),
+        Bug::OutcomesUnfiltered => "stream=10000,names=50".parse().expect("it is a valid list"),
+        Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
+            "stream=40000,restore=1,safety=10s".parse().expect("it is a valid list")
         }
         Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
             "stream=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")

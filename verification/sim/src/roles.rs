@@ -191,7 +191,11 @@ impl Assembly for RealRoles {
                 | OperatorCall::ChangeMembers(_),
             ) => RoleKind::Leader,
             Call::Operator(
-                OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Moves(_) | OperatorCall::Close(_),
+                OperatorCall::Move(_)
+                | OperatorCall::MoveAccounts(_)
+                | OperatorCall::Moves(_)
+                | OperatorCall::Close(_)
+                | OperatorCall::Restore(_),
             ) => RoleKind::Mover,
             Call::Operator(OperatorCall::Catalog(_)) => RoleKind::Placer,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,

@@ -1,12 +1,12 @@
 //! The shape of a simulated cluster: its nodes, groups and shards.
 
-use drachma_protocol::ids::{AccountId, DirectoryId, GroupId, Incarnation, NodeId};
+use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, GroupId, Incarnation, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{Span, Timestamp};
 
 use crate::draw::{between, pick};
 
@@ -34,6 +34,8 @@ pub struct Shape {
     pub accounts: u64,
     /// Their initial balance.
     pub initial_balance: u128,
+    /// The clusters from whose backups it is restored; see [`Genesis::ancestors`].
+    pub ancestors: Vec<(ClusterId, Timestamp)>,
     /// The limits used by apply.
     pub limits: Limits,
     /// Heartbeat interval of a leader.
@@ -66,6 +68,7 @@ impl Shape {
             map: shard_map(rng, groups, accounts),
             accounts,
             initial_balance: u128::from(between(rng, 5, 200)),
+            ancestors: Vec::new(),
             limits: limits(rng),
             heartbeat: Span::from_millis(heartbeat),
             leader_timeout: Span::from_millis(heartbeat * between(rng, 4, 7)),
@@ -148,7 +151,7 @@ impl Shape {
             accounts: self.accounts,
             initial_balance: self.initial_balance,
             limits: self.limits,
-            ancestors: Vec::new(),
+            ancestors: self.ancestors.clone(),
         }
     }
 

@@ -35,6 +35,11 @@ impl Rights {
         Rights { user, roles: &UserRole::ALL, ledger: None, keys: None, names: None }
     }
 
+    /// Those of a reader of one ledger and one prefix of names.
+    pub fn tenant(client: u32) -> Rights {
+        Rights { roles: &[UserRole::Reader], ledger: Some(1), names: Some(PREFIXES[0]), ..Rights::all(client) }
+    }
+
     /// Whether these are all rights.
     pub fn are_all(&self) -> bool {
         self.roles == UserRole::ALL

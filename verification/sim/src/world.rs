@@ -23,6 +23,7 @@ mod maps;
 pub mod past;
 mod placing;
 mod repair;
+mod restorer;
 pub mod scale;
 mod scripted;
 mod shards;
@@ -267,10 +268,17 @@ impl<'a> World<'a> {
     }
 
     /// Runs until everything has recovered, the time is over, or a violation is found. A role that panics is a
-    /// violation, in builds that can catch panics.
+    /// violation, in builds that can catch panics. In some runs, the backup is then restored in a second world.
     pub fn run(mut self) -> Outcome {
         self.play();
-        self.outcome()
+        let is_whole = self.violation.is_none() && !self.hopeless && self.trace.events() < self.patience;
+        let restores = is_whole && self.swarm.restores && !self.history.backup.is_empty();
+        let (mut rng, has_text) = (self.rng.fork(), !self.trace.has_states());
+        let mut outcome = self.outcome();
+        if restores {
+            restorer::after_run(&mut outcome, &mut rng, has_text);
+        }
+        outcome
     }
 
     fn play(&mut self) {
@@ -452,6 +460,7 @@ impl<'a> World<'a> {
             Event::Submit => submitter::on_turn(self),
             Event::Audit => auditor::on_turn(self),
             Event::Stream => follower::on_turn(self),
+            Event::Restore => restorer::on_turn(self),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),
             Event::Map { node, from, message } => self.on_map(node, from, &message),
@@ -524,7 +533,10 @@ impl<'a> World<'a> {
         if client == self.swarm.client_count + auditor::CLIENT {
             return auditor::on_response(self, correlation, response);
         }
-        if client == self.swarm.client_count + follower::CLIENT {
+        if client == self.swarm.client_count + restorer::CLIENT {
+            return restorer::on_response(self, correlation, response);
+        }
+        if [follower::CLIENT, follower::TENANT].map(|it| self.swarm.client_count + it).contains(&client) {
             return follower::on_response(self, correlation, response);
         }
         let Some(requester) = self.clients.get_mut(client as usize) else {

@@ -1,10 +1,12 @@
 //! Property 13: the cut. Sorted by timestamp, the changes of all groups are a serial history, and a mark is a promise that is kept.
 //!
 //! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
-//! that is dropped. [`replay`] judges the order at the end, and `windows` what the change stream has delivered of it.
-//! The rules are in `docs/internals/cut.md`.
+//! that is dropped. [`replay`] judges the order at the end, `windows` what the change stream has delivered of it, and
+//! `backups` what its follower has stored. The rules are in `docs/internals/cut.md`.
 
+mod backups;
 pub mod replay;
+pub mod restored;
 mod windows;
 
 use std::collections::BTreeMap;
@@ -227,6 +229,11 @@ impl Checker for Cut {
         self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
         self.order.equals(&kept)?;
         self.order.replay(self.opening.clone(), end)?.equals(&last)?;
-        windows::judge(&self.order, end)
+        if end.history.backup.is_empty() {
+            return Ok(());
+        }
+        let all = self.order.changes();
+        windows::judge(&all, end)?;
+        backups::judge(&all, &last, end).map_err(|text| format!("the backup: {text}"))
     }
 }

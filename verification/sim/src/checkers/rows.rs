@@ -72,6 +72,12 @@ macro_rules! rows {
     };
 }
 
+/// The stored balances of an account, oldest first.
+pub(super) fn balances(ledger: &Ledger, account: AccountId) -> impl Iterator<Item = BalancesAt> {
+    let of = ListOf::Balances(account);
+    rows!(ledger, Balances, List { of, newest: false, since: None, until: None, from: None, limit: 200 })
+}
+
 fn date_of(row: &Posted, dated: Dated) -> Date {
     let effective = row.transfer.effective_at;
     if dated == Dated::Posted || effective == Date(0) { row.posted_at } else { effective }

@@ -354,6 +354,8 @@ pub struct Swarm {
     pub audits: Option<u64>,
     /// Mean time between two turns of a client that follows the change stream, in microseconds, if there is one.
     pub stream: Option<u64>,
+    /// A cut of that client's backup is restored after the run.
+    pub restores: bool,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
     /// In how many percent of its turns that operator also moves accounts.
@@ -430,6 +432,7 @@ impl Swarm {
             moves,
             audits: None,
             stream: None,
+            restores: false,
             shard_moves: None,
             account_moves,
             late_moves: 0,
@@ -457,6 +460,7 @@ impl Swarm {
         swarm.shape.zones = pick(&mut own, &[0, 0, 3, 5]);
         swarm.audits = pick(&mut Rng::new(own.clone().next_u64() ^ 0x0063_7574), &[None, Some(200_000), Some(30_000)]);
         swarm.stream = pick(&mut Rng::new(own.next_u64() ^ 0x7374_7265_616d), &[None, None, Some(40_000)]);
+        swarm.restores = own.chance(50);
         swarm
     }
 

@@ -51,6 +51,7 @@ pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: 
         map: genesis.map.clone(),
         accounts: genesis.accounts,
         initial_balance: genesis.initial_balance,
+        ancestors: Vec::new(),
         limits: genesis.limits,
         heartbeat,
         leader_timeout,

@@ -21,6 +21,7 @@ use super::World;
 use super::auditor::Auditor;
 use super::events::Event;
 use super::follower::Follower;
+use super::restorer::Restorer;
 use super::watching::all_accounts;
 use crate::checkers::Shards;
 use crate::client::Alarm;
@@ -46,6 +47,7 @@ pub(super) struct Newest {
     pub(super) operator: ShardMover,
     pub(super) auditor: Auditor,
     pub(super) follower: Follower,
+    pub(super) restorer: Option<Box<Restorer>>,
     /// The guests that each node knows, by its index and start.
     directories: BTreeMap<(usize, u32), Directory>,
     rng: Rng,
@@ -77,6 +79,7 @@ impl Newest {
             groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
             auditor: Auditor::new(Rng::new(rng.clone().next_u64() ^ 0x0061_7564_6974)),
             follower: Follower::new(Rng::new(rng.clone().next_u64() ^ 0x666f_6c6c_6f77)),
+            restorer: None,
             operator: ShardMover::new(swarm, rng.fork()),
             directories: BTreeMap::new(),
             rng,

@@ -32,8 +32,13 @@ impl World<'_> {
 
     /// Checks that a leader without room proposes no part of a copy. The disks of its followers it may not have heard of.
     pub(super) fn judge_room(&mut self, node: usize, commands: &[Command]) {
-        let copies =
-            |command: &Command| matches!(command, Command::Move(MoveCommand::Expect(_) | MoveCommand::Import(_)));
+        // The offer of a restore has no size, and a repeated seal no rows.
+        let is_restored = !self.swarm.shape.ancestors.is_empty();
+        let copies = |command: &Command| match command {
+            Command::Move(MoveCommand::Expect(_)) => !is_restored,
+            Command::Move(MoveCommand::Import(piece)) => !is_restored || !piece.rows.is_empty(),
+            _ => false,
+        };
         if self.free_space(node).room() == 0 && commands.iter().any(copies) {
             let text = format!("{} takes the copy of a shard, and its disk has no room", self.nodes[node].id);
             self.fail("moves", Class::Safety, text);

@@ -14,7 +14,7 @@ use drachma_workload::play::{Play, Rest};
 
 use super::census::Group;
 use super::events::Event;
-use super::{SAMPLE_EVERY, World, placing};
+use super::{SAMPLE_EVERY, World, follower, placing, restorer};
 use crate::checkers::rows::Stored;
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
@@ -33,7 +33,7 @@ const CLOCKS: u64 = 3_000_000;
 /// What is still being done after the healing, when that was last looked at.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
-    /// The number of requests with a response.
+    /// The number of requests with a response, and of rows in the backup.
     answered: usize,
     /// The number of entries that replicas have to catch up on.
     missing: u64,
@@ -214,7 +214,7 @@ impl World<'_> {
         let transfers = history.transfers.values().filter(|record| !record.answers.is_empty()).count();
         let transactions = history.transactions.values().chain(history.pending_accounts.values());
         let transactions = transactions.filter(|record| !record.answers.is_empty()).count();
-        let (now_answered, now_missing) = (transfers + transactions, self.missing());
+        let (now_answered, now_missing) = (transfers + transactions + self.newest.follower.rows, self.missing());
         if now_answered > answered || now_missing < missing {
             self.progress = Progress { answered: now_answered, missing: now_missing, at: self.now };
             return true;
@@ -255,6 +255,9 @@ impl World<'_> {
         }
         if let Some(unknown) = self.unknown_owner().or_else(|| placing::unrest(self)) {
             return Some(unknown);
+        }
+        if let Some(unfinished) = restorer::unrest(self).or_else(|| follower::unrest(self)) {
+            return Some(unfinished);
         }
         if self.now < self.since + self.swarm.safety + CLOCKS {
             return Some("the clocks were set right just now".to_owned());

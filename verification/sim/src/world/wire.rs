@@ -13,7 +13,7 @@ use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
 
 use super::events::{Change, Event};
-use super::{World, late, name, placing};
+use super::{World, follower, late, name, placing};
 use crate::checkers::Class;
 use crate::coverage::{self, Wire};
 use crate::draw::{permille, pick};
@@ -282,6 +282,9 @@ impl World<'_> {
 
     /// Looks up the user of a request that arrives at a node. Operators keep their rights, and healing restores all others.
     fn grant_of(&mut self, client: u32, node: NodeId, origin: Origin, request: &Request) -> Grant {
+        if client == self.swarm.client_count + follower::TENANT {
+            return Rights::tenant(client).grant();
+        }
         let Some(period) = self.swarm.rights else { return Grant::UNRESTRICTED };
         let rights = match self.healed || client > self.swarm.client_count {
             true => Rights::all(client),

@@ -82,7 +82,7 @@ fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm.network = NetworkOptions::calm(300);
     (swarm.disk.mean_sync, swarm.disk.slow, swarm.drift) = (300, 0, Drift::None);
     (swarm.malformed_client, swarm.echoes, swarm.late, swarm.quorum_only) = (false, 0, 0, false);
-    (swarm.asked_around, swarm.repairs) = (0, None);
+    (swarm.asked_around, swarm.repairs, swarm.stream) = (0, None, None);
     (swarm.clients.bank, swarm.clients.ledger, swarm.clients.adversarial, swarm.clients.sessions) = (0, 0, 0, 0);
     (swarm.clients.bursts, swarm.clients.restarts, swarm.clients.doubles, swarm.clients.hurried) = (0, 0, 0, 0);
     (swarm.clients.pending_accounts, swarm.clients.levels, swarm.clients.keys) = (0, 0, 20);

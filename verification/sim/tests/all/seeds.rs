@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use drachma_protocol::rng::rounds;
 use drachma_sim::checkers::{Checkers, Class, canary::Canary};
+use drachma_sim::coverage::Kind;
 use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::roles::REAL;
 use drachma_sim::run::{Hunt, Progress, Simulation};
@@ -30,13 +31,15 @@ fn every_seed_keeps_every_promise() {
 }
 
 #[test]
-fn the_follower_of_the_change_stream_gets_rows_and_passes_checks() {
-    let with = "stream=10000,audits=10000,kinds=none,loss=0,safety=3s";
+fn the_change_stream_is_followed_backed_up_and_restored() {
+    let with = "stream=10000,restore=1,audits=10000,kinds=none,loss=0,safety=3s";
     let (mut rows, mut checks) = (0, 0);
     for seed in 0..2 {
         let outcome =
             REAL.run_plan(&Plan { seed, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
         assert_eq!(outcome.violation, None);
+        let count = |name| outcome.coverage.count(Kind::Backup, name);
+        assert!(count("check stored") > 0 && count("restored") + count("restored without keys") == 1);
         let windows = || outcome.history.windows.iter().map(|record| &record.window);
         rows += windows().map(|window| window.rows.len()).sum::<usize>();
         checks += outcome.history.checks.iter().filter(|check| windows().any(|it| it.until >= check.cut)).count();

@@ -108,7 +108,7 @@ impl Order {
     }
 
     /// The timestamp and result of each id.
-    fn outcomes(&self) -> Result<BTreeMap<TxnId, (Timestamp, Outcome)>, String> {
+    pub(super) fn outcomes(&self) -> Result<BTreeMap<TxnId, (Timestamp, Outcome)>, String> {
         let mut outcomes = BTreeMap::new();
         for ((timestamp, txn), (_, rows)) in &self.0 {
             for row in rows {
@@ -126,7 +126,9 @@ impl Order {
         let (history, outcomes) = (end.history, self.outcomes()?);
         let mut audits = Vec::from_iter(&history.audits);
         audits.sort_by_key(|audit| std::cmp::Reverse(audit.balance.cut));
-        audits.iter().try_for_each(|audit| has_acknowledged(audit, history, &outcomes))?;
+        let mut cuts =
+            audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
+        cuts.try_for_each(|cut| has_acknowledged(cut, history, &outcomes))?;
         for ((timestamp, txn), (_, rows)) in &self.0 {
             while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
                 state.has_sums(audit, end)?;
@@ -166,9 +168,9 @@ fn is_whole(
     Ok(())
 }
 
-/// A trial balance has everything that was acknowledged before it was asked for.
+/// A trial balance or a backup has everything that was acknowledged before it was asked for.
 fn has_acknowledged(
-    audit: &AuditRecord,
+    (invoked, cut): (u64, Timestamp),
     history: &History,
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
 ) -> Verdict {
@@ -176,9 +178,11 @@ fn has_acknowledged(
     let transactions = history.transactions.iter().chain(&history.pending_accounts);
     let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
     for (txn, answer) in transfers.chain(transactions) {
-        let is_known = answer.is_some_and(|(at, outcome)| at < audit.invoked && outcome == Outcome::Committed);
-        if is_known && outcomes.get(txn).is_some_and(|(timestamp, _)| *timestamp >= audit.balance.cut) {
-            return Err(format!("{txn} was acknowledged before {audit:?}, and is not in it"));
+        let is_known = answer.is_some_and(|(at, outcome)| at < invoked && outcome == Outcome::Committed);
+        if is_known && outcomes.get(txn).is_some_and(|(timestamp, _)| *timestamp >= cut) {
+            return Err(format!(
+                "{txn} was acknowledged before {cut:?} was asked for at {invoked}, and is not below it"
+            ));
         }
     }
     Ok(())

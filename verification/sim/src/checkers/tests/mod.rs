@@ -41,6 +41,7 @@ fn swarm() -> Swarm {
         map: ShardMap::new(Layout::Range(vec![range(1, 5), range(6, 10)]), vec![G1, G2]),
         accounts: 10,
         initial_balance: 10,
+        ancestors: Vec::new(),
         limits: LedgerLimits::default(),
         heartbeat: Span(1),
         leader_timeout: Span(10),

@@ -1,0 +1,113 @@
+//! A backup in memory, in the real format. `crates/backup` does the same with a store.
+
+use bytes::Bytes;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::command::FORMAT;
+use drachma_protocol::model::Change;
+use drachma_protocol::stream::Books;
+use drachma_protocol::stream::chain::{BackupFounding, Envelope, Flaw, Link, Packed, Part, Tip, hash_of};
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
+
+/// What survives the crashes of a writer.
+#[derive(Clone, Debug, Default)]
+pub struct Backup {
+    objects: Vec<Bytes>,
+    /// For each check that was stored: when the writer began to take it, and the end of the backup with it.
+    pub checked: Vec<(u64, Timestamp)>,
+}
+
+fn seal(content: &impl Encode) -> Bytes {
+    Envelope { level: FORMAT, is_encrypted: false, content: to_vec(content).into() }.seal()
+}
+
+fn unseal<T: Decode>(object: &Bytes) -> Result<T, Flaw> {
+    Ok(from_slice(&Envelope::open(object)?.content)?)
+}
+
+impl Backup {
+    /// Whether it is not even founded.
+    pub fn is_empty(&self) -> bool {
+        self.objects.is_empty()
+    }
+
+    /// Where a writer continues. Founds the backup if it is empty.
+    pub(crate) fn resume(&mut self, founding: &BackupFounding) -> Result<Tip, Flaw> {
+        if self.is_empty() {
+            self.objects.push(seal(founding));
+        }
+        self.objects[1..].last().map_or(Ok(Tip::EMPTY), |object| Ok(unseal::<Link>(object)?.tip))
+    }
+
+    /// Stores the next object of a founded backup.
+    pub(crate) fn append(&mut self, backup: u128, parts: Packed, tip: &Tip) -> Result<(), Flaw> {
+        let (number, previous) = (self.objects.len() as u64, self.objects.last().map(|it| hash_of(it)));
+        let previous = previous.ok_or(Flaw::Unlinked)?;
+        self.objects.push(seal(&Link { backup, number, previous, tip: tip.clone(), parts: parts.finish()? }));
+        Ok(())
+    }
+
+    /// Its founding and all its parts.
+    ///
+    /// # Errors
+    /// If the chain is broken.
+    pub fn read(&self) -> Result<(BackupFounding, Vec<Part>), Flaw> {
+        let founding: BackupFounding = unseal(self.objects.first().ok_or(Flaw::Unlinked)?)?;
+        let (mut tip, mut parts) = (Tip::EMPTY, Vec::new());
+        for (previous, object) in self.objects.iter().zip(&self.objects[1..]) {
+            let link: Link = unseal(object)?;
+            for packed in &link.parts {
+                let part = Part::unpack(packed)?;
+                tip.pass(&part, founding.origin.layout.shards())?;
+                parts.push(part);
+            }
+            if link.previous != hash_of(previous) || link.tip != tip {
+                return Err(Flaw::Unlinked);
+            }
+        }
+        Ok((founding, parts))
+    }
+}
+
+/// The rows of all parts.
+pub fn rows(parts: &[Part]) -> impl Iterator<Item = &Change> {
+    parts.iter().flat_map(|part| if let Part::Changes(stretch) = part { stretch.rows.as_slice() } else { &[] })
+}
+
+/// The state after each part.
+///
+/// # Errors
+/// If the parts are out of order.
+pub fn tips(origin: &StreamOrigin, parts: &[Part]) -> Result<Vec<Tip>, String> {
+    let mut tip = Tip::EMPTY;
+    let after =
+        |part| tip.pass(part, origin.layout.shards()).map(|()| tip.clone()).map_err(|flaw| format!("a part {flaw}"));
+    parts.iter().map(after).collect()
+}
+
+/// Replays all changes below a cut; `each` sees every transaction with the books after it. Returns the books, and whether the keys
+/// are known there. If not, the books have none, as with `--without-keys`.
+///
+/// # Errors
+/// If the backup breaks a rule.
+pub fn replay(
+    origin: &StreamOrigin,
+    parts: &[Part],
+    cut: Timestamp,
+    mut each: impl FnMut(&[Change], &Books),
+) -> Result<(Books, bool), String> {
+    let (mut books, mut since, mut has_keys) = (Books::new(origin), Tip::EMPTY.end, true);
+    for (part, tip) in parts.iter().zip(tips(origin, parts)?) {
+        let Some(transactions) = part.below(since, cut) else { break };
+        for rows in transactions {
+            books.apply(rows).map_err(|error| error.to_string())?;
+            each(rows, &books);
+        }
+        part.settle(&tip, &mut books).map_err(|error| error.to_string())?;
+        (since, has_keys) = (tip.end, tip.has_keys_at(cut));
+    }
+    if !has_keys {
+        books.keys.clear();
+    }
+    Ok((books, has_keys))
+}

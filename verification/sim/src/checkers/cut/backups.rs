@@ -1,0 +1,114 @@
+//! Judges the backup at the end of a run: `backup verify` accepts it, it has the whole order, and its books are the cluster's at
+//! every cut that it calls restorable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::cut::Check;
+use drachma_protocol::model::{Change, ChangeFilter, Changed, Key, Outcome, Value};
+use drachma_protocol::stream::chain::{FIRST, Part, Tip};
+use drachma_protocol::stream::{Books, Verifier, Window};
+use drachma_protocol::time::Timestamp;
+
+use super::replay::State;
+use super::windows::is_exact;
+use crate::backup;
+use crate::checkers::{End, Verdict};
+use crate::history::WindowRecord;
+
+/// `all` is the order of all changes, and `last` the state of the cluster.
+pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
+    let (founding, mut parts) = end.history.backup.read().map_err(|flaw| format!("an object {flaw}"))?;
+    let (origin, tips) = (&founding.origin, backup::tips(&founding.origin, &parts)?);
+    verify(origin, &parts, &tips)?;
+    let rows = backup::rows(&parts).filter(|row| !matches!(row.what, Changed::Key(_))).cloned().collect();
+    let window = Window { since: FIRST, until: Timestamp(u64::MAX), rows, ..Window::default() };
+    is_exact(all, &WindowRecord { filter: ChangeFilter::LEDGER, window })?;
+    let books = keep_books(all, origin, parts.iter().zip(&tips), &end.history.checks)?;
+    State { accounts: books.accounts().map(|it| (it.id, *it)).collect(), keys: books.keys }.equals(last)?;
+    match parts.iter_mut().find_map(lose_rejection) {
+        Some(lost) if verify(origin, &parts, &tips).is_ok() => Err(format!("it is accepted without {lost:?}")),
+        _ => Ok(()),
+    }
+}
+
+/// What `backup verify` requires.
+fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Verdict {
+    let (mut verifier, mut decided, mut seen) = (Verifier::new(origin), Vec::new(), BTreeSet::new());
+    parts.iter().zip(tips).try_for_each(|(part, tip)| verifier.apply(part, tip, &mut decided))?;
+    verifier.sums()?;
+    decided.into_iter().find(|id| !seen.insert(*id)).map_or(Ok(()), |id| Err(format!("{id} has two outcomes")))
+}
+
+/// Removes a rejection, which changes no sum (hazard B22).
+fn lose_rejection(part: &mut Part) -> Option<Change> {
+    let Part::Changes(stretch) = part else { return None };
+    let is_rejection = |row: &Change| matches!(&row.what, Changed::Outcome(it) if it.outcome != Outcome::Committed);
+    stretch.rows.iter().position(is_rejection).map(|place| stretch.rows.remove(place))
+}
+
+/// What the cluster had at cuts, which are visited in ascending order.
+struct Truth<'a> {
+    keys: BTreeMap<Key, Value>,
+    rest: &'a [Change],
+    /// The auditor's checks, the next one last.
+    checks: Vec<&'a Check>,
+}
+
+impl Truth<'_> {
+    /// The books have exactly the changes below `cut`.
+    fn has_checks(&mut self, books: &Books, tip: &Tip, cut: Timestamp) -> Verdict {
+        while let Some(check) = self.checks.pop_if(|check| check.cut <= cut) {
+            books.check(check, tip.has_keys_at(check.cut)).map_err(|error| format!("the auditor's check: {error}"))?;
+        }
+        Ok(())
+    }
+
+    /// Hazards B11 and B24.
+    fn has_keys(&mut self, books: &Books, cut: Timestamp) -> Verdict {
+        let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));
+        self.rest = rest;
+        for row in below {
+            match &row.what {
+                Changed::Key((key, Some(value))) => _ = self.keys.insert(key.clone(), value.clone()),
+                Changed::Key((key, None)) => _ = self.keys.remove(key),
+                _ => {}
+            }
+        }
+        if self.keys == books.keys {
+            return Ok(());
+        }
+        let wrong = self.keys.keys().chain(books.keys.keys()).find(|key| self.keys.get(key) != books.keys.get(key));
+        Err(format!("it calls {cut:?} restorable, but has a wrong value of {wrong:?} there"))
+    }
+}
+
+/// Replays all parts. The keys are compared at the first and the last restorable cut of each.
+fn keep_books<'a>(
+    all: &[Change],
+    origin: &StreamOrigin,
+    parts: impl Iterator<Item = (&'a Part, &'a Tip)>,
+    checks: &[Check],
+) -> Result<Books, String> {
+    let (mut books, mut truth) =
+        (Books::new(origin), Truth { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() });
+    truth.checks.sort_by_key(|check| std::cmp::Reverse(check.cut));
+    for (part, tip) in parts {
+        let mut is_compared = false;
+        for rows in part.below(FIRST, tip.end.next()).unwrap_or_default() {
+            let cut = rows[0].at.timestamp;
+            truth.has_checks(&books, tip, cut)?;
+            if !is_compared && tip.has_keys_at(cut) {
+                is_compared = true;
+                truth.has_keys(&books, cut)?;
+            }
+            books.apply(rows).map_err(|error| error.to_string())?;
+        }
+        part.settle(tip, &mut books).map_err(|error| error.to_string())?;
+        truth.has_checks(&books, tip, tip.end)?;
+        if tip.has_keys_at(tip.end) {
+            truth.has_keys(&books, tip.end)?;
+        }
+    }
+    Ok(books)
+}

@@ -1,0 +1,413 @@
+//! Restores a cut of a backup into a second world, with other groups and nodes. [`Restored`] judges the result.
+//!
+//! The operator takes the decisions of `drachma restore` with the same [`Copies`]. It is killed and started again, while leaders
+//! crash. As soon as the first shard may serve, clients of the old cluster repeat some of their requests, each twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{ClusterId, GroupId, ShardId, TxnId};
+use drachma_protocol::ledger::{Limits, Restore};
+use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
+use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::moves::CopyState;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
+use drachma_protocol::model::{Operation, Outcome as Decided, Reason, TransferResult};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::stream::chain::{BackupFounding, FIRST, Part};
+use drachma_protocol::stream::{ChangeCursor, Copies, CursorError, Obstacle, ShardMessage};
+use drachma_protocol::time::{Span, Timestamp};
+use drachma_protocol::wire::codec::{Nothing, to_vec};
+
+use super::events::Event;
+use super::{Outcome, World};
+use crate::backup;
+use crate::checkers::cut::restored::Restored;
+use crate::checkers::{Checkers, Class, Violation, conservation, digests, liveness, prefix, rows};
+use crate::clock::EPOCH;
+use crate::coverage::Kind;
+use crate::disk::Crash;
+use crate::draw::{between, exponential, pick, shuffle};
+use crate::faults::{FaultKind, Swarm};
+use crate::history::History;
+use crate::roles::RealRoles;
+use crate::shape::Shape;
+
+/// Its number, counted from the first after the ordinary clients.
+pub(super) const CLIENT: u32 = 8;
+/// The mean time between two turns, in microseconds.
+const TURN: u64 = 30_000;
+/// When a request without an answer is repeated, and when a run that has ended is begun again, in microseconds.
+const AGAIN: u64 = 300_000;
+/// How long there are faults, and how long the cluster may take after them, in microseconds.
+const SAFETY: u64 = 2_000_000;
+const LIVENESS: u64 = 60_000_000;
+/// The number of transfers that are repeated, and that of transactions.
+const RETRIES: usize = 16;
+/// The most lines of the second world's trace in a report.
+const LINES: usize = 200;
+
+/// See the module.
+pub(super) struct Restorer {
+    rng: Rng,
+    backup: (BackupFounding, Vec<Part>),
+    cut: Timestamp,
+    run: Run,
+    /// How often the operator is still killed.
+    kills: u64,
+    /// The requests without a final answer, by correlation id.
+    open: BTreeMap<u64, Open>,
+    asked: u64,
+    /// The shards whose copies the cluster has called complete, to any run.
+    complete: BTreeSet<ShardId>,
+    /// What is sent along with the first ends.
+    later: Vec<(About, Request)>,
+    answers: Vec<(TxnId, Decided)>,
+}
+
+/// What a kill takes.
+struct Run {
+    copies: Copies,
+    next: Next,
+}
+
+/// What a run does when all its messages are answered.
+enum Next {
+    /// Not before this time.
+    Offers(u64),
+    Pieces,
+    Seals(Box<Restore>),
+    Ends(Box<Restore>),
+    Exit,
+    Nothing,
+}
+
+struct Open {
+    about: About,
+    request: Request,
+    due: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum About {
+    Copy(ShardId),
+    Retry(TxnId),
+    Origin,
+}
+
+/// Restores a random cut of the backup of a run that has passed, and adds the result to the run's outcome. With `has_text`, a failure
+/// continues its trace.
+pub(super) fn after_run(outcome: &mut Outcome, rng: &mut Rng, has_text: bool) {
+    let lines = if has_text { outcome.lines.len().min(LINES) } else { 0 };
+    let restored = outcome.history.backup.read().map_err(|flaw| flaw.to_string()).and_then(|(founding, parts)| {
+        let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST, |tip| tip.end);
+        let cuts = Vec::from_iter(backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST]));
+        let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
+        let cut = if rng.chance(20) { end } else { cut.min(end) };
+        restore((founding, parts), cut, &outcome.history, rng, lines)
+    });
+    match restored {
+        Ok(second) => {
+            outcome.coverage.merge(&second.coverage);
+            (outcome.hash, outcome.events) = (outcome.hash ^ second.hash, outcome.events + second.events);
+            outcome.violation = second.violation.map(|found| {
+                outcome.lines.extend(second.lines);
+                Violation { text: format!("in the restored cluster: {}", found.text), ..found }
+            });
+        }
+        Err(text) => outcome.violation = Some(Violation { checker: "restore", class: Class::Safety, text }),
+    }
+}
+
+/// Restores a cut of a backup into a new cluster, and judges it. `old` has the requests that clients may repeat. The outcome keeps
+/// `lines` of the trace.
+///
+/// # Errors
+/// If the backup cannot be replayed up to the cut.
+pub(super) fn restore(
+    backup: (BackupFounding, Vec<Part>),
+    cut: Timestamp,
+    old: &History,
+    rng: &mut Rng,
+    lines: usize,
+) -> Result<Outcome, String> {
+    let (founding, parts) = &backup;
+    let (books, has_keys) = backup::replay(&founding.origin, parts, cut, |_, _| {})?;
+    let expected = Restored::new(backup::rows(parts), books.keys, cut)?;
+    let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
+    let swarm = draw_swarm(founding, cut, rng);
+    let roles = RealRoles::new(swarm.shape.clone());
+    let mut world = World::new(&swarm, &roles, checkers(), rng, lines);
+    // Sometimes the backup has dates in the new cluster's future.
+    world.now = latest.unwrap_or(0).saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
+    let mut later = retries(&swarm.shape.map, old, &expected, rng);
+    later.push((About::Origin, Request { group: GroupId(1), call: Call::Changes(ChangesCall::Origin(Nothing {})) }));
+    let (run, kills) = (Run { copies: Copies::default(), next: Next::Offers(0) }, rng.below(3));
+    let (open, complete, answers) = Default::default();
+    let restorer = Restorer { rng: rng.fork(), backup, cut, run, kills, open, asked: 0, complete, later, answers };
+    world.newest.restorer = Some(Box::new(restorer));
+    world.at(world.now + TURN, Event::Restore);
+    world.play();
+    if let Some(restorer) = world.newest.restorer.take().filter(|_| world.violation.is_none() && !world.hopeless) {
+        let ledgers = world.healthy_replicas().map(|(_, ledger, group)| (group, ledger)).collect();
+        if let Err(text) = expected.judge(&swarm.shape, &ledgers, &restorer.answers) {
+            world.fail("restore", Class::Safety, format!("at {cut:?}: {text}"));
+        }
+        world.count(Kind::Backup, if has_keys { "restored" } else { "restored without keys" });
+    }
+    Ok(world.outcome())
+}
+
+/// Those that do not need the clients' requests since the founding.
+fn checkers() -> Checkers {
+    let mut checkers = Checkers::none();
+    checkers.add(Box::new(prefix::Prefix::default()));
+    checkers.add(Box::new(digests::Digests::default()));
+    checkers.add(Box::new(liveness::Liveness));
+    checkers.add(Box::new(conservation::Conservation));
+    checkers.add(Box::new(rows::Rows));
+    checkers
+}
+
+/// A cluster with the backup's layout, and faults that lose no disk.
+fn draw_swarm(BackupFounding { cluster, origin, .. }: &BackupFounding, cut: Timestamp, rng: &mut Rng) -> Swarm {
+    let shards = origin.layout.shards() as u16;
+    let groups = between(rng, 1, shards.min(4).into()) as u16;
+    let mut owners = Vec::from_iter((0..shards).map(|shard| GroupId(shard % groups + 1)));
+    shuffle(rng, &mut owners);
+    let shape = Shape {
+        map: ShardMap::new(origin.layout.clone(), owners),
+        accounts: origin.accounts,
+        initial_balance: origin.initial_balance,
+        ancestors: origin.ancestors.iter().copied().chain([(*cluster, cut)]).collect(),
+        limits: Limits::default(),
+        ..Shape::draw(rng, groups)
+    };
+    let mut swarm = Swarm::draw(rng).calm(shape, pick(rng, &[100, 2_000]));
+    let kinds = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::CrashPoint, FaultKind::Pause, FaultKind::Partition];
+    swarm.kinds = kinds.into_iter().filter(|_| rng.chance(50)).collect();
+    (swarm.mean_gap, swarm.mean_length) = (400_000, 200_000);
+    (swarm.network.loss, swarm.network.duplicate) = (pick(rng, &[0, 10]), pick(rng, &[0, 50]));
+    (swarm.client_count, swarm.quorum_only, swarm.broken_links) = (0, false, None);
+    (swarm.safety, swarm.liveness) = (SAFETY, Some(LIVENESS));
+    swarm
+}
+
+/// Some answered requests of the old cluster, each twice. Those beyond the cut only pay, so that the keys stay as restored.
+fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) -> Vec<(About, Request)> {
+    // Otherwise the outcome of the id may be that of other content.
+    let is_own = |id: TxnId, told: Decided| {
+        told != Decided::Rejected(Reason::IdConflict) && expected.outcome(id).is_none_or(|outcome| outcome == told)
+    };
+    let mut transfers = Vec::from_iter(old.transfers.iter().filter_map(|(id, record)| {
+        let (it, told) = (&record.transfer, record.outcome()?);
+        let is_across = map.owner_of(it.debit)? != map.owner_of(it.credit)?;
+        let kind = if is_across { CommandKind::Transact } else { CommandKind::Transfers };
+        is_own(*id, told).then(|| (*id, kind, to_vec(&vec![*it])))
+    }));
+    let mut transactions =
+        Vec::from_iter(old.transactions.iter().chain(&old.pending_accounts).filter_map(|(id, record)| {
+            let (it, told) = (&record.transaction, record.answers.first()?.outcome);
+            let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
+            let kind =
+                if it.participants(map).are_several() { CommandKind::TransactOver } else { CommandKind::Transaction };
+            let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
+            (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
+        }));
+    shuffle(rng, &mut transfers);
+    shuffle(rng, &mut transactions);
+    let chosen = transfers.into_iter().take(RETRIES).chain(transactions.into_iter().take(RETRIES));
+    let requests = chosen.filter_map(|(id, kind, body)| {
+        let (deadline, epoch, body) = (Span(AGAIN), map.epoch, body.into());
+        let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch, count: 1, body };
+        Some((About::Retry(id), Request { group: map.owner_of(id.first)?, call: Call::Command(command) }))
+    });
+    let mut requests = Vec::from_iter(requests.flat_map(|it| [it.clone(), it]));
+    shuffle(rng, &mut requests);
+    requests
+}
+
+impl Restorer {
+    fn queue(&mut self, about: About, request: Request) {
+        self.asked += 1;
+        self.open.insert(self.asked, Open { about, request, due: 0 });
+    }
+
+    fn is_copying(&self) -> bool {
+        self.open.values().any(|open| matches!(open.about, About::Copy(_)))
+    }
+
+    /// The run ends, and another begins. What it has sent may still arrive.
+    fn begin_again(&mut self, now: u64) {
+        self.open.retain(|_, open| !matches!(open.about, About::Copy(_)));
+        self.run = Run { copies: Copies::default(), next: Next::Offers(now + self.rng.below(AGAIN)) };
+    }
+
+    fn on_obstacle(&mut self, world: &mut World<'_>, obstacle: &Obstacle) {
+        match obstacle {
+            Obstacle::Copy(copy) if matches!(copy.state, CopyState::DatesDiffer | CopyState::DiskFull) => {
+                world.count(Kind::Backup, "restore hindered");
+                self.begin_again(world.now + AGAIN);
+            }
+            _ => world.fail("restore", Class::Safety, format!("the restore stops: {obstacle:?}")),
+        }
+    }
+
+    /// Makes all pieces, as every run does.
+    fn pieces(&self) -> Result<Restore, String> {
+        let (BackupFounding { origin, .. }, parts) = &self.backup;
+        let mut restore = Restore::new(&origin.layout, self.cut);
+        let (books, _) = backup::replay(origin, parts, self.cut, |rows, books| restore.add(rows, books))?;
+        restore.tables(&books).into_iter().try_for_each(|tables| restore.seal(tables)).map_err(|it| it.to_string())?;
+        Ok(restore)
+    }
+
+    /// The messages of the run's next step.
+    fn step(&mut self, world: &mut World<'_>) -> Result<Vec<ShardMessage>, Obstacle> {
+        let (messages, next) = match std::mem::replace(&mut self.run.next, Next::Nothing) {
+            Next::Offers(at) if world.now < at => (Vec::new(), Next::Offers(at)),
+            Next::Offers(_) => (Copies::offers(world.swarm.shape.map.owners.len()), Next::Pieces),
+            // An earlier run was killed after its last end.
+            Next::Pieces if self.run.copies.is_empty() => (Vec::new(), Next::Exit),
+            Next::Pieces => match self.pieces() {
+                Ok(mut restore) => (self.run.copies.lacking(&mut restore)?, Next::Seals(Box::new(restore))),
+                Err(text) => {
+                    world.fail("restore", Class::Safety, text);
+                    (Vec::new(), Next::Nothing)
+                }
+            },
+            Next::Seals(restore) => (self.run.copies.seals_again()?, Next::Ends(restore)),
+            Next::Ends(restore) => (self.run.copies.ends(&restore)?, Next::Exit),
+            Next::Exit | Next::Nothing => (Vec::new(), Next::Nothing),
+        };
+        self.run.next = next;
+        Ok(messages)
+    }
+
+    /// No shard serves before the cluster has called every copy complete.
+    fn judge_serving(&self, world: &mut World<'_>) {
+        let (complete, shards) = (self.complete.len(), world.swarm.shape.map.owners.len());
+        if complete == shards {
+            return;
+        }
+        let serving = world.replicas().find_map(|(_, ledger, group)| ledger.view().map().shards_of(group).pop());
+        if let Some(shard) = serving {
+            world.fail(
+                "restore",
+                Class::Safety,
+                format!("{shard} serves, and {complete} of {shards} copies are complete"),
+            );
+        }
+    }
+
+    /// The old cluster's cursors are valid up to the cut, and no further (hazard B15).
+    fn judge_cursors(&self, world: &mut World<'_>, origin: &StreamOrigin) {
+        let (old, cut) = (self.backup.0.cluster, self.cut);
+        let new = ClusterId(old.0.wrapping_add(1));
+        let (last, same) = (ChangeCursor::before(old, cut), ChangeCursor::before(new, cut));
+        let beyond = [ChangeCursor { txn: Some(TxnId::default()), ..last }, ChangeCursor::before(old, cut.next())];
+        let is_refused = |cursor: ChangeCursor| cursor.in_stream(new, origin) == Err(CursorError::Diverged(same));
+        if last.in_stream(new, origin) != Ok(same) || !beyond.into_iter().all(is_refused) {
+            world.fail("restore", Class::Safety, format!("the old cursors do not end at {cut:?} with {origin:?}"));
+        }
+    }
+
+    /// Returns whether the answer is final.
+    fn on_answer(&mut self, world: &mut World<'_>, about: About, response: &Response) -> bool {
+        let result = match (about, response) {
+            (About::Copy(shard), Response::Operator(OperatorAnswer::Restore(done))) => {
+                let Ok(progress) = done.decoded() else { return false };
+                self.complete.extend(progress.filter(|it| it.state == CopyState::Complete).map(|_| shard));
+                if let Err(obstacle) = self.run.copies.on_progress(shard, progress) {
+                    self.on_obstacle(world, &obstacle);
+                }
+                self.disturb(world, shard);
+                return true;
+            }
+            (About::Origin, Response::Changes(ChangesAnswer::Origin(origin))) => {
+                self.judge_cursors(world, origin);
+                return true;
+            }
+            (_, Response::Transfers(done)) => {
+                done.items.first().map_or(TransferResult::Done(Decided::Committed), |item| item.result)
+            }
+            (_, Response::Transaction(done)) => done.result,
+            _ => return false,
+        };
+        let (About::Retry(id), TransferResult::Done(outcome)) = (about, result) else { return false };
+        world.count(Kind::Backup, "retry after a restore");
+        self.answers.push((id, outcome));
+        true
+    }
+
+    /// A restore is so short that drawn faults would mostly miss it.
+    fn disturb(&mut self, world: &mut World<'_>, shard: ShardId) {
+        let map = &world.swarm.shape.map;
+        let (shards, leader) = (map.owners.len() as u64, world.leaders.get(&map.owner(shard)).copied());
+        if self.kills > 0 && self.rng.below(2 * shards) == 0 {
+            self.kills -= 1;
+            world.count(Kind::Backup, "restore killed");
+            self.begin_again(world.now);
+        }
+        let leader = leader.and_then(|node| world.index_of(node)).filter(|_| !world.healed);
+        if let Some(node) = leader.filter(|_| self.rng.below(3 * shards) == 0) {
+            world.count(Kind::Backup, "leader crashed in a restore");
+            world.crash(node, Crash::Kill, self.rng.below(AGAIN));
+        }
+    }
+}
+
+/// Its turn.
+pub(super) fn on_turn(world: &mut World<'_>) {
+    let Some(mut restorer) = world.newest.restorer.take() else { return };
+    let (now, swarm) = (world.now, world.swarm);
+    let map = &swarm.shape.map;
+    world.at(now + 1 + exponential(&mut restorer.rng, TURN), Event::Restore);
+    restorer.judge_serving(world);
+    if !restorer.is_copying() {
+        match restorer.step(world) {
+            Ok(messages) => messages.into_iter().for_each(|(shard, message)| {
+                let call = Call::Operator(OperatorCall::Restore(RestoreCall::new(&message)));
+                restorer.queue(About::Copy(shard), Request { group: map.owner(shard), call });
+            }),
+            Err(obstacle) => restorer.on_obstacle(world, &obstacle),
+        }
+    }
+    if matches!(restorer.run.next, Next::Exit) {
+        std::mem::take(&mut restorer.later).into_iter().for_each(|(about, request)| restorer.queue(about, request));
+    }
+    let Restorer { rng, open, .. } = &mut *restorer;
+    let wave = 4 + map.owners.len() / 3;
+    // Retries wait for the ends, so they must not take the places of a later run's messages.
+    let (copies, others): (Vec<_>, Vec<_>) =
+        open.iter_mut().partition(|(_, open)| matches!(open.about, About::Copy(_)));
+    let waves = copies.into_iter().take(wave).chain(others.into_iter().take(RETRIES));
+    for (correlation, open) in waves.filter(|(_, open)| open.due <= now) {
+        let (group, client) = (open.request.group, world.swarm.client_count + CLIENT);
+        let leader = world.leaders.get(&group).copied().filter(|_| rng.chance(95));
+        let node = leader.unwrap_or_else(|| pick(rng, &world.census.voters(group)));
+        open.due = now + AGAIN;
+        world.ask(client, node, *correlation, &open.request);
+    }
+    world.newest.restorer = Some(restorer);
+}
+
+/// A response has arrived.
+pub(super) fn on_response(world: &mut World<'_>, correlation: u64, response: &Response) {
+    let Some(mut restorer) = world.newest.restorer.take() else { return };
+    restorer.judge_serving(world);
+    if let Some(open) = restorer.open.remove(&correlation)
+        && !restorer.on_answer(world, open.about, response)
+    {
+        restorer.open.insert(correlation, Open { due: world.now, ..open });
+    }
+    world.newest.restorer = Some(restorer);
+}
+
+/// What it still waits for.
+pub(super) fn unrest(world: &World<'_>) -> Option<String> {
+    let restorer = world.newest.restorer.as_ref()?;
+    let open = restorer.open.values().next().map(|open| open.about);
+    (open.is_some() || !matches!(restorer.run.next, Next::Nothing)).then(|| format!("the restore waits for {open:?}"))
+}
