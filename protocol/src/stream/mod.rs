@@ -15,6 +15,7 @@ mod window;
 pub use books::{Books, BooksError};
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
+pub use restore::{Copies, Obstacle, ShardMessage};
 pub use verifier::{LedgerSums, Verifier};
 pub(crate) use window::rank;
 pub use window::{Opening, Window};
