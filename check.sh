@@ -30,7 +30,11 @@ planted=(--release --workspace --exclude drachma --exclude drachma-client --excl
 # Incremental compilation makes the first build a third slower, and pays from the second one on.
 [ -d "$target/debug/incremental" ] || export CARGO_INCREMENTAL=0
 
-build_debug() { cargo test --workspace --quiet --no-run; }
+# Only once, so that no later step waits for cargo's lock while the lints run beside it.
+build_debug() {
+  [ -n "${built:-}" ] || cargo test --workspace --quiet --no-run
+  built=1
+}
 build_release() { cargo build --release --workspace --quiet; }
 
 step_format() { cargo fmt --all --check; }
@@ -136,11 +140,12 @@ step_examples() {
   "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
 }
 
-# A cluster that grows and shrinks under load, one that is resharded, and one that is restored from its backup.
+# A cluster that grows and shrinks under load, one that is resharded, one that is restored from its backup, and one that loses
+# a majority.
 step_growth() {
   build_debug
   local directory name
-  for name in grow reshard restore; do
+  for name in grow reshard restore recover; do
     directory=$(mktemp -d)
     (script=$PWD/examples/$name.sh; export DRACHMA=$(realpath "$drachma") BASE_PORT=9301; cd "$directory" && "$script" | tail -n 1)
     rm -r "$directory"
@@ -263,8 +268,33 @@ esac
 for step in "${steps[@]}"; do
   declare -F "step_$step" >/dev/null || { echo "usage: ./check.sh [quick | full | list | STEP...]; there is no step $step" >&2; exit 2; }
 done
-for step in "${steps[@]}"; do
-  printf '\n== %s (after %s s)\n' "$step" "$SECONDS"
-  "step_$step"
-done
+
+run() {
+  local step
+  for step in "$@"; do
+    printf '\n== %s (after %s s)\n' "$step" "$SECONDS"
+    "step_$step"
+  done
+}
+
+if [ "${1:-gate}" = gate ]; then
+  # Steps on real processes leave the processors idle for much of their time. The steps that only compute use that time, at the
+  # lowest priority.
+  beside=(seeds models scripts lints docs)
+  run format
+  build_debug
+  said=$(mktemp)
+  set -m
+  { renice -n 19 -p $BASHPID >/dev/null; run "${beside[@]}"; } >"$said" 2>&1 </dev/null &
+  lane=$!
+  set +m
+  trap 'kill -- -$lane 2>/dev/null || true; cat "$said"; rm -f "$said"' EXIT
+  mapfile -t steps < <(printf '%s\n' "${steps[@]}" | grep -vxFf <(printf '%s\n' format "${beside[@]}"))
+  run "${steps[@]}"
+  wait $lane
+  trap - EXIT
+  cat "$said" && rm "$said"
+else
+  run "${steps[@]}"
+fi
 printf '\n== all good (after %s s)\n' "$SECONDS"
