@@ -163,6 +163,27 @@ const BACKUPS: &[&str] = &[
     "retry after a restore",
 ];
 
+/// What disasters take, and the kinds of findings of their recoveries.
+const DISASTERS: &[&str] = &[
+    "nothing lost",
+    "majority lost",
+    "shard lost",
+    "entry stopped",
+    "backup merged",
+    "completed",
+    "adopted",
+    "bundle_ended",
+    "aborted",
+    "dropped",
+    "record_rebuilt",
+    "key_lost",
+    "account_recreated",
+    "account_reopened",
+    "hold_recreated",
+    "hold_voided",
+    "suspense",
+];
+
 /// A group of counts.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Kind {
@@ -214,6 +235,8 @@ pub enum Kind {
     Growth,
     /// Backups and restores.
     Backup,
+    /// Disasters, and what their recoveries have found.
+    Disaster,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -222,7 +245,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 26] = [
+    pub const ALL: [Kind; 27] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
@@ -247,6 +270,7 @@ impl Kind {
         Kind::Close,
         Kind::Growth,
         Kind::Backup,
+        Kind::Disaster,
         Kind::Timer,
         Kind::Event,
     ];
@@ -278,6 +302,7 @@ impl Kind {
             Kind::Close => "results of orders to close",
             Kind::Growth => "members and groups",
             Kind::Backup => "backups and restores",
+            Kind::Disaster => "disasters and repairs",
             Kind::Timer => "timers",
             Kind::Event => "events",
         }
@@ -311,6 +336,7 @@ impl Kind {
             Kind::Close => CLOSES.to_vec(),
             Kind::Growth => GROWTH.to_vec(),
             Kind::Backup => BACKUPS.to_vec(),
+            Kind::Disaster => DISASTERS.to_vec(),
             Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }

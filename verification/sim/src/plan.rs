@@ -97,6 +97,7 @@ const KNOBS: &[Knob] = &[
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
     knob("stream", 3_600_000_000, |s| s.stream.unwrap_or(0), |s, n| s.stream = (n > 0).then_some(n)),
     knob("restore", 1, |s| s.restores.into(), |s, n| s.restores = n > 0),
+    knob("disasters", 1000, |s| s.disasters, |s, n| s.disasters = n),
     knob("audits", 3_600_000_000, |s| s.audits.unwrap_or(0), |s, n| s.audits = (n > 0).then_some(n)),
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),
@@ -152,6 +153,7 @@ moves=N (microseconds between two leader transfers; 0 for none) \
 audits=N (microseconds between two questions about cuts; 0 for none) \
 stream=N (microseconds between two turns of a reader of the change stream, which writes a backup; 0 for none) \
 restore=N (1 to restore that backup after the run; 0 for none) \
+disasters=N (pretended losses of disks, each with a recovery) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \

@@ -187,6 +187,15 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
             "stream=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")
         }
+        Bug::RecoverPresumesAbort | Bug::RecoverAbortsBundles | Bug::RecoverIgnoresRecords => {
+            "disasters=40,names=50".parse().expect("it is a valid list")
+        }
+        // Without moves, the stopped replica is the only witness of its rows.
+        Bug::RecoverSkipsEntry | Bug::RecoverTrustsTail => {
+            "disasters=40,shard-moves=0,policies=0,members=0".parse().expect("it is a valid list")
+        }
+        // A backup or a move leaves a second copy of a shard.
+        Bug::RecoverStaleKeys => "disasters=20,stream=40000,shard-moves=400000".parse().expect("it is a valid list"),
         Bug::AccountRepliesStay => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
         // The first needs two moves out of one group at once.
         Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {

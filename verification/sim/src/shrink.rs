@@ -214,6 +214,7 @@ impl Search<'_> {
             "shard-moves",
             "audits",
             "stream",
+            "disasters",
             "loss",
             "duplicate",
             "straggler",

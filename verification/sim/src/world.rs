@@ -9,6 +9,7 @@ mod auditor;
 mod balancing;
 mod census;
 mod damage;
+mod disaster;
 mod effects;
 mod events;
 mod faults;
@@ -268,15 +269,17 @@ impl<'a> World<'a> {
     }
 
     /// Runs until everything has recovered, the time is over, or a violation is found. A role that panics is a
-    /// violation, in builds that can catch panics. In some runs, the backup is then restored in a second world.
+    /// violation, in builds that can catch panics. In some runs, the backup or the result of a recovery is then restored
+    /// in a second world.
     pub fn run(mut self) -> Outcome {
         self.play();
         let is_whole = self.violation.is_none() && !self.hopeless && self.trace.events() < self.patience;
-        let restores = is_whole && self.swarm.restores && !self.history.backup.is_empty();
+        let recovered = self.newest.disasters.to_restore();
+        let restores = is_whole && self.swarm.restores && (recovered.is_some() || !self.history.backup.is_empty());
         let (mut rng, has_text) = (self.rng.fork(), !self.trace.has_states());
         let mut outcome = self.outcome();
         if restores {
-            restorer::after_run(&mut outcome, &mut rng, has_text);
+            restorer::after_run(&mut outcome, recovered, &mut rng, has_text);
         }
         outcome
     }
@@ -310,6 +313,9 @@ impl<'a> World<'a> {
         }
         if self.swarm.stream.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Stream);
+        }
+        if self.swarm.disasters > 0 {
+            self.at(self.now + SAMPLE_EVERY, Event::Disaster);
         }
         if self.swarm.shard_moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::ShardTurn);
@@ -460,6 +466,7 @@ impl<'a> World<'a> {
             Event::Submit => submitter::on_turn(self),
             Event::Audit => auditor::on_turn(self),
             Event::Stream => follower::on_turn(self),
+            Event::Disaster => disaster::on_turn(self),
             Event::Restore => restorer::on_turn(self),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),

@@ -1,10 +1,11 @@
 //! Property 13: the cut. Sorted by timestamp, the changes of all groups are a serial history, and a mark is a promise that is kept.
 //!
 //! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
-//! that is dropped. [`replay`] judges the order at the end, `windows` what the change stream has delivered of it, and
-//! `backups` what its follower has stored. The rules are in `docs/internals/cut.md`.
+//! that is dropped. [`replay`] judges the order at the end, `windows` what the change stream has delivered of it,
+//! `backups` what its follower has stored, and [`recovery`] what is left after a disaster. The rules are in `docs/internals/cut.md`.
 
 mod backups;
+pub mod recovery;
 pub mod replay;
 pub mod restored;
 mod windows;
@@ -26,6 +27,7 @@ use drachma_protocol::wire::codec::to_vec;
 use super::{Checker, Chosen, End, Reply, Verdict};
 use crate::faults::Swarm;
 use crate::shape::Shape;
+use recovery::{Disaster, Recoveries};
 use replay::{Order, State};
 
 /// See the module.
@@ -44,6 +46,8 @@ pub struct Cut {
     questions: BTreeMap<u64, CutQuestion>,
     /// The date up to which each account was declared complete.
     complete: BTreeMap<AccountId, Date>,
+    /// Only in a run with disasters.
+    recoveries: Option<Recoveries>,
 }
 
 fn is_before(at: Moment, mark: Moment) -> bool {
@@ -162,6 +166,10 @@ impl Cut {
         if is_before(ledger.timeline().mark(), mark) {
             return Err(format!("its mark goes back from {mark:?} to {:?}", ledger.timeline().mark()));
         }
+        if let Some(recoveries) = &mut self.recoveries {
+            let has_moved = ledger.view().map().epoch != epoch || !ledger.view().departures().is_empty();
+            recoveries.note(chosen, &changes, has_moved);
+        }
         for change in changes {
             self.check_change(&change, mark)?;
             self.order.add(change)?;
@@ -178,6 +186,7 @@ impl Checker for Cut {
 
     fn on_begin(&mut self, swarm: &Swarm) {
         self.shape = Some(swarm.shape.clone());
+        self.recoveries = (swarm.disasters > 0).then(Recoveries::default);
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
@@ -218,6 +227,11 @@ impl Checker for Cut {
         Ok(())
     }
 
+    fn on_disaster(&mut self, disaster: &Disaster<'_>) -> Verdict {
+        let Disaster { at, plan, .. } = disaster;
+        self.judge_disaster(disaster).map_err(|text| format!("a recovery at {at} us: {text}; the plan is {plan:?}"))
+    }
+
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         let (mut last, mut kept) = (State::default(), Order::default());
         for (group, ledger) in &self.ledgers {
@@ -229,6 +243,7 @@ impl Checker for Cut {
         self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
         self.order.equals(&kept)?;
         self.order.replay(self.opening.clone(), end)?.equals(&last)?;
+        self.recoveries.iter().try_for_each(|recoveries| recoveries.judge(end))?;
         if end.history.backup.is_empty() {
             return Ok(());
         }

@@ -36,6 +36,7 @@
 //! | | users do and see only what their rights allow, and the history names them | [`grants`] |
 //! | | the invariants of the workloads | [`workloads`] |
 //! | 13 | timestamps order all changes; marks, trial balances and complete periods hold; no change of a key is lost unnoticed | [`cut`] |
+//! | 13 | a recovery after a lost majority keeps its promises | [`cut::recovery`] |
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
@@ -116,6 +117,7 @@ use crate::faults::Swarm;
 use crate::history::{History, ReadRecord, TransferRecord};
 use crate::shape::Shape;
 use crate::users::Rights;
+use cut::recovery::Disaster;
 use versions::Versions;
 
 /// The kind of property that was violated.
@@ -517,6 +519,11 @@ pub trait Checker {
 
     /// A client has received the response to a read.
     fn on_read(&mut self, _client: u32, _read: &ReadRecord) -> Verdict {
+        Ok(())
+    }
+
+    /// A recovery has merged what a pretended loss has left. The run goes on.
+    fn on_disaster(&mut self, _disaster: &Disaster<'_>) -> Verdict {
         Ok(())
     }
 

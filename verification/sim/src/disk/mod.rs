@@ -279,6 +279,13 @@ impl Disk {
         })
     }
 
+    /// Like [`load`](Self::load), but from a copy, so that the node notices nothing; `None` if the snapshot is gone or unusable.
+    pub fn peek(&self, slot: Slot, genesis: &Genesis, parts: usize) -> Option<Ledger> {
+        let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
+        let (mut device, mut history) = (self.device().clone(), self.history);
+        file::load(&mut device, &mut history, name, (0, genesis, parts)).ok()
+    }
+
     /// The device for the history of its groups. The main device only has the files that snapshots link to.
     pub fn history(&mut self) -> &mut MemoryDevice {
         &mut self.history

@@ -356,6 +356,8 @@ pub struct Swarm {
     pub stream: Option<u64>,
     /// A cut of that client's backup is restored after the run.
     pub restores: bool,
+    /// The number of pretended losses of disks, from each of which a recovery is tried.
+    pub disasters: u64,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
     /// In how many percent of its turns that operator also moves accounts.
@@ -433,6 +435,7 @@ impl Swarm {
             audits: None,
             stream: None,
             restores: false,
+            disasters: 0,
             shard_moves: None,
             account_moves,
             late_moves: 0,
@@ -461,6 +464,7 @@ impl Swarm {
         swarm.audits = pick(&mut Rng::new(own.clone().next_u64() ^ 0x0063_7574), &[None, Some(200_000), Some(30_000)]);
         swarm.stream = pick(&mut Rng::new(own.next_u64() ^ 0x7374_7265_616d), &[None, None, Some(40_000)]);
         swarm.restores = own.chance(50);
+        swarm.disasters = pick(&mut own, &[0, 0, 2]);
         swarm
     }
 
@@ -495,7 +499,7 @@ impl Swarm {
     pub(crate) fn calm(mut self, shape: Shape, mean_delay: u64) -> Swarm {
         self.shape = shape;
         self.kinds.clear();
-        (self.rights, self.audits, self.stream) = (None, None, None);
+        (self.rights, self.audits, self.stream, self.disasters) = (None, None, None, 0);
         self.move_shards(None);
         (self.members, self.policies, self.clients.changing) = (None, None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);

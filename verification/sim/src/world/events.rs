@@ -151,6 +151,8 @@ pub(super) enum Event {
     Audit,
     /// The follower reads the change stream.
     Stream,
+    /// Disks may be lost in pretence, to try a recovery.
+    Disaster,
     /// An operator restores a backup.
     Restore,
     /// A node's cluster map is on its disk.

@@ -96,17 +96,27 @@ enum About {
     Origin,
 }
 
-/// Restores a random cut of the backup of a run that has passed, and adds the result to the run's outcome. With `has_text`, a failure
-/// continues its trace.
-pub(super) fn after_run(outcome: &mut Outcome, rng: &mut Rng, has_text: bool) {
+/// Restores a random cut of the backup of a run that has passed, or else the end of what a recovery has made, and adds the result to
+/// the run's outcome. With `has_text`, a failure continues its trace.
+pub(super) fn after_run(
+    outcome: &mut Outcome,
+    recovered: Option<(BackupFounding, Vec<Part>)>,
+    rng: &mut Rng,
+    has_text: bool,
+) {
     let lines = if has_text { outcome.lines.len().min(LINES) } else { 0 };
-    let restored = outcome.history.backup.read().map_err(|flaw| flaw.to_string()).and_then(|(founding, parts)| {
-        let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST, |tip| tip.end);
-        let cuts = Vec::from_iter(backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST]));
-        let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
-        let cut = if rng.chance(20) { end } else { cut.min(end) };
-        restore((founding, parts), cut, &outcome.history, rng, lines)
-    });
+    let recovered = recovered.filter(|_| outcome.history.backup.is_empty());
+    let is_recovered = recovered.is_some();
+    let restored = recovered
+        .map_or_else(|| outcome.history.backup.read(), Ok)
+        .map_err(|flaw| flaw.to_string())
+        .and_then(|(founding, parts)| {
+            let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST, |tip| tip.end);
+            let cuts = Vec::from_iter(backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST]));
+            let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
+            let cut = if is_recovered || rng.chance(20) { end } else { cut.min(end) };
+            restore((founding, parts), cut, &outcome.history, rng, lines)
+        });
     match restored {
         Ok(second) => {
             outcome.coverage.merge(&second.coverage);

@@ -19,6 +19,7 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::World;
 use super::auditor::Auditor;
+use super::disaster::Disasters;
 use super::events::Event;
 use super::follower::Follower;
 use super::restorer::Restorer;
@@ -47,6 +48,7 @@ pub(super) struct Newest {
     pub(super) operator: ShardMover,
     pub(super) auditor: Auditor,
     pub(super) follower: Follower,
+    pub(super) disasters: Disasters,
     pub(super) restorer: Option<Box<Restorer>>,
     /// The guests that each node knows, by its index and start.
     directories: BTreeMap<(usize, u32), Directory>,
@@ -79,6 +81,7 @@ impl Newest {
             groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
             auditor: Auditor::new(Rng::new(rng.clone().next_u64() ^ 0x0061_7564_6974)),
             follower: Follower::new(Rng::new(rng.clone().next_u64() ^ 0x666f_6c6c_6f77)),
+            disasters: Disasters::new(swarm.disasters, Rng::new(rng.clone().next_u64() ^ 0x6469_7361_7374)),
             restorer: None,
             operator: ShardMover::new(swarm, rng.fork()),
             directories: BTreeMap::new(),

@@ -107,7 +107,7 @@ fn calm() -> Swarm {
     swarm.client_count = 0;
     (swarm.network, swarm.drift) = (NetworkOptions::calm(300), Drift::None);
     (swarm.quorum_only, swarm.malformed_client, swarm.moves, swarm.audits) = (false, false, None, None);
-    swarm.stream = None;
+    (swarm.stream, swarm.disasters) = (None, 0);
     (swarm.safety, swarm.disk.mean_sync, swarm.disk.slow) = (1_000_000, 300, 0);
     swarm
 }

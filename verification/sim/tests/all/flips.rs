@@ -77,6 +77,7 @@ fn swarm(groups: u16, operations: u64) -> Swarm {
         nodes.clone_from(&members);
     }
     swarm.kinds.clear();
+    swarm.disasters = 0;
     swarm.move_shards(None);
     swarm.change_members(None);
     swarm.network = NetworkOptions::calm(300);

@@ -48,6 +48,20 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
 }
 
 #[test]
+fn b17_recoveries_keep_their_promises_and_do_not_disturb_the_run() {
+    let run = |seed, disasters: u64| {
+        let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
+        REAL.run_plan(&Plan { seed, with }, Keep::NOTHING, u64::MAX)
+    };
+    let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
+    outcomes.iter().for_each(|outcome| assert_eq!(outcome.violation, None));
+    assert_eq!(outcomes[0].hash, run(0, 0).hash);
+    for name in ["nothing lost", "majority lost"] {
+        assert!(outcomes.iter().any(|outcome| outcome.coverage.count(Kind::Disaster, name) > 0), "never: {name}");
+    }
+}
+
+#[test]
 fn two_runs_of_a_seed_are_equal() {
     for seed in 0..rounds(5) {
         let (first, second) = (REAL.run(seed, 0), REAL.run(seed, 100));

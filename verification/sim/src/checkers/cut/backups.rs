@@ -33,7 +33,7 @@ pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
 }
 
 /// What `backup verify` requires.
-fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Verdict {
+pub(super) fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Verdict {
     let (mut verifier, mut decided, mut seen) = (Verifier::new(origin), Vec::new(), BTreeSet::new());
     parts.iter().zip(tips).try_for_each(|(part, tip)| verifier.apply(part, tip, &mut decided))?;
     verifier.sums()?;

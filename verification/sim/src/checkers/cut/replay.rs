@@ -28,12 +28,12 @@ pub(super) struct State {
     pub(super) keys: BTreeMap<Key, Value>,
 }
 
-fn transition(row: &Changed) -> Option<&Transition> {
+pub(super) fn transition(row: &Changed) -> Option<&Transition> {
     if let Changed::Transition(transition) = row { Some(transition) } else { None }
 }
 
 /// The id that a row of `txn` decides, and the outcome.
-fn decided(txn: TxnId, row: &Changed) -> Option<(TxnId, Outcome)> {
+pub(super) fn decided(txn: TxnId, row: &Changed) -> Option<(TxnId, Outcome)> {
     match row {
         Changed::Outcome(decided) => Some((decided.id, decided.outcome)),
         Changed::Posted(Posting { kind: PostingKind::Alone, sides: Sides::Debit, .. }) => {
@@ -48,7 +48,7 @@ fn commits(txn: TxnId, rows: &[Changed], id: TxnId) -> bool {
     rows.iter().any(|row| decided(txn, row) == Some((id, Outcome::Committed)))
 }
 
-fn with_sides(row: &Changed, sides: Sides) -> Changed {
+pub(super) fn with_sides(row: &Changed, sides: Sides) -> Changed {
     match (row, transition(row)) {
         // An id moves with its debit account, so only that side says whether a posting is also an outcome.
         (Changed::Posted(posted), _) if (sides, posted.kind) == (Sides::Credit, PostingKind::Alone) => {

@@ -1,0 +1,371 @@
+//! Pretends that disks are lost, and recovers from the others with the real [`Collector`] and [`Merge`].
+//! [`recovery`](crate::checkers::cut::recovery) judges the result.
+//!
+//! A disaster only reads: it has its own random stream, and the run goes on as if nothing had happened. A replica survives with what
+//! its disk has called durable. Up to two groups keep only a minority, or nothing; each of the others keeps a random majority.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use bytes::Bytes;
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
+use drachma_protocol::ledger::{Genesis, Ledger};
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::command::Entry;
+use drachma_protocol::recover::{
+    BackupCollector, Block, Collector, Contents, Merge, Merged, Plan, ReplicaLog, Salvage, Step,
+};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::stream::chain::{BackupFounding, Part};
+use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+
+use super::World;
+use super::census::Group;
+use super::events::Event;
+use crate::backup;
+use crate::checkers::Class;
+use crate::checkers::cut::recovery::{Disaster, Stop, Used};
+use crate::coverage::Kind;
+use crate::draw::{exponential, pick, shuffle};
+use crate::node::PARTS;
+
+/// The interval at which it looks for deposed replicas, in microseconds.
+const LOOK_EVERY: u64 = 250_000;
+/// How often a disaster is put off until groups have something in doubt.
+const TRIES: u32 = 400;
+/// The number of the suspense accounts among the fresh accounts of a group, less their ledger. No client uses them.
+const SUSPENSE: u64 = 7_990;
+const CLUSTER: ClusterId = ClusterId(1);
+
+type Failure = Box<dyn Error>;
+
+/// See the module.
+pub(super) struct Disasters {
+    rng: Rng,
+    /// The number of those still to come, and when the next is due.
+    left: u64,
+    due: Option<u64>,
+    tries: u32,
+    /// Earlier states of replicas that had accepted entries in whose slots others were chosen.
+    deposed: BTreeMap<(GroupId, Slot), Survivor>,
+    /// The backup that the last recovery has made.
+    result: Option<(BackupFounding, Vec<Part>)>,
+}
+
+/// A replica as it is on a disk, or once was.
+#[derive(Clone)]
+struct Survivor {
+    group: GroupId,
+    /// Its node, with the index.
+    node: (usize, NodeId),
+    recovered: Recovered,
+    /// All its entries, from slot 0 on; none for a witness.
+    log: Vec<Bytes>,
+}
+
+/// What is left.
+#[derive(Default)]
+struct Remains {
+    survivors: Vec<Survivor>,
+    /// The groups whose survivor is an earlier state.
+    outdated: Vec<GroupId>,
+    /// The groups that are healthy beyond doubt: a majority of full voters survives, and no change of members is under way.
+    sound: Vec<GroupId>,
+    /// The state of one survivor before an entry that is said to panic, and the step that does.
+    poisoned: Option<(Ledger, Step, Stop)>,
+}
+
+impl Disasters {
+    pub(super) fn new(count: u64, rng: Rng) -> Disasters {
+        Disasters { rng, left: count, due: None, tries: 0, deposed: BTreeMap::new(), result: None }
+    }
+
+    /// The result of the last recovery, in a few runs: a second world costs more than all recoveries.
+    pub(super) fn to_restore(&self) -> Option<(BackupFounding, Vec<Part>)> {
+        self.result.as_ref().filter(|_| self.rng.clone().chance(30)).cloned()
+    }
+}
+
+/// Its turn.
+pub(super) fn on_turn(world: &mut World<'_>) {
+    if world.healed {
+        return;
+    }
+    remember_deposed(world);
+    let (now, swarm) = (world.now, world.swarm);
+    let is_due = world.newest.disasters.due.is_some_and(|due| due <= now);
+    let is_ripe = is_due && is_ripe(world);
+    let has_begun = swarm.shape.groups.iter().all(|(group, _)| !chosen(world, *group).is_empty());
+    let (rest, state) = ((world.since + swarm.safety).saturating_sub(now), &mut world.newest.disasters);
+    let (mut rng, left) = (state.rng.fork(), state.left);
+    state.due.get_or_insert(now + rng.below(1 + 2 * rest / (left + 1)));
+    state.tries += u32::from(is_due);
+    let mut pause = LOOK_EVERY;
+    if is_due && has_begun && (is_ripe || state.tries >= TRIES) {
+        (state.left, state.due, state.tries) = (left - 1, None, 0);
+        if let Err(error) = strike(world, &mut rng) {
+            world.fail("cut", Class::Safety, format!("a recovery at {now} us: {error}"));
+        }
+    } else if is_due && has_begun {
+        pause = 1 + exponential(&mut rng, 2 * (swarm.network.mean_delay + swarm.disk.mean_sync));
+    }
+    if world.newest.disasters.left > 0 {
+        world.at(now + pause, Event::Disaster);
+    }
+}
+
+/// The entries of a group that any replica has applied.
+fn chosen<'a>(world: &'a World<'_>, group: GroupId) -> &'a [Bytes] {
+    world.chosen.get(&group).map_or(&[], Vec::as_slice)
+}
+
+/// Whether two groups hold votes, or there is only one.
+fn is_ripe(world: &World<'_>) -> bool {
+    let voting = world.replicas().filter(|(_, it, _)| it.timeline().mark() != it.timeline().next());
+    let mut groups = voting.map(|(.., group)| group);
+    world.swarm.shape.groups.len() == 1 || groups.next().is_some_and(|first| groups.any(|group| group != first))
+}
+
+fn remember_deposed(world: &mut World<'_>) {
+    let mut found = Vec::new();
+    for (index, node) in world.nodes.iter().enumerate() {
+        for group in node.disk.hosted().keys().copied() {
+            let Some(Recovered { chosen: slot, tail, .. }) = node.disk.acknowledged(group) else { continue };
+            let truth = chosen(world, group).get(slot.0 as usize..).unwrap_or_default();
+            let is_new = !world.newest.disasters.deposed.contains_key(&(group, *slot));
+            if is_new && tail.iter().zip(truth).any(|(own, other)| own != other) {
+                found.extend(survivor(world, index, group).filter(|it| !it.log.is_empty()));
+            }
+        }
+    }
+    world.newest.disasters.deposed.extend(found.into_iter().map(|it| ((it.group, it.recovered.chosen), it)));
+}
+
+/// The replica of a group on a node. A disk that has lost something without knowing it is left out: a recovery cannot tell it from a
+/// good one, any more than an election can before its group has noticed.
+fn survivor(world: &World<'_>, index: usize, group: GroupId) -> Option<Survivor> {
+    let host = &world.nodes[index];
+    let recovered = host.disk.acknowledged(group).filter(|it| !host.damaged || it.maybe_truncated)?.clone();
+    let mut log = Vec::new();
+    if !recovered.incarnation.is_witness() {
+        let known = host.disk.appended(group, Slot(0), recovered.chosen);
+        // Otherwise the replica is being made anew.
+        log = (known.len() as u64 == recovered.chosen.0).then(|| [known, &recovered.tail].concat())?;
+    }
+    Some(Survivor { group, node: (index, host.id), recovered, log })
+}
+
+impl Survivor {
+    /// The same replica when it had only some of its chosen entries, and did not know yet that the last ones were.
+    fn lagging(mut self, rng: &mut Rng) -> Survivor {
+        let mean = pick(rng, &[3, 10, 100]);
+        let length = self.recovered.chosen.0.saturating_sub(exponential(rng, mean));
+        self.log.truncate(length as usize);
+        self.recovered.chosen = Slot(length.saturating_sub(rng.below(4)));
+        self.recovered.tail = self.log[self.recovered.chosen.0 as usize..].to_vec();
+        self
+    }
+
+    /// Finds a late chosen entry that writes rows, and a step in it after some of them.
+    fn poison(&self, genesis: &Genesis, rng: &mut Rng) -> Option<(Ledger, Step, Stop)> {
+        let (known, mut outputs) = (self.recovered.chosen.0, Vec::new());
+        let (from, mut ledger) =
+            (known.saturating_sub(1 + exponential(rng, 20)), Ledger::with_parts(0, genesis, PARTS));
+        for (slot, entry) in (0..known).map(Slot).zip(&self.log) {
+            let before = (slot.0 >= from).then(|| ledger.clone());
+            let (mut end, mut done, mut steps) = (ledger.timeline().end(), 0, Vec::new());
+            ledger.begin(slot, entry.clone());
+            while !ledger.apply(1, &mut outputs) {
+                done += 1;
+                if before.is_some() && ledger.timeline().end() != end {
+                    steps.push((done, ledger.timeline().changes(end)));
+                    end = ledger.timeline().end();
+                }
+            }
+            outputs.clear();
+            steps.retain(|(_, rows)| !rows.is_empty());
+            if let Some(before) = before.filter(|_| !steps.is_empty()) {
+                steps.truncate(1 + rng.below(steps.len() as u64) as usize);
+                let step = Step { slot, done: steps.last()?.0 };
+                let rows = steps.into_iter().flat_map(|(_, rows)| rows).collect();
+                return Some((before, step, Stop { group: self.group, slot, rows }));
+            }
+        }
+        None
+    }
+}
+
+impl Remains {
+    fn draw(world: &World<'_>, rng: &mut Rng) -> Remains {
+        let (mut remains, mut groups) = (Remains::default(), Vec::from_iter(world.census.data()));
+        shuffle(rng, &mut groups);
+        let lost = pick(rng, &[0, 1, 1, 1, 2]);
+        for (number, group) in groups.into_iter().enumerate() {
+            let mut all = Vec::from_iter((0..world.nodes.len()).filter_map(|node| survivor(world, node, group.id())));
+            shuffle(rng, &mut all);
+            if number < lost { remains.lose(world, group, all, rng) } else { remains.keep(group, all, rng) }
+        }
+        remains
+    }
+
+    /// Keeps a majority of the voters, as far as their disks are good, and sometimes another replica.
+    fn keep(&mut self, group: &Group, all: Vec<Survivor>, rng: &mut Rng) {
+        let (voters, majority) = (group.voters(), group.voters().len() / 2 + 1);
+        let (mut kept, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| voters.contains(&it.node.1));
+        kept.truncate(majority);
+        let is_plain = |it: &Survivor| {
+            let Recovered { incarnation, maybe_truncated, tail, chosen, .. } = &it.recovered;
+            let voter = group.members.as_ref().and_then(|members| members.voter(it.node.1));
+            voter.is_some_and(|voter| voter.is(*incarnation))
+                && !(incarnation.is_witness() || *maybe_truncated || *chosen == Slot(0))
+                && tail.iter().all(|entry| Entry::members(entry).is_none())
+        };
+        if group.is_steady() && kept.len() == majority && kept.iter().all(is_plain) {
+            self.sound.push(group.id());
+        }
+        self.survivors.extend(kept.into_iter().chain(others.into_iter().take(usize::from(rng.chance(30)))));
+    }
+
+    fn lose(&mut self, world: &World<'_>, group: &Group, mut all: Vec<Survivor>, rng: &mut Rng) {
+        let deposed = Vec::from_iter(world.newest.disasters.deposed.values().filter(|it| it.group == group.id()));
+        let full = all.iter().find(|it| !it.log.is_empty()).cloned();
+        match (rng.below(10), full) {
+            (0, _) => {}
+            (1..=3, _) if !deposed.is_empty() => {
+                self.outdated.push(group.id());
+                self.survivors.push(pick(rng, &deposed).clone());
+            }
+            (4 | 5, Some(full)) if self.poisoned.is_none() => {
+                self.poisoned = full.poison(&world.swarm.shape.genesis(group.id()), rng);
+                self.survivors.push(full);
+            }
+            (1..=7, Some(full)) => {
+                self.outdated.push(group.id());
+                self.survivors.push(full.lagging(rng));
+            }
+            _ => {
+                all.truncate(group.voters().len() / 2);
+                self.survivors.extend(all);
+            }
+        }
+    }
+
+    /// Collects a survivor, from the real snapshot if its disk still has it.
+    fn collect(&self, world: &World<'_>, survivor: &Survivor) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
+        let (Survivor { group, node, recovered, log }, mut blocks) = (survivor, Vec::new());
+        if recovered.incarnation.is_witness() {
+            return Ok((None, blocks));
+        }
+        let genesis = world.swarm.shape.genesis(*group);
+        let mut collector = match self.poisoned.as_ref().filter(|(.., stop)| stop.group == *group) {
+            Some((ledger, step, _)) => Collector::new(ledger.clone(), recovered.chosen, Some(*step)),
+            None => {
+                let start = Some(recovered.start).filter(|start| (Slot(1)..=recovered.chosen).contains(start));
+                let loaded = start.and_then(|slot| world.nodes[node.0].disk.peek(slot, &genesis, PARTS));
+                let ledger = loaded.unwrap_or_else(|| Ledger::with_parts(0, &genesis, PARTS));
+                Collector::new(ledger, recovered.chosen, None)
+            }
+        };
+        while let Some(entry) = collector.wants().and_then(|slot| log.get(slot.0 as usize)) {
+            collector.apply(entry.clone());
+        }
+        Ok((Some(collector.finish(store(&mut blocks))?), blocks))
+    }
+
+    /// The log of each group that the plan uses; `None` if an earlier state passes for a healthy group. That of a sole voter must,
+    /// and then nothing is promised.
+    ///
+    /// A group that the plan calls healthy must have all that any replica has applied, and a sound one must be called so.
+    fn used<'a>(&'a self, world: &World<'_>, plan: &Plan) -> Result<Option<Vec<Used<'a>>>, Failure> {
+        let mut used = Vec::new();
+        for it in &plan.groups {
+            let (group, is_healthy) = (it.group, it.is_healthy);
+            if is_healthy && self.outdated.contains(&group) {
+                return Ok(None);
+            }
+            let survivor = self.survivors.iter().find(|other| (other.group, Some(other.node.1)) == (group, it.chosen));
+            let log = survivor.map_or(&[][..], |survivor| &survivor.log);
+            let is_right =
+                if is_healthy { log.starts_with(chosen(world, group)) } else { !self.sound.contains(&group) };
+            if !is_right {
+                return Err(format!("the plan is wrong about the health of {it:?}").into());
+            }
+            used.extend(survivor.map(|it| Used { group, is_healthy, chosen: it.recovered.chosen, log }));
+        }
+        if plan.exact_until.is_some() && self.sound.len() == world.census.data().count() {
+            return Err(format!("all groups are healthy, but the plan is {plan:?}").into());
+        }
+        Ok(Some(used))
+    }
+}
+
+fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&Block) -> Result<(), Failure> {
+    move |block| {
+        blocks.push(to_vec(block));
+        Ok(())
+    }
+}
+
+/// Collects the backup that the follower has written so far.
+fn collect_backup(world: &World<'_>) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
+    let ((founding, parts), mut blocks) = (world.history.backup.read()?, Vec::new());
+    let mut collector = BackupCollector::new(&founding.origin);
+    for (part, tip) in parts.iter().zip(backup::tips(&founding.origin, &parts)?) {
+        collector.add(part, &tip, store(&mut blocks))?;
+    }
+    Ok((Some(collector.finish(store(&mut blocks))?), blocks))
+}
+
+fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
+    let (remains, shape) = (Remains::draw(world, rng), &world.swarm.shape);
+    let (layout, accounts, initial_balance) = (shape.map.layout.clone(), shape.accounts, shape.initial_balance);
+    let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
+    let has_backup = !world.history.backup.is_empty() && rng.chance(50);
+    let (mut salvages, mut blocks) = (Vec::<Salvage>::new(), Vec::new());
+    for survivor in remains.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
+        let (contents, own) = survivor.map_or_else(|| collect_backup(world), |it| remains.collect(world, it))?;
+        let replica = survivor.map(|it| ReplicaLog::new(it.group, it.node.1, &it.recovered));
+        salvages.push(from_slice(&to_vec(&Salvage { cluster: CLUSTER, origin: origin.clone(), replica, contents }))?);
+        blocks.push(own);
+    }
+    if salvages.iter().all(|it| it.contents.is_none()) {
+        return Ok(());
+    }
+    let account = |ledger: u32| (ledger, shape.fresh_account(shape.groups[0].0, SUSPENSE + u64::from(ledger)));
+    let suspense = BTreeMap::from([1, 2].map(account));
+    let merge = Merge::new(&salvages, suspense.clone())?;
+    let (plan, origin) = (merge.plan().clone(), merge.origin());
+    let Some(used) = remains.used(world, &plan)? else { return Ok(()) };
+    let (mut parts, mut findings) = (Vec::new(), Vec::new());
+    let read =
+        |salvage: usize, block: u64| -> Result<Block, Failure> { Ok(from_slice(&blocks[salvage][block as usize])?) };
+    let merged = merge.run(read, |merged| {
+        match merged {
+            Merged::Part(part) => parts.push(part),
+            Merged::Finding(finding) => findings.push(finding),
+        }
+        Ok(())
+    });
+    merged.map_err(|error| format!("{error}; the plan is {plan:?}"))?;
+    let (at, stop) = (world.now, remains.poisoned.as_ref().map(|(.., stop)| stop));
+    let disaster =
+        Disaster { at, plan: &plan, used, stop, has_backup, suspense, origin: &origin, parts: &parts, findings };
+    let found = world.checkers.ask(|checker| checker.on_disaster(&disaster));
+    world.check(found);
+    count(world, &disaster);
+    world.newest.disasters.result = Some((BackupFounding { id: 2, cluster: ClusterId(2), origin }, parts));
+    Ok(())
+}
+
+fn count(world: &mut World<'_>, Disaster { plan, stop, has_backup, findings, .. }: &Disaster<'_>) {
+    let cases = [
+        ("nothing lost", plan.exact_until.is_none()),
+        ("majority lost", plan.exact_until.is_some()),
+        ("shard lost", !plan.missing.is_empty()),
+        ("entry stopped", stop.is_some()),
+        ("backup merged", *has_backup),
+    ];
+    let cases = cases.into_iter().filter_map(|(name, is_so)| is_so.then_some(name));
+    cases.chain(findings.iter().map(|it| it.what.kind())).for_each(|name| world.count(Kind::Disaster, name));
+}
