@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, Subcommand};
-use drachma_backup::{Activity, Backup, Error, Verified};
+use drachma_backup::{Activity, Backup, Error, Verified, moment};
 use drachma_client::{ChangeCursor, ChangesError};
 use drachma_formats::bytes::to_hex;
-use drachma_formats::date;
 use drachma_protocol::stream::chain::{FIRST, Flaw};
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
@@ -80,7 +79,7 @@ impl From<Error> for Failure {
 /// If the backup cannot be written, or is not correct.
 pub fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
     match (&args.command, &args.url) {
-        (None, Some(url)) => ask(globals, async |context| write(url, &args, context).await),
+        (None, Some(url)) => ask(globals, async |context| context.with_data(write(url, &args, context)).await),
         (Some(BackupCommand::Verify { url }), None) if !args.follow && args.metrics.is_none() => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
             let verified = shown(backup.activity(), "verified", backup.verify()).await?;
@@ -107,7 +106,8 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
             output::json_line(&json!({ "changes": changes, "bytes": bytes, "cursor": cursor, "hash": hash }))?
         }
         Format::Table => output::line(format!(
-            "Stored {changes} new changes ({}) in {url}\nend        {}\ncursor     {cursor}\nlast hash  {hash}",
+            "Stored {changes} new changes ({}) in {url}\nend        {}\ncursor     {cursor}\nlast hash  {hash}\n\
+             `drachma backup verify` checks whether all of it can be restored",
             output::bytes(bytes),
             moment(backup.end())
         ))?,
@@ -131,7 +131,7 @@ fn metrics(activity: &Activity, began: SystemTime) -> String {
 }
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.
-async fn shown<T>(
+pub(super) async fn shown<T>(
     activity: Receiver<Activity>,
     verb: &str,
     work: impl Future<Output = Result<T, Error>>,
@@ -160,11 +160,6 @@ async fn shown<T>(
     };
     progress.end();
     ended
-}
-
-/// The approximate date of a timestamp.
-fn moment(timestamp: Timestamp) -> String {
-    if timestamp <= FIRST { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
 }
 
 fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {

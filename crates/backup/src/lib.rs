@@ -3,14 +3,17 @@
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_protocol::stream::chain`].
 
 mod error;
+mod fork;
 mod read;
+mod recover;
 mod store;
 #[cfg(test)]
 mod tests;
 mod verify;
 mod write;
 
-pub use error::Error;
+pub use error::{Error, moment};
 pub use read::{Backup, Windows};
+pub use recover::Assembly;
 pub use store::Activity;
 pub use verify::Verified;

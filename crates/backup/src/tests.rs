@@ -106,6 +106,7 @@ async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
     for (source, text) in [(object(&other, 2), "another backup"), (object(&directory, 1), "does not continue")] {
         fs::copy(source, &second).unwrap();
         assert!(complaint(&directory).await.contains(text), "{text}");
+        assert!(matches!(writer(&directory).await, Err(Error::Object { .. })), "{text}");
     }
     fs::remove_file(&second).unwrap();
     assert!(complaint(&directory).await.contains("000000000002 is missing"));
@@ -120,6 +121,30 @@ async fn b13_the_second_writer_of_an_object_changes_nothing() {
     assert!(append(&mut first, &changes(5, vec![paid(2, 1, 1)])).await);
     assert!(!append(&mut second, &changes(9, vec![paid(2, 1, 1), paid(7, 2, 1)])).await);
     assert_eq!(writer(&directory).await.unwrap().hash(), first.hash());
+}
+
+#[tokio::test]
+async fn b12_a_directory_that_vanishes_is_not_created_again_with_a_hole() {
+    let (directory, mut backup) = written(&three()).await;
+    fs::remove_dir_all(directory.path()).unwrap();
+    let tip = backup.last.tip.clone();
+    assert!(matches!(backup.append(Vec::new(), &tip).await, Err(Error::Store { .. })));
+    assert!(!directory.path().exists());
+}
+
+#[tokio::test]
+async fn a_forged_founding_does_not_exhaust_the_memory() {
+    let founded = async |accounts, initial_balance| {
+        let directory = tempfile::tempdir().unwrap();
+        let origin = StreamOrigin { layout: Layout::hash(2), accounts, initial_balance, ancestors: Vec::new() };
+        Backup::create_in(Store::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+    };
+    for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
+        assert!(matches!(founded(accounts, balance).await, Err(Error::Object { flaw: Flaw::Invalid(_), .. })));
+    }
+    let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
+    assert!(matches!(largest.fits(Some(64 << 30)), Err(Error::TooLarge(_))) && largest.fits(Some(1 << 40)).is_ok());
+    assert!(crate::read::machine_memory().is_some() || !cfg!(target_os = "linux"));
 }
 
 #[tokio::test]

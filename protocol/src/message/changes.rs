@@ -53,6 +53,18 @@ pub struct StreamOrigin {
 }
 wire_struct!(StreamOrigin { layout, accounts, initial_balance, ancestors });
 
+impl StreamOrigin {
+    /// The maximum number of opening accounts.
+    pub const ACCOUNTS_LIMIT: u64 = 1_000_000_000;
+
+    /// Whether a cluster can be founded with it. Check an origin from outside before any other use.
+    pub fn is_possible(&self) -> bool {
+        self.layout.check().is_ok()
+            && self.accounts <= StreamOrigin::ACCOUNTS_LIMIT
+            && self.initial_balance.checked_mul(self.accounts.into()).is_some()
+    }
+}
+
 /// How far a replica is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaMark {
@@ -97,8 +109,10 @@ pub struct RowsQuestion {
     pub filter: ChangeFilter,
     /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its replicas.
     pub position: Option<Cursor>,
+    /// Asks for `Denied` unless the user may read everything. Otherwise the page silently lacks what the user may not read.
+    pub needs_all_rights: bool,
 }
-wire_struct!(RowsQuestion { epoch, since, until, filter, position });
+wire_struct!(RowsQuestion { epoch, since, until, filter, position, needs_all_rights });
 
 /// Some of the rows that a [`RowsQuestion`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]

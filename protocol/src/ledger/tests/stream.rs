@@ -6,13 +6,13 @@ use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
 use super::phases::{pend, post};
 use super::*;
-use crate::ids::ShardId;
+use crate::ids::{ClusterId, ShardId};
 use crate::ledger::Checking;
 use crate::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use crate::message::client::{Response, Why};
 use crate::message::cut::{Check, CutAnswer, CutQuestion};
 use crate::model::{Change, ChangeFilter, Changed, Operation, Reply, Sides, Transition, UserRole};
-use crate::stream::{Books, BooksError, Question, Reader, Step, StreamError, Window};
+use crate::stream::{Books, BooksError, ChangeCursor, Opening, Question, Reader, Step, StreamError, Window};
 use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 
@@ -160,6 +160,35 @@ fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row
 }
 
 #[test]
+fn b19_rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
+    let (expected, mut cluster) = (all_rows(&mut story()), story());
+    for world in &mut cluster {
+        world.ledger = reloaded(world);
+    }
+    let all = all_rows(&mut cluster);
+    assert_eq!(all, expected);
+    assert!(
+        all.iter().all(|row| row.at.timestamp > Timestamp(0) && row.at.date >= Date(20) && row.txn != TxnId::default())
+    );
+    assert!(Changed::KINDS.iter().all(|(kind, _)| all.iter().any(|row| row.what.kind() == *kind)));
+}
+
+#[test]
+fn b21_no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
+    let mut cluster = story();
+    let legs = [move_money(19, 6, 7, 1), move_money(21, 8, 9, 1)];
+    cluster[0].committed(&of(20, &legs.map(Operation::Transfer)));
+    let all = all_rows(&mut cluster);
+    let is_outcome =
+        |row: &Change, leg: &Transfer| matches!(&row.what, Changed::Outcome(it) if it.id == TxnId::from(leg));
+    let outcomes = legs.each_ref().map(|leg| all.iter().find(|row| is_outcome(row, leg)).expect("it has its own id"));
+    let posting = all.iter().find(|row| row.what.sided().is_some_and(|(it, _)| it.id == legs[0].id)).unwrap();
+    for cursor in all.iter().map(|row| ChangeCursor::after(ClusterId(1), row)) {
+        assert_eq!(outcomes.map(|row| cursor.has_passed(row)), [cursor.has_passed(posting); 2]);
+    }
+}
+
+#[test]
 fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
     let mut cluster = story();
     let kinds = |rows: Vec<Change>| Vec::from_iter(rows.iter().map(|row| row.what.kind()));
@@ -173,6 +202,16 @@ fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
     };
     assert_eq!(kinds(rows(&mut cluster, of_4, &user(1, "other"), 1)), ["Posted", "Posted"]);
     assert_eq!(rows(&mut cluster, ChangeFilter::ALL, &user(2, "shop"), 1), []);
+
+    // A backup must not get fewer rows when its user's rights are narrowed between two pages.
+    let mut reader = Reader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
+    reader.require_all_rights();
+    reader.begin(&[G1, G2]);
+    let mark = |world| ask(world, &ChangesCall::Mark(Nothing {}), &Grant::UNRESTRICTED).ok().map(Response::Changes);
+    let Ok(Step::Ask(questions)) = reader.on_answers(cluster.iter().map(mark).collect()) else { panic!("no rows") };
+    let (_, Question::Replica(call)) = &questions[0] else { panic!("{questions:?}") };
+    assert!(matches!(ask(&cluster[0], call, &Grant::UNRESTRICTED), Ok(ChangesAnswer::Rows(_))));
+    assert_eq!(ask(&cluster[0], call, &user(1, "shop")), Err(Why::Denied));
 }
 
 #[test]
@@ -204,6 +243,20 @@ fn b10_a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_histo
     let nothing = ChangeFilter { code: Some(999), ..ChangeFilter::LEDGER };
     let windows = read_with(&mut cluster, (nothing, &Grant::UNRESTRICTED), usize::MAX, |_| {}).unwrap();
     assert!(windows.len() >= 3 && windows.last().unwrap().is_current, "{windows:?}");
+}
+
+#[test]
+fn b10_the_windows_of_the_opening_accounts_are_bounded_too() {
+    let whole = Opening::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
+    let rows = |opening: Opening| Vec::from_iter(opening.flat_map(|window| window.rows));
+    for bytes in [0, 3_000] {
+        let mut opening = whole.clone();
+        opening.set_window_bytes(bytes);
+        let fits =
+            |it: Window| it.transactions().count() == 1 || it.rows.iter().map(Change::bytes).sum::<usize>() <= bytes;
+        assert!(opening.clone().all(fits));
+        assert_eq!(rows(opening), rows(whole.clone()));
+    }
 }
 
 #[test]

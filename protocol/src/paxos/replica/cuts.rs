@@ -84,6 +84,7 @@ impl Waiting {
         let (timeline, by) = (ledger.timeline(), &self.ticket.by);
         match &self.ticket.call.question {
             CutQuestion::Now(_) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
+            CutQuestion::AwaitsRestore(_) => Step::Answer(Ok(CutAnswer::AwaitsRestore(timeline.awaits_restore()))),
             CutQuestion::Complete(question) => {
                 let has_ended = question.until <= self.ticket.today.max(ledger.date());
                 let may_wait = now.since(self.since) < COMPLETE_TIMEOUT.min(Span(self.ticket.call.deadline.0 / 2));
@@ -279,6 +280,25 @@ mod tests {
             matches!(step, Step::Answer(Err(Why::Denied)))
         };
         assert_eq!(questions.map(is_denied), [false, true, true]);
+    }
+
+    #[test]
+    fn b5_a_leaders_clock_is_no_mark() {
+        let mut ledger = Ledger::new(1, &genesis());
+        let (mark, bookmark) = (ledger.timeline().mark(), ledger.timeline().now().bookmark);
+        // A deposed leader's clock runs on, while its successor writes below it.
+        let (today, cut) = (Date(9_000_000), mark.timestamp.next());
+        for question in [
+            CutQuestion::Sums(SumsQuestion { ledger: 1, cut, bookmark: bookmark.clone() }),
+            CutQuestion::Check(CheckQuestion { cut, bookmark }),
+            CutQuestion::Reach(Moment { timestamp: cut, ..mark }),
+            CutQuestion::Reach(Moment { date: today, ..mark }),
+        ] {
+            let call = CutCall { question, deadline: Span(1_000) };
+            let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
+            let step = Waiting { ticket, since: Time(0) }.examine(&mut ledger, Timestamp(0), true, Time(0));
+            assert!(matches!(step, Step::Wait(entry) if entry != Moment::default()), "only an entry moves the mark");
+        }
     }
 
     #[test]
