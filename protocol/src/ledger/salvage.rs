@@ -1,6 +1,6 @@
 //! What a replica's state contributes to a [recovery](crate::recover): all its rows, its keys, and what it has in doubt.
 
-use crate::ids::{AccountId, GroupId, ShardId, TxnId};
+use crate::ids::{AccountId, MoveId, ShardId, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::commit::Participation;
 use crate::ledger::query::changes::{of_outcome, of_posted, of_transition};
@@ -10,7 +10,7 @@ use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::row_log::{RowLog, Scan};
 use crate::message::command::{Bundle, Verdict};
-use crate::message::moves::{CopyState, HistoryCursor};
+use crate::message::moves::{CopyState, DeparturePhase, HistoryCursor};
 use crate::message::output::Coordinated;
 use crate::message::txn::BundleVote;
 use crate::model::{
@@ -28,25 +28,27 @@ pub(crate) struct Stage {
     pub(crate) next: Moment,
     pub(crate) members: Option<Members>,
     pub(crate) holdings: Vec<Holding>,
+    /// The moves away from it that are committed, and whose targets may not know that.
+    pub(crate) departed: Vec<MoveId>,
     pub(crate) doubts: Vec<Doubt>,
     /// The open bundles, with this group's votes.
     pub(crate) bundles: Vec<(Bundle, BundleVote)>,
 }
-wire_struct!(Stage { mark, next, members, holdings, doubts, bundles });
+wire_struct!(Stage { mark, next, members, holdings, departed, doubts, bundles });
 
 /// A shard that a group owns; or the complete copy of a shard, or of some accounts, that is arriving.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Holding {
     /// [`ShardId::NONE`] for accounts.
     pub(crate) shard: ShardId,
-    /// For a copy: the group that has sent it.
-    pub(crate) source: Option<GroupId>,
+    /// For a copy: its move.
+    pub(crate) arrival: Option<MoveId>,
     /// The accounts of other birth shards that are in it, sorted.
     pub(crate) guests: Vec<AccountId>,
     /// The accounts that were born in it and have left, sorted.
     pub(crate) away: Vec<AccountId>,
 }
-wire_struct!(Holding { shard, source, guests, away });
+wire_struct!(Holding { shard, arrival, guests, away });
 
 /// An attempt on which a group has voted yes, or which it has committed as its home and not yet forgotten.
 #[derive(Clone, Debug, PartialEq)]
@@ -119,26 +121,28 @@ impl<'a> Remains<'a> {
         Remains(&ledger.state)
     }
 
-    /// The shards and the complete copies, each of the latter with its source.
-    fn shards(self) -> impl Iterator<Item = (ShardView<'a>, Option<GroupId>)> {
+    /// The shards and the complete copies, each of the latter with its move.
+    fn shards(self) -> impl Iterator<Item = (ShardView<'a>, Option<MoveId>)> {
         let complete = self.0.moves.arrivals.values().filter(|it| it.progress.state == CopyState::Complete);
-        let copies = complete.map(|it| (it.copy.view(), Some(it.progress.stream.id.source)));
+        let copies = complete.map(|it| (it.copy.view(), Some(it.progress.stream.id)));
         ShardView::own(&self.0.shards).map(|it| (it, None)).chain(copies)
     }
 
     pub(crate) fn stage(self) -> Stage {
-        let LedgerState { clock, commits, .. } = self.0;
-        let holding = |(it, source): (ShardView<'_>, _)| {
+        let LedgerState { clock, commits, moves, .. } = self.0;
+        let holding = |(it, arrival): (ShardView<'_>, _)| {
             let (guests, away) = (it.guests.clone(), it.away().collect());
-            Holding { shard: it.id, source, guests, away }
+            Holding { shard: it.id, arrival, guests, away }
         };
         let held = commits.participations().filter(|held| held.waiting.is_none()).map(|held| prepared(self.0, held));
         let decided = commits.all_coordinated().filter(|record| record.verdict == Some(Verdict::Commit));
+        let departed = moves.departures.values().filter(|it| matches!(it.phase, DeparturePhase::Committed(_)));
         Stage {
             mark: commits.earliest_vote().into_iter().fold(clock.next(), Moment::earliest),
             next: clock.next(),
             members: clock.members.clone(),
             holdings: self.shards().map(holding).collect(),
+            departed: departed.map(|it| it.id).collect(),
             doubts: held.chain(decided.map(committed)).collect(),
             bundles: commits.bundles.all_open().map(|open| (open.bundle.clone(), open.vote.clone())).collect(),
         }

@@ -143,7 +143,8 @@ enum Evidence {
 struct Found {
     evidence: Evidence,
     source: usize,
-    block: u64,
+    /// `None` for a row that follows from votes.
+    block: Option<u64>,
     row: Change,
 }
 
@@ -237,18 +238,18 @@ impl<'a> Merge<'a> {
                 self.journal.ready.drain(..).try_for_each(&mut out)?;
             }
             let Some(&(source, block)) = next else { break };
-            let evidence = self.evidence(source, &block);
+            let (evidence, is_healthy) = (self.evidence(source, &block), self.sources[source].is_healthy);
             // The keys of a healthy group are taken after its tail.
             let rows = self.rows(source, &block, &mut read)?.into_iter();
-            for row in rows.filter(|row| evidence == Evidence::Tail || !matches!(row.what, Changed::Key(_))) {
-                self.add(Found { evidence, source, block: block.number, row });
+            for row in rows.filter(|row| !is_healthy || !matches!(row.what, Changed::Key(_))) {
+                self.add(Found { evidence, source, block: Some(block.number), row });
             }
         }
         self.finish(&mut read, &mut out)
     }
 
     fn evidence(&self, source: usize, block: &RowBlock) -> Evidence {
-        if block.is_tail && !self.sources[source].is_healthy { Evidence::Tail } else { Evidence::Chosen }
+        if block.is_tail && !self.sources[source].is_tail_chosen { Evidence::Tail } else { Evidence::Chosen }
     }
 
     fn rows<E: From<MergeError>>(
@@ -283,7 +284,8 @@ impl<'a> Merge<'a> {
     fn end_bundles(&mut self) {
         let mut votes = BTreeMap::<_, (&Bundle, [Option<(Evidence, usize, &BundleVote)>; 2])>::new();
         for (index, source) in self.sources.iter().enumerate() {
-            for (stage, evidence) in source.stages().zip([Evidence::Votes, Evidence::Tail]) {
+            let tail = if source.is_tail_chosen { Evidence::Votes } else { Evidence::Tail };
+            for (stage, evidence) in source.stages().zip([Evidence::Votes, tail]) {
                 for (bundle, vote) in &stage.bundles {
                     let (_, both) = votes.entry(bundle.id).or_insert((bundle, [None; 2]));
                     both[usize::from(source.group != Some(bundle.id.home))].get_or_insert((evidence, index, vote));
@@ -313,7 +315,7 @@ impl<'a> Merge<'a> {
                     continue;
                 };
                 let row = Change { at, txn: TxnId::from(&transfer), by: bundle.by.of(index).user().cloned(), what };
-                self.add(Found { evidence, source, block: u64::MAX, row });
+                self.add(Found { evidence, source, block: None, row });
             }
         }
     }
@@ -353,25 +355,25 @@ impl<'a> Merge<'a> {
                 found.retain(|it| it.evidence == evidence);
             }
         }
-        let tails = BTreeSet::from_iter(found.iter().filter(|it| it.evidence == Evidence::Tail).map(|it| it.source));
+        let tails = found.iter().filter(|it| it.evidence == Evidence::Tail);
+        let is_forked = tails.clone().any(|it| self.contest.forked.contains(&it.source));
+        // A vote may be chosen although its bundle has come to nothing.
+        let writers = Vec::from_iter(tails.filter(|it| it.block.is_some()).map(|it| it.source));
         let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.row)));
         let mut doubts = self.doubts.get(&txn).cloned().unwrap_or_default();
         doubts.retain(|(_, doubt)| draft.commits(doubt));
+        // A stale survivor may hold an earlier attempt, with older values. Those of later doubts replace them.
+        doubts.sort_by_key(|(source, doubt)| (doubt.since.is_none(), self.sources[*source].is_healthy));
         if planted!(Bug::RecoverPresumesAbort => doubts.iter().any(|(_, it)| it.since.is_some()), else false) {
             return Ok(());
         }
         let action = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
         draft.add_outcome(doubts.first().map(|(_, doubt)| doubt.digest));
         let (name, is_rebuilt) = self.complete(&mut draft, action);
-        let is_late = self.plan.exact_until.is_none_or(|exact| at.timestamp < exact.timestamp);
-        let is_refuted = |merge: &Merge<'_>| {
-            (evidence == Evidence::Tail && (is_late || !tails.is_disjoint(&merge.contest.forked)))
-                || !merge.contest.admits(&draft, action, &merge.owners)
-                || draft.decided().any(|id| merge.journal.decided.contains(&id))
-                || !merge.journal.fits(&draft)
-        };
-        if evidence != Evidence::Chosen && planted!(Bug::RecoverTrustsTail => false, else is_refuted(self)) {
-            self.contest.forked.extend(tails);
+        let is_refuted =
+            || (evidence == Evidence::Tail && (is_forked || self.is_complete_at(at))) || !self.admits(&draft, action);
+        if evidence != Evidence::Chosen && planted!(Bug::RecoverTrustsTail => false, else is_refuted()) {
+            self.contest.forked.extend(writers);
             self.journal.report(&draft, name.as_ref(), Repair::Dropped);
             return Ok(());
         }
@@ -388,6 +390,20 @@ impl<'a> Merge<'a> {
         self.note_outcomes(&mut draft, evidence, !doubts.is_empty());
         findings.into_iter().for_each(|what| self.journal.report(&draft, name.as_ref(), what));
         self.journal.append(&mut draft, name.as_ref())
+    }
+
+    /// Whether the certain rows include all rows of a moment.
+    fn is_complete_at(&self, at: Moment) -> bool {
+        let mut backups = self.sources.iter().filter(|it| it.group.is_none());
+        self.plan.exact_until.is_none_or(|exact| at.timestamp < exact.timestamp)
+            || backups.any(|it| at.timestamp < it.certain().mark.timestamp)
+    }
+
+    /// Whether an uncertain transaction agrees with the history.
+    fn admits(&self, draft: &Draft, action: Option<&Transaction>) -> bool {
+        self.contest.admits(draft, action, &self.owners)
+            && !draft.decided().any(|id| self.journal.decided.contains(&id))
+            && self.journal.fits(draft)
     }
 
     /// Derives the missing rows. Returns the transaction's name, and whether its record remains incomplete.

@@ -51,6 +51,8 @@ pub(super) struct Source<'a> {
     /// `None` for a backup.
     pub(super) group: Option<GroupId>,
     pub(super) is_healthy: bool,
+    /// Whether its tail is as certain as the rest: the group is healthy, or the tail is the beginning of a chosen entry that panics.
+    pub(super) is_tail_chosen: bool,
     pub(super) contents: &'a Contents,
 }
 
@@ -86,37 +88,39 @@ fn choose(group: GroupId, salvages: &[Salvage]) -> (GroupPlan, Option<Source<'_>
     });
     let logs = Vec::from_iter(of_group.clone().map(|(_, log, _)| log));
     let usable = of_group.filter_map(|(index, log, contents)| Some((index, log, contents?)));
-    let reach = |log: &ReplicaLog, contents: &Contents| contents.stopped.unwrap_or(log.length);
-    // A replica that has only learned entries may have more of them than one with a higher ballot.
-    let known = usable.clone().map(|(_, log, it)| log.chosen.min(reach(log, it))).max().unwrap_or_default();
-    let best = usable.max_by_key(|(_, log, it)| {
-        let is_past_stop = it.stopped.is_some() || reach(log, it) > known;
-        (reach(log, it) >= known, is_past_stop, it.stopped.is_none(), log.accepted, log.length, log.chosen)
+    let is_healthy = |(_, log, it): &(usize, &ReplicaLog, &Contents)| {
+        // During a change of members, the old voters may have chosen entries, too.
+        let (old, new) = (it.chosen.members.as_ref(), it.accepted.members.as_ref());
+        it.stopped.is_none()
+            && new.is_some()
+            && old.into_iter().chain(new).all(|members| is_electable(log, &logs, members))
+            && logs.iter().all(|other| other.chosen <= log.length)
+    };
+    let elected = usable.clone().filter(is_healthy).max_by_key(|(_, log, _)| (log.accepted, log.length));
+    // Without a majority, a higher ballot does not show that a log has what another replica knows to be chosen.
+    let best = elected.or_else(|| {
+        usable.max_by_key(|(_, log, it)| {
+            let reach = it.stopped.unwrap_or(log.length);
+            (log.chosen.min(reach), log.accepted, reach, it.stopped.is_some())
+        })
     });
     let nodes = BTreeSet::from_iter(logs.iter().map(|log| log.node)).into_iter().collect();
     let mark = Moment::default();
     let plan = GroupPlan { group, nodes, voters: 0, chosen: None, is_healthy: false, stopped: None, mark };
     let Some((salvage, log, contents)) = best else { return (plan, None) };
-    // During a change of members, the old voters may have chosen entries, too.
-    let (old, new) = (contents.chosen.members.as_ref(), contents.accepted.members.as_ref());
-    let is_healthy = contents.stopped.is_none()
-        && new.is_some()
-        && old.into_iter().chain(new).all(|members| is_electable(log, &logs, members))
-        && logs.iter().all(|other| other.chosen <= log.length);
-    let source = Source { salvage, group: Some(group), is_healthy, contents };
-    let (voters, mark) = (new.map_or(0, |it| it.voters.len()), source.certain().mark);
+    let is_healthy = elected.is_some();
+    let is_tail_chosen = is_healthy || contents.stopped.is_some_and(|slot| slot < log.chosen);
+    let source = Source { salvage, group: Some(group), is_healthy, is_tail_chosen, contents };
+    let (voters, mark) = (contents.accepted.members.as_ref().map_or(0, |it| it.voters.len()), source.certain().mark);
     (GroupPlan { voters, chosen: Some(log.node), is_healthy, stopped: contents.stopped, mark, ..plan }, Some(source))
 }
 
-/// The shards of which these sources do not have everything. A copy only counts beside its source, which tells whether the move
-/// was cancelled: by still having the shard.
+/// The shards of which some of the sources do not have everything. A copy only counts if the record of its commit survives: after
+/// a cancelled move, the shard has gone on elsewhere.
 fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
-    let has_group = |group| sources.iter().any(|it| it.group == Some(group));
-    let is_owned =
-        |shard| sources.iter().flat_map(|it| it.holdings()).any(|it| it.shard == shard && it.source.is_none());
+    let committed = BTreeSet::from_iter(sources.iter().flat_map(|it| &it.certain().departed));
     let all = sources.iter().filter(|it| counts(it)).flat_map(|it| it.holdings());
-    let holdings =
-        Vec::from_iter(all.filter(|it| it.source.is_none_or(|group| has_group(group) && !is_owned(it.shard))));
+    let holdings = Vec::from_iter(all.filter(|it| it.arrival.is_none_or(|id| committed.contains(&id))));
     let guests = BTreeSet::from_iter(holdings.iter().flat_map(|it| &it.guests));
     let complete = holdings.iter().filter(|it| it.away.iter().all(|account| guests.contains(account)));
     let covered = BTreeSet::from_iter(complete.map(|it| it.shard));
@@ -135,8 +139,11 @@ pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<S
     let mut exact_until = marks.reduce(Moment::earliest);
     for (salvage, it) in salvages.iter().enumerate().filter(|(_, it)| it.replica.is_none()) {
         let Some(contents) = &it.contents else { continue };
-        exact_until = exact_until.map(|mark| mark.latest(contents.chosen.mark));
-        sources.push(Source { salvage, group: None, is_healthy: false, contents });
+        // A backup that ends within a gap of the keys has the ledger, but cannot vouch for everything.
+        if !contents.keys.is_empty() {
+            exact_until = exact_until.map(|mark| mark.latest(contents.chosen.mark));
+        }
+        sources.push(Source { salvage, group: None, is_healthy: false, is_tail_chosen: true, contents });
     }
     (Plan { groups, damaged, missing, exact_until }, sources)
 }
@@ -152,7 +159,7 @@ impl<'a> Owners<'a> {
     pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>]) -> Owners<'a> {
         let mut owners = Owners { layout, shards: BTreeMap::new(), guests: BTreeMap::new() };
         for (index, source) in sources.iter().enumerate().filter(|(_, it)| it.is_healthy) {
-            for holding in source.holdings().filter(|it| it.source.is_none()) {
+            for holding in source.holdings().filter(|it| it.arrival.is_none()) {
                 owners.shards.insert(holding.shard, (index, holding));
                 owners.guests.extend(holding.guests.iter().map(|guest| (*guest, index)));
             }

@@ -299,6 +299,7 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
     };
     assert!(is_healthy(&|witness, _| witness.contents = None));
     assert!(!is_healthy(&|witness, log| (witness.contents, log.length) = (None, Slot(3))), "it has more entries");
+    assert!(is_healthy(&|_, deposed| (deposed.accepted, deposed.length) = (Ballot::default(), Slot(9))));
     assert!(!is_healthy(&|_, log| log.maybe_truncated = true));
     assert!(!is_healthy(&|_, log| log.incarnation = Incarnation::new(99 << 8, false)), "it was never admitted");
     let mut foreign = healthy(&g2);
