@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
 
 use drachma::exit::Failure;
@@ -16,6 +17,7 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use drachma_protocol::model::{CreateResult, Flags, NewAccount, UserRole};
 use drachma_tls::{Keys, NewUser, USER_DAYS};
 use tempfile::TempDir;
+use tokio::process::{Child, Command};
 
 use crate::options::Options;
 use crate::result::Stored;
@@ -178,20 +180,19 @@ impl Cluster {
     /// # Errors
     /// If it fails.
     pub(crate) async fn command(&mut self, words: &str) -> Result<String, Failure> {
-        let (endpoints, local) = (self.endpoints.join(","), self.local()?);
-        let mut command = tokio::process::Command::new(std::env::current_exe()?);
-        command
-            .args(words.split(' '))
-            .args(["--endpoints", &endpoints])
-            .arg("--config")
-            .arg(local.data().join("cluster.toml"));
-        let output = command.arg("--data").arg(local.data()).output().await?;
-        let remarks = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        if output.status.success() {
-            Ok(remarks)
-        } else {
-            Err(Failure::failed(format!("`drachma {words}` has failed: {remarks}")))
-        }
+        output(words, self.spawn(words, &[])?).await
+    }
+
+    /// Starts an operator's command, with paths after its words. Dropping the process kills it.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub(crate) fn spawn(&mut self, words: &str, paths: &[&Path]) -> Result<Child, Failure> {
+        let (endpoints, data) = (self.endpoints.join(","), self.local()?.data());
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(words.split(' ')).args(paths).args(["--endpoints", &endpoints]);
+        command.arg("--config").arg(data.join("cluster.toml")).arg("--data").arg(data);
+        Ok(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?)
     }
 
     /// The data directory of a node.
@@ -203,6 +204,20 @@ impl Cluster {
     pub(crate) fn opening(&self) -> Option<Opening> {
         let settings = self.local.as_ref()?.settings();
         Some(Opening { accounts: settings.accounts(), balance: settings.initial_balance() })
+    }
+}
+
+/// Waits for the [process](Cluster::spawn) of a command, and returns its remarks and its output.
+///
+/// # Errors
+/// If it fails.
+pub(crate) async fn output(words: &str, child: Child) -> Result<String, Failure> {
+    let output = child.wait_with_output().await?;
+    let remarks = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+    if output.status.success() {
+        Ok(remarks)
+    } else {
+        Err(Failure::failed(format!("`drachma {words}` has failed: {remarks}")))
     }
 }
 

@@ -14,13 +14,13 @@ const ANSWER: Duration = Duration::from_secs(2);
 
 /// The resources used by a process since its start.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-struct Used {
+pub(crate) struct Used {
     /// Microseconds of CPU time.
-    user: u64,
-    system: u64,
+    pub(crate) user: u64,
+    pub(crate) system: u64,
     switches: u64,
     /// Peak resident memory in bytes.
-    memory: u64,
+    pub(crate) memory: u64,
 }
 
 /// The counts of a node since its start.
@@ -180,7 +180,7 @@ fn is_node(process: u32, node: NodeId) -> bool {
 }
 
 /// Nothing if the process does not exist.
-fn used(process: &str) -> Option<Used> {
+pub(crate) fn used(process: &str) -> Option<Used> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name before it may have any characters, including brackets, but the last bracket ends it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();

@@ -5,7 +5,8 @@
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
 //! [`figures`] makes all measurements that are published. [`moves`] measures shard moves under load, [`reclaim`] their disk space,
 //! [`growth`] changes of nodes and groups, [`reshard`] moves of accounts, [`balance`] automatic balancing, and [`costly`] the effect
-//! of one user on another; they use the clients of [`transfers`]. [`payments`] measures the HTTP API.
+//! of one user on another; they use the clients of [`transfers`]. [`payments`] measures the HTTP API, and
+//! [`stream`] the change stream, backups and restores.
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that change them.
@@ -29,6 +30,7 @@ mod reshard;
 mod result;
 mod run;
 mod stats;
+mod stream;
 mod transfers;
 
 use std::process::ExitCode;
@@ -49,7 +51,9 @@ fn main() -> ExitCode {
     };
     // Without a subcommand, `reshard` is the benchmark.
     let is_reshard_command = is_word(1, &["reshard"]) && is_word(2, &["plan", "apply"]);
-    if is_reshard_command || is_word(1, &["node", "leader", "member", "group", "shard", "placement"]) {
+    if is_reshard_command
+        || is_word(1, &["node", "leader", "member", "group", "shard", "placement", "backup", "restore"])
+    {
         return drachma::cli::main();
     }
     let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {
@@ -64,6 +68,7 @@ fn main() -> ExitCode {
         Command::Balance(options) => on_one_thread(balance::measure(&options)),
         Command::Plan(options) => reshard::plan(&options),
         Command::Reshard(options) => on_one_thread(reshard::apply(&options)),
+        Command::Stream(options) => on_one_thread(stream::measure(&options)),
         Command::Page(options) => page::main(&options),
         Command::Figures(options) => figures::main(&options),
         #[cfg(feature = "compare")]

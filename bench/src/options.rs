@@ -46,6 +46,8 @@ pub(crate) enum Command {
     Plan(crate::reshard::PlanOptions),
     /// Plan and apply account moves under load, and measure the gain and the impact on clients
     Reshard(crate::reshard::ReshardOptions),
+    /// Measure the change stream, and the backup, verification and restore of a large cluster
+    Stream(crate::stream::StreamOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
     Compare(crate::compare::CompareOptions),

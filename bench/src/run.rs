@@ -97,7 +97,7 @@ async fn all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<Meas
 }
 
 /// Executes transfers, so that their ids are stored.
-async fn preload(client: &Client, options: &Options, seed: u64) -> Result<(), Failure> {
+pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Result<(), Failure> {
     if options.preload == 0 {
         return Ok(());
     }

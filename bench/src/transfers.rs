@@ -99,10 +99,7 @@ impl Load {
 
     /// Their rate and latencies, in the columns of [`HEADER`].
     pub(crate) fn row(&self, period: usize, set: usize, length: Duration) -> String {
-        let [p50, p99, max] =
-            [0.5, 0.99, 1.0].map(|quantile| self.latencies[period][set].value_at_quantile(quantile) as f64 / 1e3);
-        let rate = self.count(period, set) as f64 / length.as_secs_f64();
-        format!("{rate:>10.0}{p50:>10.2}{p99:>10.2}{max:>10.2}")
+        row(&self.latencies[period][set], length)
     }
 
     /// Begins the next period; the first one has the number 0.
@@ -118,6 +115,13 @@ impl Load {
             self.acknowledged.push(transfer);
         }
     }
+}
+
+/// The rate and latencies of a period's requests, in the columns of [`HEADER`].
+pub(crate) fn row(micros: &Histogram<u64>, length: Duration) -> String {
+    let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| micros.value_at_quantile(quantile) as f64 / 1e3);
+    let rate = micros.len() as f64 / length.as_secs_f64();
+    format!("{rate:>10.0}{p50:>10.2}{p99:>10.2}{max:>10.2}")
 }
 
 /// Sends single transfers of a set until the load is over.

@@ -128,10 +128,14 @@ fn a_cluster_that_goes_away_leaves_a_report_with_the_gap_in_it() {
 }
 
 #[test]
-fn the_planner_and_the_application_of_its_plan_are_measured() {
+fn the_planner_the_application_of_its_plan_and_backups_are_measured() {
     for (line, part) in [
         ("plan communities", "communities"),
         ("reshard --communities 6 --replicas 1 --clients 4 --duration 1s", "applying"),
+        (
+            "stream --groups 2 --replicas 1 --accounts 100 --transfers 5000 --clients 4 --rate 200 --duration 300ms",
+            "restored",
+        ),
     ] {
         let output = Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(line.split(' ')).output().unwrap();
         assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");

@@ -1,0 +1,266 @@
+//! `drachma-bench stream`: the change stream and its consumers. Backups, their verification and the restore run as an operator's
+//! commands, each in its own process.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use clap::{Args, Parser};
+use drachma::exit::{Exit, Failure, Outcome};
+use drachma::local::temporary_directory;
+use drachma::output::line;
+use drachma_admin::audit::{self, SETTLE, Verdict};
+use drachma_backup::Backup;
+use drachma_bench::play::{Kind, Stage};
+use drachma_client::{ChangeCursor, ChangeFilter, Client};
+use drachma_config::TlsMode;
+use drachma_formats::units;
+use drachma_protocol::stream::chain::FIRST;
+use drachma_protocol::time::Timestamp;
+use hdrhistogram::Histogram;
+use tokio::time::sleep;
+
+use crate::clients::{Clients, play};
+use crate::cluster::{Cluster, configuration, output};
+use crate::cost::{Spent, Used, used};
+use crate::options::Options;
+use crate::run::preload;
+use crate::stats::histogram;
+use crate::transfers::{HEADER, row};
+
+/// The interval at which a process, and the end of a backup, are looked at.
+const LOOK: Duration = Duration::from_millis(50);
+const LOOK_AT_BACKUP: Duration = Duration::from_millis(250);
+/// The timeout of a request.
+const ANSWER: Duration = Duration::from_secs(60);
+
+/// The options of `drachma-bench stream`.
+#[derive(Args, Clone, Debug)]
+#[command(
+    after_help = "Exit status: 0 done; 1 a transfer or a command failed, or the restored cluster differs; 2 wrong options."
+)]
+pub(crate) struct StreamOptions {
+    /// Number of groups
+    #[arg(long, default_value_t = 3, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=64))]
+    groups: u64,
+    /// Replicas per group, each on its own node
+    #[arg(long, default_value_t = 3, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=7))]
+    replicas: u64,
+    /// Number of shards
+    #[arg(long, default_value_t = 64, value_name = "COUNT")]
+    shards: u64,
+    /// Number of accounts
+    #[arg(long, default_value_t = 1_000_000, value_name = "COUNT")]
+    accounts: u64,
+    /// Number of transfers that are added before the full backup
+    #[arg(long, default_value_t = 20_000_000, value_name = "COUNT")]
+    transfers: u64,
+    /// Clients, which send single transfers
+    #[arg(long, default_value_t = 1000, value_name = "COUNT")]
+    clients: u64,
+    /// Transfers per second, while the subscriber and the continuous backup are measured
+    #[arg(long, default_value_t = 10_000, value_name = "PER_SECOND")]
+    rate: u64,
+    /// How long to measure each load; the continuous backup takes three times as long
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = units::parse)]
+    duration: Duration,
+    /// Directory for both clusters and the backups, which are kept [default: temporary ones]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+}
+
+#[derive(Parser)]
+struct Run {
+    #[command(flatten)]
+    options: Options,
+}
+
+impl StreamOptions {
+    /// The clients' options, as for `drachma-bench run`. Without a rate, they find the cluster's capacity.
+    fn load(&self, rate: Option<u64>) -> Result<Options, Failure> {
+        let options = Run::try_parse_from(["run", "transfer", "--batch", "1"]).map_err(Failure::usage)?.options;
+        let StreamOptions { accounts, transfers: preload, clients, duration, .. } = *self;
+        let options = Options { accounts, preload, clients, rate, duration, ramp_up: duration / 10, ..options };
+        options.each().map_err(Failure::usage)?;
+        Ok(options)
+    }
+}
+
+/// `drachma-bench stream`.
+pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
+    let (steady, temporary) = (options.load(Some(options.rate))?, temporary_directory()?);
+    let data = |name| options.data.as_ref().map(|data| data.join(name));
+    let [full, second, config] =
+        ["backup", "second-backup", "restored.toml"].map(|name| data(name).unwrap_or(temporary.path().join(name)));
+    let first =
+        configuration(options.groups, options.replicas, options.accounts, &format!("shards = {}", options.shards));
+    let mut cluster = Cluster::of(&first, data("first"), TlsMode::Off).await?;
+    let client = cluster.connect().await?;
+    let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
+
+    line(format!("{:<44}{HEADER}", "latencies"))?;
+    let (subscriber, load) = (bench.cluster.connect().await?, bench.load(&steady).await?);
+    let delays = subscribe(&subscriber, options.duration).await?;
+    finish("clients beside a subscriber", load).await?;
+    latencies("from a change's date to the subscriber", &delays, options.duration)?;
+
+    preload(&bench.client, &steady, 0).await?;
+    let changes = bench.catch_up("catching up").await?;
+    bench.command("backup", &[&full]).await?;
+    bench.command("backup verify", &[&full]).await?;
+    bench.command("restore --prepare", &[&config, &full]).await?;
+
+    let mut rate = None;
+    for name in ["clients at full capacity", "clients at half of it"] {
+        let load = bench.load(&options.load(rate)?).await?;
+        sleep(options.duration).await;
+        let reached = finish(name, load).await?;
+        rate.get_or_insert(reached.div_ceil(2));
+    }
+    let load = bench.load(&options.load(rate)?).await?;
+    bench.command("backup", &[&second]).await?;
+    finish("the same during that backup", load).await?;
+    let load = bench.load(&steady).await?;
+    bench.follow(&second, 3 * options.duration).await?;
+    finish("clients beside the continuous backup", load).await?;
+    drop(cluster);
+
+    let mut cluster = Cluster::of(&std::fs::read_to_string(config)?, data("restored"), TlsMode::Off).await?;
+    let client = cluster.connect().await?;
+    let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
+    bench.command("restore", &[&full]).await?;
+    let is_whole = bench.catch_up("catching up, restored").await? == changes;
+    let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE).await;
+    audit.findings.iter().try_for_each(line)?;
+    line(format!("the restored cluster has the same number of changes: {is_whole}; audit: {:?}", audit.verdict))?;
+    Ok(if is_whole && audit.verdict == Verdict::Clean { Exit::Done } else { Exit::Failed })
+}
+
+struct Bench<'a> {
+    cluster: &'a mut Cluster,
+    client: Client,
+    /// That of the last load. Each needs its own, or its transfers would be retries.
+    seed: u64,
+}
+
+impl Bench<'_> {
+    /// Starts clients, and measures them once they have warmed up.
+    async fn load(&mut self, options: &Options) -> Result<Clients, Failure> {
+        let mut connections = Vec::new();
+        for _ in 0..options.connections() {
+            connections.push(self.cluster.connect().await?);
+        }
+        self.seed += 1;
+        let stage = Arc::new(Stage::new(play(options), &self.client));
+        let clients = Clients::start(options, self.seed, &stage, &connections);
+        sleep(3 * options.ramp_up).await;
+        clients.stats().begin();
+        Ok(clients)
+    }
+
+    /// Reads the stream from the founding; returns the number of changes. The opening accounts are in no log, so they do not count.
+    async fn catch_up(&self, name: &str) -> Result<usize, Failure> {
+        let from = ChangeCursor::before(self.client.cluster(), FIRST);
+        let mut changes = self.client.changes(from, ChangeFilter::LEDGER, None).await.map_err(Failure::failed)?;
+        changes.stop_at(Some(now(&self.client).await?));
+        let (before, begun, mut count) = (Spent::now(&self.client).await, Instant::now(), 0);
+        while let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)? {
+            count += window.rows.len();
+        }
+        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), self.cpu_since(&before).await);
+        let rate = count as f64 / seconds;
+        line(format!("{name}: {count} changes in {seconds:.1} s, {rate:.0}/s; {cpu}"))?;
+        Ok(count)
+    }
+
+    /// Runs a command, and shows its time and resources.
+    async fn command(&mut self, words: &str, paths: &[&Path]) -> Result<(), Failure> {
+        let (before, begun, mut last) = (Spent::now(&self.client).await, Instant::now(), Used::default());
+        let child = self.cluster.spawn(words, paths)?;
+        let process = child.id().unwrap_or_default().to_string();
+        let watch = async {
+            loop {
+                // A process that has ended has no memory.
+                last = used(&process).filter(|it| it.memory > 0).unwrap_or(last);
+                sleep(LOOK).await;
+            }
+        };
+        tokio::select! {
+            ended = output(words, child) => ended?,
+            never = watch => never,
+        };
+        let (seconds, others) = (begun.elapsed().as_secs_f64(), self.cpu_since(&before).await);
+        let (cpu, memory) = ((last.user + last.system) as f64 / 1e6, last.memory >> 20);
+        Ok(line(format!("{words}: {seconds:.1} s, {memory} MiB, {cpu:.1} s of CPU; {others}"))?)
+    }
+
+    async fn cpu_since(&self, before: &Spent) -> String {
+        let cost = Spent::now(&self.client).await.since(before, None, 1);
+        let nodes = cost.of_nodes(self.client.map().nodes.iter().map(|it| it.node));
+        format!("CPU of the nodes {:.1} s, of this process {:.1} s", nodes / 1e6, (cost.cpu_us - nodes) / 1e6)
+    }
+
+    /// Continues a backup, and shows how old its stored end gets once it has caught up.
+    async fn follow(&mut self, backup: &Path, duration: Duration) -> Result<(), Failure> {
+        let (url, start) = (backup.display().to_string(), now(&self.client).await?);
+        let child = self.cluster.spawn("backup --follow", &[backup])?;
+        let watch = async {
+            let (mut caught_up, mut worst) = (None::<Instant>, Duration::ZERO);
+            while caught_up.is_none_or(|it| it.elapsed() < duration) {
+                sleep(LOOK_AT_BACKUP).await;
+                let end = Backup::open(&url, None).await?.end();
+                if end >= start {
+                    caught_up.get_or_insert_with(Instant::now);
+                    worst = worst.max(age(Duration::from_nanos(end.0)));
+                }
+            }
+            Ok(line(format!("backup --follow: at most {:.1} s behind", worst.as_secs_f64()))?)
+        };
+        tokio::select! {
+            ended = output("backup --follow", child) => Err(Failure::failed(format!("the backup has ended: {}", ended?))),
+            watched = watch => watched,
+        }
+    }
+}
+
+/// The cut above everything that is acknowledged.
+async fn now(client: &Client) -> Result<Timestamp, Failure> {
+    let cut = client.cut(None, Some(ANSWER)).await;
+    cut.map_err(|status| Failure::unavailable(format!("the cluster does not report its cut: {status:?}")))
+}
+
+/// The time since a node's date. All nodes have this machine's clock.
+fn age(date: Duration) -> Duration {
+    (SystemTime::UNIX_EPOCH + date).elapsed().unwrap_or_default()
+}
+
+/// Follows the end of the stream. Returns the delays of the changes since their dates, which precede their replication.
+async fn subscribe(client: &Client, duration: Duration) -> Result<Histogram<u64>, Failure> {
+    let from = ChangeCursor::before(client.cluster(), now(client).await?);
+    let mut changes = client.changes(from, ChangeFilter::LEDGER, None).await.map_err(Failure::failed)?;
+    let (begun, mut delays) = (Instant::now(), histogram());
+    while begun.elapsed() < duration
+        && let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)?
+    {
+        for row in &window.rows {
+            delays.saturating_record(age(Duration::from_micros(row.at.date.0)).as_micros() as u64);
+        }
+    }
+    Ok(delays)
+}
+
+/// Stops clients, and shows their latencies. Returns their rate.
+async fn finish(name: &str, mut clients: Clients) -> Result<u64, Failure> {
+    clients.stats().end();
+    clients.stop(ANSWER).await;
+    let stats = clients.into_stats().await;
+    match stats.counts.all() - stats.counts.committed {
+        0 => latencies(name, &stats.of_kind(Kind::Transfer), stats.wall()),
+        failed => Err(Failure::failed(format!("{name}: {failed} transfers failed"))),
+    }
+}
+
+fn latencies(name: &str, micros: &Histogram<u64>, length: Duration) -> Result<u64, Failure> {
+    line(format!("{name:<44}{}", row(micros, length)))?;
+    Ok((micros.len() as f64 / length.as_secs_f64()) as u64)
+}
