@@ -13,7 +13,7 @@ mod verify;
 mod write;
 
 pub use error::{Error, moment};
-pub use read::{Backup, Windows};
+pub use read::{Backup, Windows, fits_memory};
 pub use recover::Assembly;
 pub use store::Activity;
 pub use verify::Verified;

@@ -130,11 +130,9 @@ impl Backup {
         Ok(before)
     }
 
-    /// Checks that the opening accounts fit into this many bytes. A founding of a few bytes can name a billion.
-    pub(crate) fn fits(&self, memory: Option<u64>) -> Result<(), Error> {
-        let accounts = self.origin().accounts;
-        let is_too_large = memory.is_some_and(|memory| accounts > memory / ACCOUNT_BYTES);
-        if is_too_large { Err(Error::TooLarge(accounts)) } else { Ok(()) }
+    /// Whether its end can be restored with keys.
+    pub fn has_keys(&self) -> bool {
+        self.last.tip.has_keys_at(self.end())
     }
 
     pub(crate) fn parts(&self, after: After) -> Parts<'_> {
@@ -160,7 +158,7 @@ impl Backup {
         if cut > self.end() {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
-        self.fits(machine_memory())?;
+        fits_memory(self.origin())?;
         let (mut books, mut parts, mut has_keys) = (Books::new(self.origin()), self.parts(self.first.clone()), true);
         while parts.tip.end <= cut {
             let since = parts.tip.end;
@@ -185,6 +183,18 @@ impl Backup {
         }
         Ok(books)
     }
+}
+
+/// Checks that the opening accounts fit into this machine's memory. A founding of a few bytes can name a billion.
+///
+/// # Errors
+/// If they do not.
+pub fn fits_memory(origin: &StreamOrigin) -> Result<(), Error> {
+    fits(origin.accounts, machine_memory())
+}
+
+pub(crate) fn fits(accounts: u64, memory: Option<u64>) -> Result<(), Error> {
+    if memory.is_some_and(|memory| accounts > memory / ACCOUNT_BYTES) { Err(Error::TooLarge(accounts)) } else { Ok(()) }
 }
 
 /// The parts of a backup in their order. Holds one object at a time.

@@ -143,7 +143,8 @@ async fn a_forged_founding_does_not_exhaust_the_memory() {
         assert!(matches!(founded(accounts, balance).await, Err(Error::Object { flaw: Flaw::Invalid(_), .. })));
     }
     let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
-    assert!(matches!(largest.fits(Some(64 << 30)), Err(Error::TooLarge(_))) && largest.fits(Some(1 << 40)).is_ok());
+    let fits = |memory| crate::read::fits(largest.origin().accounts, Some(memory));
+    assert!(matches!(fits(64 << 30), Err(Error::TooLarge(_))) && fits(1 << 40).is_ok());
     assert!(crate::read::machine_memory().is_some() || !cfg!(target_os = "linux"));
 }
 

@@ -11,7 +11,7 @@ use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::stream::{LedgerSums, Verifier};
 use drachma_protocol::time::Timestamp;
 
-use crate::read::machine_memory;
+use crate::read::fits_memory;
 use crate::{Backup, Error};
 
 /// The number of ids that are sorted in memory: 32 MiB.
@@ -42,7 +42,7 @@ impl Backup {
     /// # Errors
     /// The first damaged object or broken rule.
     pub async fn verify(&self) -> Result<Verified, Error> {
-        self.fits(machine_memory())?;
+        fits_memory(self.origin())?;
         let (mut verifier, mut parts) = (Verifier::new(self.origin()), self.parts(self.first.clone()));
         let mut ids = Ids::default();
         while let Some(part) = parts.next().await? {

@@ -33,6 +33,14 @@ pub struct Salvage {
 }
 wire_struct!(Salvage { cluster, origin, replica, contents });
 
+impl Salvage {
+    /// Whether a collector can have made it. Otherwise a merge might need any amount of memory.
+    pub(super) fn is_possible(&self) -> bool {
+        let rows = self.contents.iter().flat_map(|it| &it.rows);
+        self.origin.is_possible() && rows.is_sorted_by(|one, next| one.number < next.number)
+    }
+}
+
 /// What an election would learn about a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaLog {
@@ -84,7 +92,7 @@ pub(super) struct RowBlock {
     pub(super) number: u64,
     /// The lowest and the greatest timestamp.
     pub(super) span: (Timestamp, Timestamp),
-    /// Whether the tail has written its rows. Only such a block has changes of keys.
+    /// Whether the tail has written its rows.
     pub(super) is_tail: bool,
 }
 wire_struct!(RowBlock { number, span, is_tail });
@@ -183,12 +191,19 @@ struct BeforeTail {
     stage: Stage,
     end: HistoryCursor,
     keys: Vec<KeyTable>,
+    /// The recent changes of keys. They may be all that a move has brought of a transaction.
+    key_changes: Vec<Change>,
 }
 
 impl BeforeTail {
     fn of(ledger: &Ledger) -> BeforeTail {
-        let remains = Remains::of(ledger);
-        BeforeTail { stage: remains.stage(), end: ledger.timeline().end(), keys: remains.keys(|_, _| true) }
+        let (remains, timeline) = (Remains::of(ledger), ledger.timeline());
+        let (stage, mut key_changes) = (remains.stage(), Vec::new());
+        for shard in stage.holdings.iter().filter(|it| it.arrival.is_none()).map(|it| it.shard) {
+            let numbers = timeline.key_changes(shard).into_iter().flat_map(|(numbers, _)| numbers);
+            key_changes.extend(numbers.filter_map(|number| timeline.key_change(shard, number)));
+        }
+        BeforeTail { stage, end: timeline.end(), keys: remains.keys(|_, _| true), key_changes }
     }
 }
 
@@ -283,11 +298,13 @@ impl Collector {
     /// # Panics
     /// If a file of the history is damaged.
     pub fn finish<E>(self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
-        let BeforeTail { stage, end, mut keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
+        let BeforeTail { stage, end, mut keys, key_changes } =
+            self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
         let (remains, mut writer) = (Remains::of(&self.ledger), Writer::default());
         (writer.contents.chosen, writer.contents.accepted) = (stage, remains.stage());
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
         remains.rows(end, |row, is_tail| writer.row(row, is_tail, &mut emit))?;
+        key_changes.into_iter().try_for_each(|row| writer.row(row, false, &mut emit))?;
         self.key_changes.into_iter().try_for_each(|row| writer.row(row, true, &mut emit))?;
         let mut accounts = remains.accounts().peekable();
         while accounts.peek().is_some() {

@@ -23,6 +23,8 @@ pub(super) struct Draft {
     pub(super) rows: Vec<Changed>,
     /// The writes of keys from uncertain tails, each with its source.
     pub(super) keys: Vec<(usize, (Key, Option<Value>))>,
+    /// All keys that it is known to write.
+    pub(super) written: Vec<Key>,
     /// Whether a row, or a side of one, was derived.
     pub(super) is_completed: bool,
 }
@@ -78,16 +80,20 @@ fn absorb(row: &mut Changed, other: &Changed) {
 impl Draft {
     /// A transaction of the recovery's own.
     pub(super) fn new(at: Moment, txn: TxnId, rows: Vec<Changed>) -> Draft {
-        Draft { at, txn, by: None, rows, keys: Vec::new(), is_completed: false }
+        Draft { at, txn, by: None, rows, keys: Vec::new(), written: Vec::new(), is_completed: false }
     }
 
-    /// Joins the rows of a transaction, each with its source. Those of one source must be in its order.
-    pub(super) fn join(at: Moment, txn: TxnId, found: impl Iterator<Item = (usize, Change)>) -> Draft {
+    /// Joins the rows of a transaction, each with its source, and whether it is a write that the source's keys lack. Those of
+    /// one source must be in its order.
+    pub(super) fn join(at: Moment, txn: TxnId, found: impl Iterator<Item = (usize, bool, Change)>) -> Draft {
         let (mut draft, mut switchers) = (Draft::new(at, txn, Vec::new()), BTreeMap::new());
-        for (source, Change { by, what, .. }) in found {
+        for (source, is_write, Change { by, what, .. }) in found {
             draft.by = draft.by.max(by);
             match what {
-                Changed::Key(write) => draft.keys.push((source, write)),
+                Changed::Key(write) => {
+                    draft.written.push(write.0.clone());
+                    draft.keys.extend(is_write.then_some((source, write)));
+                }
                 // A transaction may close an account twice, so these rows have no identity. One source has them all.
                 _ if switch_of(&what).is_some_and(|it| *switchers.entry(it.account).or_insert(source) != source) => {}
                 _ => draft.rows.push(what),
@@ -118,22 +124,30 @@ impl Draft {
         })
     }
 
-    /// Whether it is the commit of an attempt's content. Rows that have moved with an account may have no outcome beside them.
+    /// Whether it is the commit of an attempt's content. Rows that have moved with an account or a key may have no outcome beside them.
     pub(super) fn commits(&self, doubt: &Doubt) -> bool {
-        let uses = |account| {
-            doubt.transaction.iter().flat_map(Transaction::subjects).any(|it| it == Subject::Account(account))
-        };
+        let uses = |subject| doubt.transaction.iter().flat_map(Transaction::subjects).any(|it| it == subject);
+        let accounts = self.rows.iter().filter_map(accounts).flat_map(|(accounts, _)| accounts.map(Subject::Account));
         match self.verdict() {
             Some(verdict) => verdict == (Outcome::Committed, Some(doubt.digest)),
-            None => self.rows.iter().filter_map(accounts).flat_map(|(accounts, _)| accounts).all(uses),
+            None => accounts.chain(self.written.iter().map(Subject::Key)).all(uses),
         }
+    }
+
+    /// Whether it is a committed transaction, as opposed to a single transfer, an expiry or a new account.
+    pub(super) fn may_have_operations(&self) -> bool {
+        // A hold expires within a group, and an account is created outside a transaction, without an outcome.
+        let is_plain = |row: &Changed| match row {
+            Changed::Posted(it) => it.kind != PostingKind::Within,
+            Changed::Outcome(it) => it.outcome != Outcome::Committed,
+            _ => hold_of(row).is_some_and(|hold| hold.state == PendingState::Expired),
+        };
+        self.txn.id != TransferId(0) && !self.rows.iter().any(is_plain)
     }
 
     /// Gives such rows their outcome, so that a retry does not repeat them. Without a digest it answers every content.
     pub(super) fn add_outcome(&mut self, digest: Option<ContentDigest>) {
-        // A hold expires within a group, and an account is created outside a transaction, without an outcome.
-        let is_expiry = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Expired);
-        if self.verdict().is_none() && self.txn.id != TransferId(0) && !is_expiry {
+        if self.verdict().is_none() && self.may_have_operations() {
             self.add_commit(self.txn, digest);
         }
     }

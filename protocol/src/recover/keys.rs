@@ -49,8 +49,12 @@ impl<'a> Keys<'a> {
 
     /// Whether the copy in use lacks a write that the copy of `source` lacks.
     pub(super) fn lacks(&self, source: usize, at: Timestamp, key: &Key) -> bool {
-        let base = self.bases.get(&self.layout.shard_of_key(key));
-        base.is_none_or(|base| base.source == source || (!base.is_current && at > base.copy.version.0))
+        self.is_older(key, at) || self.bases[&self.layout.shard_of_key(key)].source == source
+    }
+
+    /// Whether the copy in use is from before a write at this timestamp.
+    pub(super) fn is_older(&self, key: &Key, at: Timestamp) -> bool {
+        self.bases.get(&self.layout.shard_of_key(key)).is_none_or(|base| !base.is_current && at > base.copy.version.0)
     }
 
     /// Adds a write that the copy of `source` lacks. They must come in the order of their timestamps.

@@ -85,7 +85,10 @@ pub enum Repair {
     Dropped,
     /// It has committed, but its record is lost, or a hold or an account that the record mentions.
     RecordRebuilt,
-    /// It has committed, but the value that it swaps into this key is lost. The key keeps its old one.
+    /// It has committed, but a lost group had a share in it, and its operations are not known. Any of those that touched only
+    /// that group are lost, and a retry does not make up for them.
+    PartlyLost,
+    /// It has committed, but its write of this key is lost. The key keeps its old value.
     KeyLost(Key),
     /// The creation of one of its accounts is lost. The new account has no rule, name or user data.
     AccountRecreated(AccountId),
@@ -109,6 +112,7 @@ impl Repair {
             Repair::Aborted => "aborted",
             Repair::Dropped => "dropped",
             Repair::RecordRebuilt => "record_rebuilt",
+            Repair::PartlyLost => "partly_lost",
             Repair::KeyLost(_) => "key_lost",
             Repair::AccountRecreated(_) => "account_recreated",
             Repair::AccountReopened(_) => "account_reopened",
@@ -145,6 +149,8 @@ struct Found {
     source: usize,
     /// `None` for a row that follows from votes.
     block: Option<u64>,
+    /// For a change of a key: whether the source's copy of the keys lacks it. Otherwise it only proves its transaction.
+    is_write: bool,
     row: Change,
 }
 
@@ -179,7 +185,7 @@ impl<'a> Merge<'a> {
         if let Some(other) = salvages.iter().find(|it| it.cluster != *cluster) {
             return Err(MergeError::Clusters(*cluster, other.cluster));
         }
-        if let Some(index) = salvages.iter().position(|it| it.origin != *origin || layout.check().is_err()) {
+        if let Some(index) = salvages.iter().position(|it| it.origin != *origin || !it.is_possible()) {
             return Err(MergeError::Invalid(index));
         }
         let is_special = |id: AccountId| id.0 == 0 || id.is_name_home() || id.is_definition() || layout.is_reserved(id);
@@ -208,7 +214,9 @@ impl<'a> Merge<'a> {
     /// are only valid while nothing is lost (hazard B15).
     pub fn origin(&self) -> StreamOrigin {
         let mut origin = self.origin.clone();
-        origin.ancestors.push((self.cluster, self.plan.exact_until.unwrap_or(self.end()).timestamp.max(FIRST)));
+        let cut = self.plan.exact_until.unwrap_or(self.end()).timestamp.max(FIRST);
+        origin.ancestors.iter_mut().for_each(|(_, earlier)| *earlier = cut.min(*earlier));
+        origin.ancestors.push((self.cluster, cut));
         origin
     }
 
@@ -238,11 +246,11 @@ impl<'a> Merge<'a> {
                 self.journal.ready.drain(..).try_for_each(&mut out)?;
             }
             let Some(&(source, block)) = next else { break };
-            let (evidence, is_healthy) = (self.evidence(source, &block), self.sources[source].is_healthy);
-            // The keys of a healthy group are taken after its tail.
-            let rows = self.rows(source, &block, &mut read)?.into_iter();
-            for row in rows.filter(|row| !is_healthy || !matches!(row.what, Changed::Key(_))) {
-                self.add(Found { evidence, source, block: Some(block.number), row });
+            let evidence = self.evidence(source, &block);
+            // The keys of a healthy group are taken after its tail, and those of any other before it.
+            let is_write = block.is_tail && !self.sources[source].is_healthy;
+            for row in self.rows(source, &block, &mut read)? {
+                self.add(Found { evidence, source, block: Some(block.number), is_write, row });
             }
         }
         self.finish(&mut read, &mut out)
@@ -315,7 +323,7 @@ impl<'a> Merge<'a> {
                     continue;
                 };
                 let row = Change { at, txn: TxnId::from(&transfer), by: bundle.by.of(index).user().cloned(), what };
-                self.add(Found { evidence, source, block: None, row });
+                self.add(Found { evidence, source, block: None, is_write: false, row });
             }
         }
     }
@@ -359,7 +367,9 @@ impl<'a> Merge<'a> {
         let is_forked = tails.clone().any(|it| self.contest.forked.contains(&it.source));
         // A vote may be chosen although its bundle has come to nothing.
         let writers = Vec::from_iter(tails.filter(|it| it.block.is_some()).map(|it| it.source));
-        let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.row)));
+        let has_home = self.owners.of(Subject::Account(txn.first)).is_some()
+            || found.iter().any(|it| !self.sources[it.source].is_healthy);
+        let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.is_write, it.row)));
         let mut doubts = self.doubts.get(&txn).cloned().unwrap_or_default();
         doubts.retain(|(_, doubt)| draft.commits(doubt));
         // A stale survivor may hold an earlier attempt, with older values. Those of later doubts replace them.
@@ -369,7 +379,7 @@ impl<'a> Merge<'a> {
         }
         let action = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
         draft.add_outcome(doubts.first().map(|(_, doubt)| doubt.digest));
-        let (name, is_rebuilt) = self.complete(&mut draft, action);
+        let (name, loss) = self.complete(&mut draft, action, has_home);
         let is_refuted =
             || (evidence == Evidence::Tail && (is_forked || self.is_complete_at(at))) || !self.admits(&draft, action);
         if evidence != Evidence::Chosen && planted!(Bug::RecoverTrustsTail => false, else is_refuted()) {
@@ -385,7 +395,8 @@ impl<'a> Merge<'a> {
             }
             Evidence::Chosen => None,
         });
-        findings.extend(is_rebuilt.then_some(Repair::RecordRebuilt));
+        findings.extend(loss);
+        findings.extend(action.into_iter().flat_map(|it| self.lost_keys(&draft, it, &doubts)).map(Repair::KeyLost));
         self.write_keys(&mut draft, &doubts, &mut findings);
         self.note_outcomes(&mut draft, evidence, !doubts.is_empty());
         findings.into_iter().for_each(|what| self.journal.report(&draft, name.as_ref(), what));
@@ -406,8 +417,14 @@ impl<'a> Merge<'a> {
             && self.journal.fits(draft)
     }
 
-    /// Derives the missing rows. Returns the transaction's name, and whether its record remains incomplete.
-    fn complete(&self, draft: &mut Draft, action: Option<&Transaction>) -> (Option<TxnName>, bool) {
+    /// Derives the missing rows. Returns the transaction's name, and what could not be derived. `has_home` if the group of its id
+    /// has left its rows.
+    fn complete(
+        &self,
+        draft: &mut Draft,
+        action: Option<&Transaction>,
+        has_home: bool,
+    ) -> (Option<TxnName>, Option<Repair>) {
         let books = &self.journal.books;
         let may_lack_rows = self.plan.exact_until.is_some_and(|exact| draft.at.timestamp >= exact.timestamp);
         let record = draft.outcome().and_then(|it| it.decoded());
@@ -421,8 +438,22 @@ impl<'a> Merge<'a> {
             (None, _) => true,
         };
         draft.add_sides(books);
-        let is_rebuilt = draft.add_record(action);
-        (record.map(|it| it.name).or(action.and_then(Transaction::name).cloned()), is_rebuilt || !is_whole)
+        let is_unknown = may_lack_rows && action.is_none() && record.is_none() && draft.may_have_operations();
+        let loss = match draft.add_record(action) || !is_whole {
+            true => Some(Repair::RecordRebuilt),
+            false => (is_unknown && (draft.is_completed || !has_home)).then_some(Repair::PartlyLost),
+        };
+        (record.map(|it| it.name).or(action.and_then(Transaction::name).cloned()), loss)
+    }
+
+    /// The keys that a transaction writes in groups whose survivors have not even prepared it.
+    fn lost_keys(&self, draft: &Draft, action: &Transaction, doubts: &[(usize, &Doubt)]) -> BTreeSet<Key> {
+        let subjects = action.operations.iter().filter(|it| it.writes()).flat_map(Operation::subjects).flatten();
+        let keys = subjects.filter_map(|it| if let Subject::Key(key) = it { Some(key) } else { None });
+        let prepared =
+            doubts.iter().filter(|(_, it)| it.since.is_some()).flat_map(|(_, it)| it.writes.iter().chain(&it.before));
+        let known = BTreeSet::from_iter(prepared.map(|(key, _)| key).chain(&draft.written));
+        keys.filter(|key| !known.contains(key) && self.keys.is_older(key, draft.at.timestamp)).cloned().collect()
     }
 
     fn write_keys(&mut self, draft: &mut Draft, doubts: &[(usize, &Doubt)], findings: &mut Vec<Repair>) {

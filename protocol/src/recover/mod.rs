@@ -17,8 +17,8 @@
 //!    shortfall is posted from the ledger's suspense account.
 //! 5. The keys of a shard come from its newest copy, with the writes of the transactions that were completed.
 //!
-//! So nothing that a healthy group has applied is lost, every ledger balances, and every limit holds. Below [`Plan::exact_until`],
-//! the history is that of the old cluster. Every use of the rules 2 to 4 is a [`Finding`].
+//! So nothing that a healthy group has is lost, every ledger balances, and every limit holds. Below [`Plan::exact_until`], the
+//! history is that of the old cluster. Every use of the rules 2 to 4 is a [`Finding`].
 
 mod collect;
 mod complete;

@@ -59,6 +59,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     }
     let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
     let salvages = Vec::from_iter(places.iter().map(|(file, index)| file.salvages[*index].0.clone()));
+    salvages.iter().try_for_each(|it| drachma_backup::fits_memory(&it.origin))?;
     let merge = Merge::new(&salvages, suspense)?;
     let (mut report, draft) = (Report::new(&report_path, merge.plan(), warnings)?, begin_directory(&result)?);
     report.show_plan(format)?;
@@ -124,6 +125,10 @@ fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure
 async fn of_backup(url: &str, key: Option<&Path>, directory: &Path) -> Result<SalvageFile, Failure> {
     let backup = Backup::open(url, key).await?;
     let mut file = SalvageFile::new(tempfile::tempfile_in(directory).map_err(at(directory))?, directory);
+    drachma_backup::fits_memory(backup.origin())?;
+    if !backup.has_keys() {
+        output::remark(format!("warning: {url} ends within a gap of its keys, so only its ledger is used"));
+    }
     let mut collector = BackupCollector::new(backup.origin());
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
     shown(&backup, "read", read).await?;

@@ -135,7 +135,8 @@ fn group_row(group: &GroupPlan) -> Vec<Cell> {
 
 fn details(repair: &Repair) -> Vec<(&'static str, Cell)> {
     match repair {
-        Repair::Completed | Repair::Adopted | Repair::Aborted | Repair::Dropped | Repair::RecordRebuilt => Vec::new(),
+        Repair::Completed | Repair::Adopted | Repair::Aborted | Repair::Dropped => Vec::new(),
+        Repair::RecordRebuilt | Repair::PartlyLost => Vec::new(),
         Repair::BundleEnded(Outcome::Committed) => vec![("outcome", Cell::text("committed"))],
         Repair::BundleEnded(Outcome::Rejected(reason)) => {
             vec![("outcome", Cell::text("rejected")), ("reason", Cell::text(reason))]

@@ -176,6 +176,7 @@ const DISASTERS: &[&str] = &[
     "aborted",
     "dropped",
     "record_rebuilt",
+    "partly_lost",
     "key_lost",
     "account_recreated",
     "account_reopened",

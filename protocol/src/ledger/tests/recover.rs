@@ -16,6 +16,7 @@ use crate::model::{Change, Changed, Flags, Key, Member, Operation, Record, Reply
 use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
 use crate::stream::chain::{Part, Tip};
 use crate::stream::{Books, Verifier};
+use crate::time::Timestamp;
 use crate::wire::codec::{Nothing, from_slice};
 
 type Disk = (Salvage, Vec<Block>);
@@ -155,6 +156,7 @@ fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_d
 
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
     assert_eq!(after.balances([1, 11, 2, 3]), [6, 14, 10, 10], "the survivor has never seen its private part");
+    assert_eq!(after.kinds(), ["completed", "partly_lost", "aborted"]);
     assert_eq!(merge([vec![], healthy(&g2)]).plan.missing, [ShardId(0), ShardId(2)]);
 }
 
@@ -263,6 +265,8 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     g1.committed(&of(2, &[put(&key, "new")]));
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).value(&key), Some("new"));
+    let outcomes = merge([survivor(&g1, 1), survivor(&g2, g2.log.len())]).rows.len();
+    assert_eq!(outcomes, 2, "the changes of the key prove their transactions, so that no retry repeats them");
     let copied = g2.log.len() - 1;
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, copied)]).value(&key), Some("new"), "from the complete copy");
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, 1)]).value(&key), Some("old"));
@@ -280,6 +284,7 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     g1.one(Command::Decide(Decide { txn, attempt: attempt(1), verdict: Verdict::Commit, at, replies: vec![swapped] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.value(&left), after.value(&right)), (Some("r"), Some("l")));
+    assert_eq!(merge([healthy(&g1), survivor(&g2, 2)]).kinds(), ["key_lost"], "the survivor has not prepared it");
     g1.one(Command::Forget(Forget { ended: vec![(txn, attempt(1))], bundles: vec![] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.kinds(), after.value(&right)), (vec!["completed", "key_lost"], Some("r")));
@@ -305,4 +310,33 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
     let mut foreign = healthy(&g2);
     foreign[0].0.cluster = ClusterId(8);
     assert_eq!(merge_with([healthy(&g1), foreign], None).err(), Some(MergeError::Clusters(ClusterId(7), ClusterId(8))));
+}
+
+#[test]
+fn b15_the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
+    let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
+    salvages.iter_mut().for_each(|it| it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))]);
+    let origin = Merge::new(&salvages, BTreeMap::new()).unwrap().origin();
+    assert_eq!(origin.ancestors, [(ClusterId(6), Timestamp(1)), (ClusterId(7), Timestamp(1))]);
+}
+
+#[test]
+fn no_forged_byte_panics_a_merge() {
+    let (mut g1, mut g2) = pair();
+    commit_both(&mut g1, &mut g2, named(&name_in(G1, "shop", 0), &[], &[pay(1, 11, 4), put(&key_of(G1, 0), "a")]));
+    commit_both(&mut g1, &mut g2, pend(2, 2, 12, 3, Span::from_millis(9)));
+    g1.one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
+    g2.one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
+    let genuine = to_vec(&[disks(&g1, 1, (2, 6), None), healthy(&g2)].concat());
+    for (at, mask) in (0..genuine.len()).flat_map(|at| [(at, 1), (at, 0x7f)]) {
+        let mut forged = genuine.clone();
+        forged[at] ^= mask;
+        let Ok(disks) = from_slice::<Vec<Disk>>(&forged) else { continue };
+        let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().unzip();
+        let read = |it: usize, number: u64| blocks[it].get(number as usize).cloned().ok_or(MergeError::Invalid(it));
+        _ = Merge::new(&salvages, BTreeMap::from([(1, SUSPENSE)])).and_then(|merge| merge.run(read, |_| Ok(())));
+    }
+    let mut large = healthy(&g2);
+    large.iter_mut().for_each(|(it, _)| it.origin.accounts = u64::MAX);
+    assert_eq!(merge_with([large, vec![]], None).err(), Some(MergeError::Invalid(0)));
 }

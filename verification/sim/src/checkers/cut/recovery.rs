@@ -322,7 +322,7 @@ impl Recovered {
                 Repair::Suspense(it) => is_exact || is_healthy(it.debit) || is_healthy(it.credit),
                 Repair::AccountRecreated(id) | Repair::AccountReopened(id) => is_exact || is_healthy(*id),
                 Repair::HoldRecreated(hold) | Repair::HoldVoided(hold) => is_exact || is_healthy(hold.first),
-                Repair::Adopted | Repair::RecordRebuilt => is_exact,
+                Repair::Adopted | Repair::RecordRebuilt | Repair::PartlyLost => is_exact,
                 // A backup may have the rows without the keys.
                 Repair::KeyLost(_) => self.plan.exact_until.is_none(),
             };
