@@ -180,7 +180,8 @@ impl<'a> Remains<'a> {
         }
         // A participant's note of a commit proves it. That of a rejection does not: the id may have had another outcome at home.
         let outcomes = all(history.outcomes()).filter(|(_, (_, it))| !it.is_pinned || it.outcome == Outcome::Committed);
-        for (position, (id, row)) in outcomes {
+        // An id outside all ranges is not in the stream either: it can never commit, and any group may have rejected it.
+        for (position, (id, row)) in outcomes.filter(|(_, (id, _))| state.shards.map().shard_of(id.first).is_some()) {
             each(of_outcome(state, position, id, &row), row.stay == 0 && position >= from.outcomes)?;
         }
         Ok(())

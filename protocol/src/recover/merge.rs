@@ -323,7 +323,9 @@ impl<'a> Merge<'a> {
                     continue;
                 };
                 let row = Change { at, txn: TxnId::from(&transfer), by: bundle.by.of(index).user().cloned(), what };
-                self.add(Found { evidence, source, block: None, is_write: false, row });
+                if self.origin.layout.shard_of(transfer.debit).is_some() {
+                    self.add(Found { evidence, source, block: None, is_write: false, row });
+                }
             }
         }
     }
