@@ -195,6 +195,12 @@ impl<'a, T: Clone + Decode> Scan<'a, T> {
         if let Some((_, row)) = self.last.as_ref().filter(|(last, _)| *last == position) {
             return row.clone();
         }
+        let row = self.once(position);
+        self.last.insert((position, row)).1.clone()
+    }
+
+    /// The same without keeping a copy.
+    pub(crate) fn once(&mut self, position: u64) -> Option<T> {
         let (at, batch) = (position as usize, self.rows.chunk * CHUNKS);
         let stored = match self.rows.flushed.get(at / batch) {
             None => self.rows.read(at, Stored::of),
@@ -208,7 +214,7 @@ impl<'a, T: Clone + Decode> Scan<'a, T> {
                 Stored::of(row_of_page(page, PAGE, at % PAGE))
             }
         };
-        self.last.insert((position, stored.row())).1.clone()
+        stored.row()
     }
 }
 

@@ -77,12 +77,13 @@ fn rank(row: &Changed) -> (u8, TxnId) {
     }
 }
 
+/// The order within a transaction.
 fn order(one: &Change, other: &Change) -> Ordering {
     let is_credit = |row: &Change| row.what.sided().is_some_and(|(_, sides)| sides == Sides::Credit);
-    (one.at.timestamp, one.txn).cmp(&(other.at.timestamp, other.txn)).then_with(|| match (&one.what, &other.what) {
+    match (&one.what, &other.what) {
         (Changed::Key((one, _)), Changed::Key((other, _))) => one.cmp(other),
         _ => (rank(&one.what), is_credit(one)).cmp(&(rank(&other.what), is_credit(other))),
-    })
+    }
 }
 
 /// Makes the debit side of a posting or a hold the whole row, if `credit` is its other side.
@@ -108,9 +109,10 @@ fn join(debit: &mut Changed, credit: &Changed) -> bool {
 /// # Errors
 /// A side without its partner.
 pub(super) fn merge(rows: &mut Vec<Change>) -> Result<(), Box<Change>> {
-    // Stable, because a transaction may close an account and open it again.
-    rows.sort_by(order);
+    // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account and open it again.
+    rows.sort_by_cached_key(|row| (row.at.timestamp, row.txn));
     for rows in rows.chunk_by_mut(is_one_transaction).filter(|rows| rows.len() > 1) {
+        rows.sort_by(order);
         // Only the debit side knows the user of a hold that expires.
         let by = rows.iter().map(|row| &row.by).max().cloned().flatten();
         rows.iter_mut().filter(|row| row.by != by).for_each(|row| row.by.clone_from(&by));

@@ -129,7 +129,7 @@ fn read<T: Clone + Decode + Encode + Indexed>(
             *next = run_end;
         }
         while *next < run_end && !budget.is_spent() {
-            let row = scan.at(*next);
+            let row = scan.once(*next);
             let timestamp = row.as_ref().and_then(Indexed::timestamp);
             let is_passed = planted!(Bug::BookmarkSkips => true, else timestamp < Some(wanted.start));
             *bookmark += u64::from(*bookmark == *next && is_passed);
@@ -209,7 +209,9 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     let (next, mut shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
     let (wanted, filter) = (question.since..question.until, &question.filter);
     let mut reading = Reading { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
-    let (mut rows, mut trimmed) = (Vec::new(), None);
+    // Rows are large, so growing the page would cost as much as encoding it.
+    let most = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
+    let (mut rows, mut trimmed) = (Vec::with_capacity(most), None);
     let mut is_last = reading.go_on(state, &mut budget, &mut rows);
     for (id, changes) in key_changes::all(&state.shards).filter(|_| filter.keys.is_some()) {
         if !is_last || id < shard {
