@@ -1,6 +1,6 @@
 //! What a replica's state contributes to a [recovery](crate::recover): all its rows, its keys, and what it has in doubt.
 
-use crate::ids::{AccountId, MoveId, ShardId, TxnId};
+use crate::ids::{AccountId, Attempt, MoveId, ShardId, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::commit::Participation;
 use crate::ledger::query::changes::{of_outcome, of_posted, of_transition};
@@ -54,6 +54,7 @@ wire_struct!(Holding { shard, arrival, guests, away });
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Doubt {
     pub(crate) txn: TxnId,
+    pub(crate) attempt: Attempt,
     pub(crate) digest: ContentDigest,
     /// The moment of the vote; `None` after the commit.
     pub(crate) since: Option<Moment>,
@@ -64,7 +65,7 @@ pub(crate) struct Doubt {
     /// The values of its swaps' keys before the commit, as far as the group knows them.
     pub(crate) before: Vec<(Key, Option<Value>)>,
 }
-wire_struct!(Doubt { txn, digest, since, transaction, writes, before });
+wire_struct!(Doubt { txn, attempt, digest, since, transaction, writes, before });
 
 fn before(
     transaction: Option<&Transaction>,
@@ -84,6 +85,7 @@ fn prepared(state: &LedgerState, held: &Participation) -> Doubt {
     let examined = transaction.map(|it| evaluate_prepared(scope, it)).unwrap_or_default();
     Doubt {
         txn: held.txn,
+        attempt: held.attempt,
         digest: held.digest,
         since: Some(held.since),
         transaction: transaction.cloned(),
@@ -96,6 +98,7 @@ fn committed(record: &Coordinated) -> Doubt {
     let transaction = record.action.transaction();
     Doubt {
         txn: record.txn,
+        attempt: record.attempt,
         digest: record.action.digest(),
         since: None,
         transaction: transaction.cloned(),

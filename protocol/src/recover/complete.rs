@@ -126,6 +126,10 @@ impl Draft {
 
     /// Whether it is the commit of an attempt's content. Rows that have moved with an account or a key may have no outcome beside them.
     pub(super) fn commits(&self, doubt: &Doubt) -> bool {
+        // A participant votes without knowing that the home has committed the id long ago.
+        if doubt.since.is_some_and(|since| since.timestamp > self.at.timestamp) {
+            return false;
+        }
         let uses = |subject| doubt.transaction.iter().flat_map(Transaction::subjects).any(|it| it == subject);
         let accounts = self.rows.iter().filter_map(accounts).flat_map(|(accounts, _)| accounts.map(Subject::Account));
         match self.verdict() {

@@ -374,8 +374,6 @@ impl<'a> Merge<'a> {
         let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.is_write, it.row)));
         let mut doubts = self.doubts.get(&txn).cloned().unwrap_or_default();
         doubts.retain(|(_, doubt)| draft.commits(doubt));
-        // A stale survivor may hold an earlier attempt, with older values. Those of later doubts replace them.
-        doubts.sort_by_key(|(source, doubt)| (doubt.since.is_none(), self.sources[*source].is_healthy));
         if planted!(Bug::RecoverPresumesAbort => doubts.iter().any(|(_, it)| it.since.is_some()), else false) {
             return Ok(());
         }
@@ -460,7 +458,10 @@ impl<'a> Merge<'a> {
 
     fn write_keys(&mut self, draft: &mut Draft, doubts: &[(usize, &Doubt)], findings: &mut Vec<Repair>) {
         let at = draft.at.timestamp;
-        let before = BTreeMap::from_iter(doubts.iter().flat_map(|(_, doubt)| &doubt.before).map(|(key, it)| (key, it)));
+        // A stale survivor may hold an earlier attempt, with older values.
+        let last = doubts.iter().map(|(_, doubt)| doubt.attempt).max();
+        let current = doubts.iter().filter(|(_, doubt)| Some(doubt.attempt) == last);
+        let before = BTreeMap::from_iter(current.flat_map(|(_, doubt)| &doubt.before).map(|(key, it)| (key, it)));
         for &(source, doubt) in doubts.iter().filter(|(_, doubt)| doubt.since.is_some()) {
             doubt.writes.iter().for_each(|write| self.keys.write(source, at, write.clone()));
             for operation in doubt.transaction.iter().flat_map(|it| &it.operations) {

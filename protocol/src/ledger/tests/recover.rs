@@ -313,6 +313,20 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
 }
 
 #[test]
+fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
+    let (mut g1, mut g2) = pair();
+    let (key, again) = (key_of(G2, 0), |key| of(1, &[pay(1, 2, 1), put(key, "old")]));
+    g2.committed(&of(2, &[put(&key, "new")]));
+    let mut earlier = pair().1;
+    commit_both(&mut g1, &mut earlier, again(&key));
+    // As if the key's shard had come from a third group, which alone has the note of that commit.
+    g2.time = 50;
+    g2.one(Over::new(again(&key), 7).prepare());
+    let after = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!((after.value(&key), after.kinds()), (Some("new"), vec![]));
+}
+
+#[test]
 fn b15_the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
     let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
     salvages.iter_mut().for_each(|it| it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))]);
