@@ -18,7 +18,7 @@ use drachma_formats::units;
 use drachma_protocol::stream::chain::FIRST;
 use drachma_protocol::time::Timestamp;
 use hdrhistogram::Histogram;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::clients::{Clients, play};
 use crate::cluster::{Cluster, configuration, output};
@@ -61,7 +61,7 @@ pub(crate) struct StreamOptions {
     /// Transfers per second, while the subscriber and the continuous backup are measured
     #[arg(long, default_value_t = 10_000, value_name = "PER_SECOND")]
     rate: u64,
-    /// How long to measure each load; the continuous backup takes three times as long
+    /// How long to measure each load; beside a backup, three times as long
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = units::parse)]
     duration: Duration,
     /// Directory for both clusters and the backups, which are kept [default: temporary ones]
@@ -118,10 +118,13 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
         rate.get_or_insert(reached.div_ceil(2));
     }
     let load = bench.load(&options.load(rate)?).await?;
-    bench.command("backup", &[&second]).await?;
-    finish("the same during that backup", load).await?;
+    // Its beginning is enough: the rest puts the same load on the cluster.
+    let child = bench.cluster.spawn("backup", &[&second])?;
+    timeout(3 * options.duration, output("backup", child)).await.ok().transpose()?;
+    finish("the same during another full backup", load).await?;
+    // The restore does not get these changes, because its cut is fixed.
     let load = bench.load(&steady).await?;
-    bench.follow(&second, 3 * options.duration).await?;
+    bench.follow(&full, 3 * options.duration).await?;
     finish("clients beside the continuous backup", load).await?;
     drop(cluster);
 
