@@ -20,7 +20,7 @@ use crate::store::{PAUSE, Store, random};
 use crate::{Backup, Error};
 
 /// The size of a window's rows in memory, in bytes.
-pub(crate) const WINDOW_BYTES: usize = 4 << 20;
+pub(crate) const WINDOW_BYTES: usize = 16 << 20;
 /// The size at which an object is stored, in bytes.
 const OBJECT_BYTES: usize = 8 << 20;
 /// How long changes wait for their object.
