@@ -1,13 +1,16 @@
 //! `drachma recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
 
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use drachma_actors::storage::{self, StorageError, Survivor};
 use drachma_config::LogSettings;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::recover::Salvage;
+use drachma_protocol::time::Date;
 
-use super::file::{EXTENSION, SalvageFile};
+use super::file::{self, SalvageFile};
 use super::{Bar, at, begin_file, finish, occupy, unfinished};
 use crate::commands::{node, up};
 use crate::exit::Failure;
@@ -54,7 +57,20 @@ fn directories(place: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn unusable(error: StorageError) -> Failure {
     Failure::usage(&error).hint(match error {
         StorageError::InUse { .. } => "stop all nodes of the cluster first, also the healthy ones",
-        _ => "for a recovery, repair this directory, or name only the other ones with --data; it then counts as lost",
+        _ => "that advice needs a majority, so do not discard anything. For a recovery, repair this directory, or name only the other \
+              ones with --data; it then counts as lost",
+    })
+}
+
+/// The nodes of a cluster whose addresses accept connections. That is only a hint: another program may have taken a port.
+fn running(survivor: &Survivor) -> Vec<NodeId> {
+    let listens = |address: &str| {
+        let mut resolved = address.to_socket_addrs().into_iter().flatten();
+        resolved.any(|it| TcpStream::connect_timeout(&it, Duration::from_secs(1)).is_ok())
+    };
+    std::thread::scope(|scope| {
+        let asked = survivor.map.present_nodes().map(|it| scope.spawn(move || listens(&it.address).then_some(it.node)));
+        Vec::from_iter(asked).into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
     })
 }
 
@@ -70,7 +86,7 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
         })
     });
     output::print(format, &["directory", "node", "group", "length", "chosen", "remark"], &Vec::from_iter(rows))?;
-    let target = |node: NodeId| out.join(format!("{node}.{EXTENSION}"));
+    let target = |node| file::path(out, node);
     for it in &survivors {
         // A damaged file is replaced, but not the only copy of another cluster's data.
         let old = SalvageFile::open(&target(it.identity.node));
@@ -82,6 +98,14 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
         }
     }
     let nodes = output::list(survivors.iter().map(|it| it.identity.node));
+    let running = survivors.first().map(running).unwrap_or_default();
+    if !running.is_empty() {
+        output::remark(format!(
+            "warning: STILL RUNNING: something listens at the addresses of {}. Stop all nodes: the new cluster lacks whatever they \
+             acknowledge from now on",
+            output::list(running)
+        ));
+    }
     if !yes {
         up::confirm(&format!("this saves the data of {nodes} in {}; these nodes then refuse to start", out.display()))?;
     }
@@ -125,6 +149,7 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
         file.add(Salvage { cluster, origin, replica: Some(replica), contents });
     }
     warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
-    file.seal((survivor.identity.node, survivor.map.clone(), warnings))?;
+    let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+    file.seal(((survivor.identity.node, now), survivor.map.clone(), warnings))?;
     finish(path)
 }

@@ -13,16 +13,31 @@ use drachma_protocol::message::command::FORMAT;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::recover::{Block, Salvage};
 use drachma_protocol::stream::chain::{self, Envelope, Flaw, OBJECT_LIMIT};
+use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Decode, Encode};
 
 use super::at;
 use crate::exit::Failure;
 
-/// The extension of the files.
-pub(super) const EXTENSION: &str = "salvage";
+const EXTENSION: &str = "salvage";
 
-/// The node, its cluster map, and a warning for each replica that was unusable.
-pub(super) type Source = (NodeId, ClusterMap, Vec<String>);
+/// The file of a node in a directory.
+pub(super) fn path(directory: &Path, node: NodeId) -> PathBuf {
+    directory.join(format!("{node}.{EXTENSION}"))
+}
+
+/// The files in a directory, without the hidden ones that some systems add when they copy.
+pub(super) fn all(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let paths =
+        std::fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.path())).collect::<Result<Vec<_>, _>>());
+    let is_hidden = |path: &Path| path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."));
+    let is_salvage =
+        |path: &PathBuf| path.extension().is_some_and(|it| it == EXTENSION) && path.is_file() && !is_hidden(path);
+    Ok(paths.map_err(at(directory))?.into_iter().filter(is_salvage).collect())
+}
+
+/// The node and when it was collected, its cluster map, and a warning for each replica that was unusable.
+pub(super) type Source = ((NodeId, Date), ClusterMap, Vec<String>);
 
 /// The offset, length and SHA-256 of a block.
 type Extent = (u64, u64, Bytes);

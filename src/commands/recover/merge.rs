@@ -5,13 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use drachma_backup::{Assembly, Backup, Verified};
+use drachma_formats::date;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::recover::{BackupCollector, Merge, MergeError, Merged, Salvage};
 use drachma_protocol::stream::BooksError;
 
-use super::file::{EXTENSION, SalvageFile};
+use super::file::{self, SalvageFile};
 use super::report::Report;
-use super::{Bar, MergeArgs, at, begin_directory, finish, occupy};
+use super::{Bar, MergeArgs, at, begin_directory, finish, occupy, unfinished};
 use crate::commands::up;
 use crate::exit::Failure;
 use crate::output::{self, Format};
@@ -25,6 +26,8 @@ impl From<MergeError> for Failure {
     fn from(error: MergeError) -> Failure {
         match error {
             MergeError::NoSuspense(_) => Failure::usage(error),
+            MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
+                .hint("if any node has run since another was collected, stop all nodes, and collect them again"),
             _ => Failure::failed(error),
         }
     }
@@ -49,9 +52,10 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     }
     let (mut files, warnings) = open_all(directory)?;
     let (_lock, result, report_path) = (occupy(directory)?, directory.join(BACKUP), directory.join(REPORT));
-    if result.exists() {
-        return Err(Failure::usage(format!("{} is the result of an earlier merge", result.display()))
-            .hint("restore it with `drachma restore`. To merge again, first move it and its report elsewhere"));
+    if result.exists() || report_path.exists() && !unfinished(&result).exists() {
+        return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
+            "restore it with `drachma restore`. To merge again, first move the backup and its report elsewhere",
+        ));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(url) = &args.backup {
@@ -92,19 +96,18 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 /// The salvage files in a directory, and warnings about what they lack.
 fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure> {
     let (mut files, mut warnings, mut map) = (BTreeMap::new(), Vec::new(), None::<ClusterMap>);
-    for entry in std::fs::read_dir(directory).map_err(at(directory))? {
-        let path = entry.map_err(at(directory))?.path();
-        if path.extension().is_some_and(|it| it == EXTENSION) {
-            let (file, (node, known, unusable)) = SalvageFile::open(&path)?;
-            if files.insert(node, file).is_some() {
-                return Err(Failure::usage(format!(
-                    "{} is a second file of {node}; keep the newer one",
-                    path.display()
-                )));
-            }
-            map.get_or_insert_with(|| known.clone()).merge(&known);
-            warnings.extend(unusable);
+    let mut dates = Vec::new();
+    for path in file::all(directory)? {
+        let (file, ((node, date), known, unusable)) = SalvageFile::open(&path)?;
+        if files.insert(node, file).is_some() {
+            return Err(Failure::usage(format!("{} is a second file of {node}; keep the newer one", path.display())));
         }
+        map.get_or_insert_with(|| known.clone()).merge(&known);
+        warnings.extend(unusable);
+        dates.push((date, node));
+    }
+    if let Some((date, node)) = dates.into_iter().min() {
+        output::remark(format!("{node} was collected first, at {}. No node may have run since", date::show(date.0)));
     }
     let Some(map) = map else {
         return Err(Failure::usage(format!("{} has no salvage files", directory.display()))
@@ -129,6 +132,7 @@ async fn of_backup(url: &str, key: Option<&Path>, directory: &Path) -> Result<Sa
     if !backup.has_keys() {
         output::remark(format!("warning: {url} ends within a gap of its keys, so only its ledger is used"));
     }
+    output::remark(format!("{url} has all changes before {}", date::show(backup.complete().0)));
     let mut collector = BackupCollector::new(backup.origin());
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
     shown(&backup, "read", read).await?;

@@ -2,8 +2,9 @@
 //!
 //! Each step ends with a rename, so a repeated command continues after the last finished step.
 
+use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::{self, Survivor};
 use drachma_backup::Backup;
@@ -12,7 +13,7 @@ use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::ClusterId;
 
 use super::merge::{self, BACKUP, REPORT};
-use super::{RecoverArgs, at, begin_directory, begin_file, collect, finish, occupy};
+use super::{RecoverArgs, at, begin_directory, begin_file, collect, file, finish, occupy, unfinished};
 use crate::commands::{Context, block_on, restore, settings, timeout, up};
 use crate::exit::Failure;
 use crate::globals::Globals;
@@ -20,6 +21,7 @@ use crate::local::{LocalCluster, LocalOptions};
 use crate::output;
 
 const CONFIG: &str = "cluster.toml";
+const INPUTS: &str = "inputs";
 const DATA: &str = "data";
 
 /// Runs the steps that are not finished, and says how to start the new cluster.
@@ -30,19 +32,40 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
     let (backup, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
+    let (inputs, noted) = (inputs(args, &survivors), into.join(INPUTS));
     if backup.exists() {
-        check_earlier(&backup, &survivors)?;
+        let is_marked = survivors.iter().all(|it| storage::refuse_collected(&it.path).is_err());
+        if !is_marked || !std::fs::read_to_string(&noted).is_ok_and(|earlier| earlier == inputs) {
+            return Err(Failure::usage(format!("{} is from a recovery with other data or options", backup.display()))
+                .hint("choose a new directory with --into"));
+        }
+        output::remark(format!("Continuing with {}, the result of the earlier run", backup.display()));
     } else if config.exists() || data.exists() {
         return Err(Failure::usage(format!("{} already has a cluster; choose a new directory", into.display())));
     } else {
+        check_sources(args, &survivors, into)?;
         let (nodes, groups, origin) = (shape.nodes().len(), shape.groups().len(), shape.origin());
         output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
         collect::collect(survivors, into, args.merge.yes, globals.output)?;
+        begin_file(&noted)?.write_all(inputs.as_bytes()).map_err(at(&noted))?;
+        finish(&noted)?;
         merge::merge(into, &args.merge, globals.output)?;
     }
     let _lock = occupy(into)?;
-    if !data.exists() {
-        block_on(fill(&shape, into, globals))?;
+    // The configuration comes last. With it the cluster exists, even if its directories have been moved to their machines since.
+    if !config.exists() {
+        if !data.exists() {
+            block_on(fill(&shape, into, globals))?;
+        } else if !unfinished(&config).exists() || unfinished(&data).exists() {
+            return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
+        }
+        finish(&config)?;
+    }
+    if shape.tls_mode() != TlsMode::Off {
+        output::remark(format!(
+            "Unless [tls] has a `dir`, first copy the old certificates and access.toml to {}/tls",
+            data.display()
+        ));
     }
     let (config, data, report) = (config.display(), data.display(), into.join(REPORT));
     output::remark(format!(
@@ -52,30 +75,27 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
          drachma --config {CONFIG} --data DIR node --id NODE",
         report.display()
     ));
-    if shape.tls_mode() != TlsMode::Off {
-        output::remark(format!(
-            "Unless [tls] has a `dir`, copy the old certificates and access.toml to {data}/tls first"
-        ));
-    }
     Ok(())
 }
 
-/// Checks that a finished merge is of this cluster, and that the nodes cannot have run since.
-fn check_earlier(path: &Path, survivors: &[Survivor]) -> Result<(), Failure> {
-    let backup = block_on(async { Ok(Backup::open(merge::url(path)?, None).await?) })?;
-    let cluster = backup.origin().ancestors.last().map(|(cluster, _)| *cluster);
-    for it in survivors {
-        let salvage = path.with_file_name(format!("{}.{}", it.identity.node, super::file::EXTENSION));
-        if cluster != Some(it.identity.cluster) || !salvage.exists() || storage::refuse_collected(&it.path).is_ok() {
-            let (path, directory) = (path.display(), it.path.display());
-            return Err(Failure::usage(format!(
-                "{path} is from a recovery that lacks the present data of {directory}"
-            ))
-            .hint("choose a new directory with --into"));
-        }
+/// Describes what a merge depends on. A node that has run since has other logs.
+fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
+    let logs = BTreeMap::from_iter(survivors.iter().map(|it| (it.identity.node, (it.identity.cluster, &it.replicas))));
+    format!("backup {:?}\nsuspense {:?}\nlogs {logs:?}\n", args.merge.backup, args.merge.suspense)
+}
+
+/// Checks what the merge would use besides the survivors, before these are marked.
+fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Result<(), Failure> {
+    let is_own = |path: &PathBuf| survivors.iter().any(|it| *path == file::path(into, it.identity.node));
+    if let Some(other) = file::all(into).unwrap_or_default().iter().find(|path| !is_own(path)) {
+        return Err(Failure::usage(format!(
+            "{} is not from a directory in --data, so it may be outdated",
+            other.display()
+        ))
+        .hint("choose a new directory with --into. If that node has not run since, use `drachma recover merge`"));
     }
-    output::remark(format!("Continuing with {}, the result of the earlier run", path.display()));
-    Ok(())
+    let Some(url) = &args.merge.backup else { return Ok(()) };
+    block_on(async { Ok(Backup::open(url, args.merge.key.as_deref()).await.map(drop)?) })
 }
 
 /// Founds the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports and certificates,
@@ -92,8 +112,8 @@ async fn fill(shape: &Settings, into: &Path, globals: &Globals) -> Result<(), Fa
         std::fs::remove_dir_all(draft.join("tls")).map_err(at(&draft))?;
     }
     let text = settings.with_id(id).with_data_dir(std::path::absolute(&data)?).to_toml();
-    begin_file(&config)?.write_all(text.as_bytes()).map_err(at(&config))?;
-    finish(&config)?;
+    let mut file = begin_file(&config)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(at(&config))?;
     finish(&data)
 }
 

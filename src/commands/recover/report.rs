@@ -17,6 +17,8 @@ use crate::output::{self, Cell, Format, Object};
 
 /// The number of findings of each kind that the terminal gets.
 const EXAMPLES: usize = 3;
+/// The same for shards.
+const SHARDS: usize = 8;
 const GROUPS: [&str; 7] = ["group", "state", "collected", "voters", "used", "stopped_at", "mark"];
 
 /// A report that is being written.
@@ -48,7 +50,9 @@ impl Report {
         output::print(format, &GROUPS, &Vec::from_iter(groups.iter().map(group_row)))?;
         for (shards, what) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
             if !shards.is_empty() {
-                output::line(format!("{what}: {}", output::list(shards)))?;
+                let rest =
+                    if shards.len() > SHARDS { format!(" and {} more", shards.len() - SHARDS) } else { String::new() };
+                output::line(format!("{what}: {}{rest}", output::list(shards.iter().take(SHARDS))))?;
             }
         }
         Ok(output::line(match exact_until {

@@ -60,11 +60,18 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
 
     // It starts again over the remains of these runs, and of a restore that was killed.
     std::fs::create_dir_all(new.join("data.unfinished/n1/log")).unwrap();
+    std::fs::copy(new.join("n3.salvage"), new.join("n1.salvage")).unwrap();
+    rig.expect(2, &format!("{recover} --yes"), "may be outdated");
+    std::fs::remove_file(new.join("n1.salvage")).unwrap();
     rig.expect(0, &format!("{recover} --yes"), "majority lost");
     assert!(summary(&new)["resend_from_us"].is_u64());
     let done = content(&new);
     rig.expect(0, &format!("{recover} --yes"), "the result of the earlier run");
     rig.expect(2, "recover merge new --yes", "an earlier merge");
+    rig.expect(2, &format!("{recover} --yes --suspense 1=5"), "other data or options");
+    std::fs::rename(new.join("data"), new.join("moved")).unwrap();
+    rig.says(0, &format!("{recover} --yes"));
+    std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is founded");
     assert!(content(&new) == done, "nothing is overwritten");
 
     let settings = Settings::load(Some(&new.join("cluster.toml"))).unwrap();
