@@ -5,6 +5,7 @@
 //! panic proves nothing: it may come from faulty memory, which a restart cures.
 
 use std::cell::Cell;
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use drachma_protocol::ids::Slot;
@@ -12,7 +13,6 @@ use drachma_protocol::message::address::Address;
 
 use crate::logging;
 use crate::mailbox::name;
-use crate::storage::StorageError;
 
 thread_local! {
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
@@ -32,7 +32,7 @@ pub(crate) fn is_caught() -> bool {
 }
 
 /// Ends the process. `entry` is the slot that the role was applying, with the result of noting it.
-pub(crate) fn end(Address { node, group, role }: Address, entry: Option<(Slot, Result<bool, StorageError>)>) -> ! {
+pub(crate) fn end(Address { node, group, role }: Address, entry: Option<(Slot, Result<bool, impl Display>)>) -> ! {
     let detail = entry.map_or_else(String::new, |(slot, noted)| {
         let next = match noted {
             Ok(false) => "Start the node again; a second panic there quarantines this replica".to_owned(),
