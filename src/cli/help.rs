@@ -1,7 +1,7 @@
 //! Groups the commands in the top-level help.
 
 /// The commands by topic, the most used first. Each command is in exactly one group.
-pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Ledger",
         &["account", "transfer", "balance", "pending", "lookup", "txn", "changes", "ledger", "trial-balance", "export"],
@@ -24,24 +24,8 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
             "whoami",
         ],
     ),
-    (
-        "Administer",
-        &[
-            "node",
-            "member",
-            "group",
-            "shard",
-            "reshard",
-            "events",
-            "placement",
-            "cert",
-            "token",
-            "config",
-            "backup",
-            "restore",
-            "recover",
-        ],
-    ),
+    ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config"]),
+    ("Backup and recovery", &["backup", "restore", "recover"]),
     ("Local cluster", &["up", "down", "start", "stop", "fail"]),
     ("Other", &["shell", "run", "completions", "version"]),
     (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),
