@@ -50,9 +50,12 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     }
     rig.expect(2, "recover merge new", "NOT COLLECTED: n1, n2");
     let whole = std::fs::read(new.join("n3.salvage")).unwrap();
-    for place in [20, whole.len() - 50, whole.len() - 8] {
+    let (rest, length) = whole.split_last_chunk().unwrap();
+    let head = rest.len() - u64::from_be_bytes(*length) as usize;
+    // A merge does not need every block, so the first case damages all of them.
+    for places in [0..head, head + 20..head + 21, rest.len()..rest.len() + 1] {
         let mut bytes = whole.clone();
-        bytes[place] ^= 1;
+        places.step_by(32).for_each(|place| bytes[place] ^= 1);
         std::fs::write(new.join("n3.salvage"), bytes).unwrap();
         rig.expect(1, "recover merge new --yes", "n3.salvage is ");
     }

@@ -115,7 +115,7 @@ fn every_call_by_every_role() {
 }
 
 fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
-    let bounds = ["both", "ledgers --ledgers 1", "keys --keys a", "names --names a"];
+    let bounds = ["both --keys all", "ledgers --keys all --ledgers 1", "keys --keys a", "names --keys all --names a"];
     rig.add_users(&bounds.map(|user| format!("{user} --role operator,manager")).each_ref().map(String::as_str));
     let offer = Restore::offer(ShardId(0));
     let piece =

@@ -212,7 +212,7 @@ fn what_a_completed_transaction_lacks_is_recreated_or_posted_from_suspense() {
     let lost = || [survivor(&g1, 2), healthy(&g2)];
     let after = merge(lost());
     assert_eq!(after.balances([1, 2, 5, 11, 101, 110]), [0, 10, 9, 30, -2, -7]);
-    assert_eq!(after.kinds(), ["completed", "account_reopened", "suspense", "account_recreated"]);
+    assert_eq!(after.kinds(), ["completed", "partly_lost", "account_reopened", "suspense", "account_recreated"]);
     assert_eq!(merge_with(lost(), None).err(), Some(MergeError::NoSuspense(vec![(1, 7)])));
     for unfit in [9, 500] {
         assert!(matches!(merge_with(lost(), Some(AccountId(unfit))), Err(MergeError::Suspense(..))), "{unfit}");
@@ -244,7 +244,7 @@ fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
     g1.time = 50;
     commit_both(&mut g1, &mut g2, of(2, &[pay(1, 11, 2)]));
     let after = merge([disks(&deposed, 1, (1, 4), None), healthy(&g2)]);
-    assert_eq!(after.kinds(), ["adopted", "dropped", "dropped", "completed"]);
+    assert_eq!(after.kinds(), ["adopted", "dropped", "dropped", "completed", "partly_lost"]);
     assert_eq!((after.balances([1, 2, 3, 4, 11]), after.value(&key)), ([8, 9, 11, 10, 12], Some("adopted")));
 
     let (mut g1, mut g2) = pair();
