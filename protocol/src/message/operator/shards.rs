@@ -114,7 +114,7 @@ impl RestoreDone {
 pub struct MovesPage {
     /// Those in progress, and for each other shard the last one that has ended under this leader. Sorted by shard.
     pub moves: Vec<MoveStatus>,
-    /// The moves of accounts that are in progress. [`OperatorCall::AccountOrder`] also knows those that have ended.
+    /// The moves of accounts that are in progress. [`AccountOrderCall`] also knows those that have ended.
     #[serde(default)]
     pub accounts: Vec<AccountMoveStatus>,
     /// The owners of the shards that have left their first term, according to the group's log at the same moment.
