@@ -26,8 +26,9 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     let (old_id, recover) = (rig.cluster.settings().cluster_id(), "recover --data data/n3 --into new");
     let cursor = |rig: &Rig| ChangeCursor::before(old_id, rig.block_on(rig.client.cut(None, Some(PATIENCE))).unwrap());
     rig.says(0, kept);
-    rig.says(0, "put greeting hello");
+    // A follower only learns with the next entry that this one is chosen.
     let early = cursor(&rig);
+    rig.says(0, "put greeting hello");
     rig.settled();
     rig.expect(2, &format!("{recover} --yes"), "stop all nodes");
     rig.cluster.stop(&NODES[2..]).unwrap();
