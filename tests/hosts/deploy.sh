@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Runs every command of docs/guides/deploy.md on separate hosts. Without root, it ends with status 77.
+#
+#   tests/hosts/deploy.sh BINARY
+
+# shellcheck source=tests/hosts/hosts.sh
+source "$(dirname "$0")/hosts.sh"
+isolate "$@"
+create_hosts "$1" n1=10.0.1.1 n2=10.0.1.2 n3=10.0.1.3 n4=10.0.1.4 app=10.0.2.1 stranger=10.0.9.1
+
+# The guide's comments call the following functions.
+
+# A debug build on a busy machine needs more time than the defaults allow.
+be_patient() { printf '[timers]\nleader_timeout = "1s"\ndeadline = "20s"\n' >>cluster.toml; }
+
+reaches() { ssh "$1" "timeout $3 bash -c ': </dev/tcp/n1/$2'"; }
+
+check_firewall() {
+  reaches app 7101 20
+  reaches app 7100 20
+  if reaches app 9100 0.3 || reaches stranger 7101 0.3 || reaches stranger 7100 0.3; then fail "the firewall is open"; fi
+}
+
+check_https() {
+  prints '"user":"payments"' curl -sS --retry 5 --cacert /run/company.crt -H "Authorization: Bearer $(cat payments.token)" "https://$1:7100/v1/whoami"
+}
+
+lose_machine() { ssh "$1" 'kill -9 "$(cat /var/pid)"'; }
+
+# prints PATTERN COMMAND...
+prints() {
+  local output
+  output=$("${@:2}")
+  grep -Eq "$1" <<<"$output" || fail "no \`$1\` in: $output"
+}
+
+set -x
+follow docs/guides/deploy.md
+set +x
+echo PASSED
