@@ -1,0 +1,137 @@
+# The machines, the shop and the checks of life.sh.
+# shellcheck shell=bash
+
+# shellcheck source=tests/hosts/hosts.sh
+source "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
+
+# In seconds.
+PHASE_TIMEOUT=180
+
+[ $# -eq 2 ] && [ -x "$1" ] && [ -x "$2" ] || { echo "usage: $0 BINARY NEXT_BINARY" >&2; exit 2; }
+client=$checkout/clients/typescript
+[ -e "$client/dist/index.js" ] || skip "the TypeScript client is not built (npm ci --prefix clients/typescript)"
+needs+=(jq node)
+isolate "$@"
+set -E
+trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
+
+next_binary=$(realpath "$2")
+machines=(app=10.0.2.1)
+for n in {1..7} {11..13}; do machines+=("n$n=10.0.1.$n"); done
+create_hosts "$1" "${machines[@]}"
+install "$next_binary" /run/next
+# Node.js may be installed there.
+ssh app "umount /usr/local/bin && mkdir -p /var/shop/node_modules/drachma"
+tar -C "$client" -c package.json dist | ssh app "tar -C /var/shop/node_modules/drachma -x"
+scp "$checkout/tests/hosts/shop.mjs" app:/var/shop/
+# For the backups.
+mount -t tmpfs tmpfs /mnt
+
+# Shows a command, and runs it.
+drachma() {
+  echo "\$ drachma $*" >&2
+  command drachma "$@"
+}
+
+json() { drachma "$@" --output json; }
+
+# check CLAIM FILTER: whether jq's FILTER is true of the array of all objects on standard input.
+check() {
+  local input
+  input=$(cat)
+  jq --exit-status --slurp "length > 0 and ($2)" <<<"$input" >/dev/null || fail "expected that $1, but got: $input"
+  echo "ok: $1"
+}
+
+# The guides repeat a command until it succeeds. This ends such a loop if it never will.
+sleep() {
+  [ $((SECONDS - phase_start)) -lt $PHASE_TIMEOUT ] || fail "the phase has taken more than $PHASE_TIMEOUT s"
+  [ -z "${shop_process:-}" ] || kill -0 "$shop_process" || fail "the shop has ended"
+  command sleep "$@"
+}
+
+is_up() { command drachma node list --output json | jq -es "any(.node == \"$1\" and .state == \"up\")" >/dev/null; }
+
+# shop COMMAND [ARGUMENT...]: see shop.mjs.
+shop() {
+  local IFS=/
+  curl --silent --show-error --max-time $PHASE_TIMEOUT "http://app:8000/$*" || fail "the shop has not done \`$1\`"
+}
+
+# open_shop NODE...: the shop gets its token and the company's CA, and nothing else.
+open_shop() {
+  scp shop.token /run/company.crt app:/var/shop/
+  ssh app "cd /var/shop && NODE_EXTRA_CA_CERTS=company.crt exec $(realpath "$(type -P node)") shop.mjs >/var/log/shop" &
+  shop_process=$!
+  until { : <>/dev/tcp/app/8000; } 2>/dev/null; do sleep 0.2; done
+  shop open "$@"
+}
+
+# compare_books REPLICAS: pauses the shop, which an audit needs, and compares its books with the cluster.
+compare_books() {
+  local totals
+  shop pause
+  totals=$(shop compare)
+  check "every balance and outcome is as in the shop's books: $totals" '.[0] | .committed > 0 and .rejected > 0 and .open_holds > 0' <<<"$totals"
+  json audit | check "the audit of $1 replicas is clean" ".[0] | .verdict == \"clean\" and .replicas == $1"
+  shop resume
+}
+
+# phase TITLE LIMIT: ends the previous phase, and begins one in which no till may go without an answer for more than LIMIT seconds.
+phase() {
+  [ -z "${phase_title:-}" ] || end_phase
+  phase_title=$1 phase_limit=$2 phase_start=$SECONDS
+  printf '\n# %s\n' "$1"
+}
+
+end_phase() {
+  local report payments gap
+  until drachma health; do sleep 1; done
+  report=$(shop report)
+  payments=$(jq .payments <<<"$report") gap=$(jq .longest_gap_ms <<<"$report")
+  echo "$payments payments; the longest gap was $gap ms"
+  [ "$payments" -gt 0 ] || fail "no payment was made in this phase"
+  [ "$gap" -le $((phase_limit * 1000)) ] || fail "the limit for a gap is $phase_limit s"
+  summary+=("$phase_title" $((SECONDS - phase_start)) "$payments" "$gap" $((phase_limit * 1000)))
+}
+
+the_end() {
+  end_phase
+  echo
+  printf '%-20s %8s %9s %15s %9s\n' phase seconds payments "longest gap ms" "limit ms" "${summary[@]}"
+  echo "Every payment has its final answer, and the books agree"
+}
+
+# First from the network, so that no connection is closed.
+lose_machine() {
+  ip link set "$1" down
+  lose_disk "$1"
+}
+
+# drop_responses NODE...: requests still arrive, and take effect.
+drop_responses() {
+  local node
+  for node in "$@"; do
+    ssh "$node" "nft 'add chain inet drachma output { type filter hook output priority 0; }; add rule inet drachma output tcp sport 7100 drop'"
+  done
+}
+
+serial_of() { openssl x509 -noout -serial -in "$1"; }
+
+# presents HOST:PORT FILE: whether a new connection gets the certificate in that file.
+presents() {
+  local seen
+  seen=$(openssl s_client -connect "$1" -servername node.drachma -cert data/tls/owner.pem 2>&1 </dev/null) || true
+  [ "$(serial_of /dev/stdin <<<"$seen")" = "$(serial_of "$2")" ]
+}
+
+# Puts the next version where a build would. A debug build stands in for it if it has the variable.
+build_next_version() {
+  local built=/run/home/target/release/drachma
+  if [ "$(/run/next version)" != "$($built version)" ]; then
+    install /run/next $built
+  else
+    [ "$(DRACHMA_NEXT_LEVEL=1 /run/next version)" != "$($built version)" ] || fail "NEXT_BINARY knows no further level"
+    printf '#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec /run/next "$@"\n' | install /dev/stdin $built
+  fi
+}
