@@ -18,7 +18,7 @@ cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
 gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python typescript go clients openapi console)
-full=("${gate[@]}" generated release upgrade containers packages kubernetes compare cost flood fuzzers many-seeds large-models random-tests planted)
+full=("${gate[@]}" generated release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -37,6 +37,16 @@ build_debug() {
   built=1
 }
 build_release() { cargo build --release --workspace --quiet; }
+# The release build, and $next_drachma, which also knows the test level.
+next_drachma=$target/next-level/drachma
+build_versions() {
+  [ -z "${has_versions:-}" ] || return 0
+  cargo build --release --workspace --features drachma/next-level --quiet
+  install -D "$target/release/drachma" "$next_drachma"
+  # Last, so that the other steps find the ordinary build.
+  build_release
+  has_versions=1
+}
 
 step_format() { cargo fmt --all --check; }
 
@@ -253,6 +263,14 @@ step_kubernetes() {
 step_compare() {
   cargo clippy -p drachma-bench --features compare --all-targets --quiet -- -D warnings
   cargo run -p drachma-bench --features compare --target-dir "$target/compare" --quiet -- compare --clients 4 --duration 1s
+}
+
+# A cluster's whole life, on separate hosts. Exit status 77 means that this machine cannot create them.
+step_life() {
+  command -v npm >/dev/null || { echo "skipped: there is no npm (Debian: apt-get install nodejs npm)"; return; }
+  (cd clients/typescript && npm ci --no-audit --no-fund --silent)
+  build_versions
+  tests/hosts/life.sh "$target/release/drachma" "$next_drachma" || [ $? -eq 77 ]
 }
 
 step_cost() { bench/cost.sh; }

@@ -161,6 +161,6 @@ issue_https() {
   for host in "$@"; do
     "${new[@]}" -subj "/CN=$host" -addext "subjectAltName=DNS:$host" -CA /run/company.crt -CAkey /run/company.key -keyout - >"https/$host.pem"
   done
-} 2> >(grep -v '^-----$' >&2)
+} 2> >(sed '/^-----$/d' >&2)
 
 lose_disk() { ssh "$1" 'kill -9 "$(cat /var/pid)" && flock /var/pid rm -r /var/lib/drachma'; }

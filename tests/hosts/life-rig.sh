@@ -125,13 +125,13 @@ presents() {
   [ "$(serial_of /dev/stdin <<<"$seen")" = "$(serial_of "$2")" ]
 }
 
-# Puts the next version where a build would. A debug build stands in for it if it has the variable.
-build_next_version() {
-  local built=/run/home/target/release/drachma
-  if [ "$(/run/next version)" != "$($built version)" ]; then
-    install /run/next $built
+# download_next_version FILE: a debug build only knows the next level if it has the variable.
+download_next_version() {
+  if [ "$(/run/next version)" != "$(command drachma version)" ]; then
+    install /run/next "$1"
   else
-    [ "$(DRACHMA_NEXT_LEVEL=1 /run/next version)" != "$($built version)" ] || fail "NEXT_BINARY knows no further level"
-    printf '#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec /run/next "$@"\n' | install /dev/stdin $built
+    [ "$(DRACHMA_NEXT_LEVEL=1 /run/next version)" != "$(command drachma version)" ] || fail "NEXT_BINARY knows no further level"
+    printf '#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec /run/next "$@"\n' >"$1"
+    chmod 755 "$1"
   fi
 }

@@ -93,13 +93,19 @@ drachma cert show
 
 # docs/guides/upgrade.md
 phase "Upgrade" 3
-build_next_version
-drachma upgrade status
-for node in $nodes; do ssh root@$node "install -m 755 /dev/stdin /usr/local/bin/drachma" <$repository/target/release/drachma; done
+download_next_version drachma
+for host in $nodes; do
+  scp drachma root@$host:/usr/local/bin/drachma.new
+  ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
+done
+level=$(json upgrade status | jq -s 'map(.level) | max')
 json rolling-restart --command 'ssh root@{host} systemctl restart drachma' |
   check "all six nodes were restarted" 'length == 6 and all(.state == "restarted")'
+json upgrade status | check "the nodes know the next level, but the groups keep theirs" \
+  "all(.level == if .node then $level + 1 else $level end)"
+mv drachma $repository/target/release/drachma
 drachma upgrade finish
-drachma upgrade status
+json upgrade status | check "all groups have the next level" "any(.group == \"g1\") and all(.level == $level + 1)"
 
 # docs/guides/back-up.md
 phase "Back up" 3
