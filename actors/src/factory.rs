@@ -4,7 +4,6 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 
 use drachma_config::NodeConfig;
-use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -73,7 +72,7 @@ impl RoleFactory for RealRoles {
             seed: seed(),
         });
         let snapshot_every = config.storage.snapshot_every_bytes;
-        let (parts, seed) = (PARTS, seed());
+        let (parts, seed) = (config.table_parts, seed());
         let replica = ReplicaConfig {
             node,
             group,

@@ -220,6 +220,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         tls: None,
         faults: false,
         clock_ahead: 0,
+        table_parts: drachma_protocol::collections::table::PARTS,
     }
 }
 

@@ -166,7 +166,7 @@ pub fn load(
 }
 
 /// As [`load`], with the tables split into `parts` parts.
-pub(super) fn load_with(
+pub(crate) fn load_with(
     data: &Path,
     name: SnapshotName,
     tables: (u64, &Genesis, usize),

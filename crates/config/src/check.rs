@@ -138,6 +138,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         tls: tls::check(source, raw.tls.as_ref())?,
         chaos: raw.chaos.allowed.unwrap_or(false),
         clocks,
+        small_tables: small_tables(source, &raw.chaos)?,
         warnings,
     };
     let metrics = metrics(source, &raw.metrics, &settings)?;
@@ -158,6 +159,15 @@ fn clocks(source: &Source<'_>, chaos: &raw::Chaos) -> Result<Vec<(NodeId, i64)>,
         Ok((source.id(node)?, sign * i64::try_from(span.0).unwrap_or(i64::MAX)))
     };
     chaos.clocks.iter().map(clock).collect()
+}
+
+fn small_tables(source: &Source<'_>, chaos: &raw::Chaos) -> Result<bool, SettingsError> {
+    match chaos.small_tables.as_ref().filter(|it| *it.get_ref()) {
+        Some(it) if chaos.allowed != Some(true) => {
+            Err(source.error(it.span(), "small tables are for tests, and need `allowed = true` in [chaos]"))
+        }
+        set => Ok(set.is_some()),
+    }
 }
 
 fn name(source: &Source<'_>, cluster: &raw::Cluster) -> Result<String, SettingsError> {

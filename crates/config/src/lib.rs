@@ -23,6 +23,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use drachma_formats::text_file::{self, TextError};
+use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::command::Capacity;
@@ -149,6 +150,8 @@ pub struct Settings {
     chaos: bool,
     // The deliberate errors of the nodes' wall clocks, in microseconds.
     clocks: Vec<(NodeId, i64)>,
+    // See `NodeConfig::table_parts`.
+    small_tables: bool,
     warnings: Vec<String>,
 }
 
@@ -355,6 +358,7 @@ impl Settings {
             http: self.http_config(node),
             faults: self.chaos,
             clock_ahead: self.clocks.iter().find(|(id, _)| *id == node).map_or(0, |(_, ahead)| *ahead),
+            table_parts: if self.small_tables { 1 } else { PARTS },
         })
     }
 

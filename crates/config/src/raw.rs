@@ -169,4 +169,5 @@ pub(super) struct Chaos {
     pub(super) allowed: Option<bool>,
     #[serde(default)]
     pub(super) clocks: BTreeMap<Spanned<String>, Spanned<String>>,
+    pub(super) small_tables: Value<bool>,
 }

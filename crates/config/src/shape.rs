@@ -181,6 +181,9 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     }
     if settings.chaos {
         writeln!(out, "\n[chaos]\nallowed = true")?;
+        if settings.small_tables {
+            writeln!(out, "small_tables = true")?;
+        }
         for (node, ahead) in &settings.clocks {
             let (sign, span) = (if *ahead < 0 { "-" } else { "" }, Span(ahead.unsigned_abs()));
             writeln!(out, "clocks.{node} = \"{sign}{}\"", units::show_span(span))?;

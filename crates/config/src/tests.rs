@@ -295,6 +295,15 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
     assert_eq!(Settings::parse(reordered, "b").unwrap().cluster_id(), base.cluster_id());
 }
 
+#[test]
+fn small_tables_are_only_for_tests() {
+    let parts = |settings: &Settings| settings.node_config(NodeId(1), "data/n1".into()).unwrap().table_parts;
+    assert_eq!(parts(&small("[chaos]\nsmall_tables = false\n").unwrap()), 1024);
+    assert!(small("[chaos]\nsmall_tables = true\n").unwrap_err().message.contains("`allowed = true`"));
+    let written = small("[chaos]\nallowed = true\nsmall_tables = true\n").unwrap().to_toml();
+    assert_eq!(parts(&Settings::parse(&written, "written").unwrap()), 1);
+}
+
 /// Data directories keep this text, so it must always be read with the same meaning.
 #[test]
 fn the_founding_of_a_cluster_means_the_same_in_every_version() {

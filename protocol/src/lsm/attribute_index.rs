@@ -49,7 +49,8 @@ pub(crate) trait Indexed {
     /// Bytes in an encoded row before the id whose outcome it records, so that a search by id need not decode rows.
     const BEFORE_ID: usize = 0;
 
-    /// A log keeps this many times fewer rows in memory, because they are large, or rarely read.
+    /// A log keeps this many times fewer rows in memory, because they are large, or rarely read. It also divides the size
+    /// of runs, so a change would make existing files unreadable.
     const WEIGHT: usize = 1;
 
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.

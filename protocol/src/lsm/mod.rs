@@ -24,6 +24,8 @@ use task::Work;
 pub(crate) use task::{PageRef, Reading};
 pub use task::{Priority, StorageTask};
 
+use crate::collections::table::PARTS;
+
 /// Rows per chunk in memory, for each part of the ledger's tables: 4,096 with the default number of parts.
 const ROWS_PER_PART: usize = 4;
 /// Chunks per batch, the unit of flushing.
@@ -35,3 +37,10 @@ const PARTS_PER_STRETCH_OF_A_RUN: usize = 128;
 const PARTS_PER_RECENT_STRETCH: usize = 64;
 /// Number of batches waiting to be flushed beyond which no rows should be added.
 const BEHIND: usize = 8;
+
+// A snapshot only loads if its files have the expected numbers of rows. The stored data of releases has small tables, so
+// it would not reveal a change of the default.
+const _: () = assert!(
+    PARTS * ROWS_PER_PART * CHUNKS == 65_536 && PARTS / PARTS_PER_STRETCH_OF_A_RUN == 8,
+    "the history files of earlier releases must stay readable"
+);
