@@ -186,6 +186,11 @@ impl TxnId {
     pub fn posting(self, index: usize) -> TransferId {
         TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, index as u64))))
     }
+
+    /// The id under which this pending transfer expires, when it is due at this date.
+    pub fn expiry(self, due: Date) -> TransferId {
+        TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, due))))
+    }
 }
 
 /// The identity of a transaction that consists of a single transfer.

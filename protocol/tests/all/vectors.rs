@@ -1,5 +1,6 @@
 //! Compares `docs/reference/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites the file.
 
+mod derived;
 mod names;
 mod rows;
 
@@ -38,7 +39,8 @@ use serde_json::{Map, Value, json};
 const ABOUT: &str = "Bytes of the wire protocol, see wire-protocol.md. In `value`: an array is an array, a text is a text; \
                      {\"uint\": \"…\"} is a number from 2^53 up, {\"int\": \"…\"} one from -2^31 - 1 down, {\"bin\": \"…\"} a byte string (or a number from 2^64 \
                      up) in hexadecimal digits. `values`: the value and its one form. `frames`: whole frames; `value` \
-                     is the body. `routes`: the shard of an account or key. `names`: the numbers and shards of names. `refused`: bytes that are no value of that type.";
+                     is the body. `routes`: the shard of an account or key. `names`: the numbers and shards of names. \
+                     `derived`: the content digests and ids that nodes compute from the bytes in `hex`. `refused`: bytes that are no value of that type.";
 
 // The keys of every object are in alphabetical order, so it does not matter whether serde_json sorts them.
 
@@ -655,6 +657,7 @@ fn document() -> String {
         ("frames", frames()),
         ("routes", routes()),
         ("names", names::numbers()),
+        ("derived", derived::vectors()),
         ("refused", refused()),
     ];
     let mut text = format!("{{\n\"about\": {},\n\"version\": 1", json!(ABOUT));

@@ -1,7 +1,7 @@
 //! Creates, posts, voids and expires pending transfers.
 
 use super::balances::Legs;
-use crate::ids::{TransferId, TxnId};
+use crate::ids::TxnId;
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::WaitPoint;
 use crate::ledger::admission::order::Ahead;
@@ -17,7 +17,6 @@ use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransf
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::time::Span;
-use crate::wire::codec::to_vec;
 
 /// Interval for retrying to end an expired pending transfer that is in doubt.
 const LOOK_AGAIN: Span = Span::from_millis(20);
@@ -83,7 +82,7 @@ impl LedgerState {
         let Some(due) = reserve::due(&self.shards, now) else { return false };
         let PendingTransfer { transfer, expires_at, .. } = due.pending;
         let Transfer { id: pending, debit, credit, .. } = transfer;
-        let id = TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(TxnId::from(&transfer), due.date))));
+        let id = TxnId::from(&transfer).expiry(due.date);
         let expire = Expire { id, pending, debit, credit };
         if self.shards.lookup(credit) == Lookup::Remote {
             planted!(Bug::ExpiredOnOneSide => return super::planted::expire_here(self, expire), else {});
