@@ -11,6 +11,7 @@ mod flood;
 mod http;
 mod imports;
 mod links;
+mod releases;
 mod rig;
 mod run;
 mod tls;

@@ -11,7 +11,7 @@ use crate::rig::{PATIENCE, Rig};
 
 /// A caller of one node. By default it is the owner, and waits as long as it can.
 #[derive(Clone)]
-pub(super) struct Api {
+pub(crate) struct Api {
     addresses: Vec<String>,
     headers: BTreeMap<&'static str, String>,
     /// Whether it makes only one attempt, once the node is connected to the cluster.
@@ -19,17 +19,17 @@ pub(super) struct Api {
 }
 
 /// A transfer in EUR.
-pub(super) fn leg(from: &str, to: &str, amount: &str) -> Value {
+pub(crate) fn leg(from: &str, to: &str, amount: &str) -> Value {
     json!({"ledger": "EUR", "from": from, "to": to, "amount": amount})
 }
 
 /// A payment of one such transfer.
-pub(super) fn one(from: &str, to: &str, amount: &str) -> Value {
+pub(crate) fn one(from: &str, to: &str, amount: &str) -> Value {
     json!({"transfers": [leg(from, to, amount)]})
 }
 
 impl Api {
-    pub(super) fn new(rig: &Rig) -> Api {
+    pub(crate) fn new(rig: &Rig) -> Api {
         let address = |node| rig.http(node).trim_start_matches("http://").to_owned();
         let usual = [
             ("Host", "localhost"),
@@ -42,24 +42,24 @@ impl Api {
             .as_user(&rig.owner_token())
     }
 
-    pub(super) fn with(&self, name: &'static str, value: &str) -> Api {
+    pub(crate) fn with(&self, name: &'static str, value: &str) -> Api {
         let mut api = self.clone();
         api.headers.insert(name, value.to_owned());
         api
     }
 
-    pub(super) fn without(&self, name: &str) -> Api {
+    pub(crate) fn without(&self, name: &str) -> Api {
         let mut api = self.clone();
         api.headers.remove(name);
         api
     }
 
-    pub(super) fn as_user(&self, token: &str) -> Api {
+    pub(crate) fn as_user(&self, token: &str) -> Api {
         self.with("Authorization", &format!("Bearer {token}"))
     }
 
     /// Sends the head of a request, with a header that says how its body ends.
-    pub(super) fn begin(&self, method: &str, path: &str, framing: &str) -> TcpStream {
+    pub(crate) fn begin(&self, method: &str, path: &str, framing: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.addresses[0]).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let headers: String = self.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
@@ -68,7 +68,7 @@ impl Api {
     }
 
     /// Sends a request, and does not wait for the response.
-    pub(super) fn send(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> TcpStream {
+    pub(crate) fn send(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> TcpStream {
         let mut stream = self.begin(method, path, &format!("Content-Length: {}", body.as_ref().len()));
         // A node may refuse a request before it has arrived.
         let _ = stream.write_all(body.as_ref());
@@ -76,7 +76,7 @@ impl Api {
     }
 
     /// Repeats a request that gets 503 before its wait has ended, as every client must.
-    pub(super) fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Reply {
+    pub(crate) fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Reply {
         let end = Instant::now() + Duration::from_secs(self.headers["Prefer"]["wait=".len()..].parse().unwrap());
         loop {
             let reply = Reply::read(self.send(method, path, &body));
@@ -87,53 +87,53 @@ impl Api {
         }
     }
 
-    pub(super) fn get(&self, path: &str) -> Reply {
+    pub(crate) fn get(&self, path: &str) -> Reply {
         self.ask("GET", path, "")
     }
 
-    pub(super) fn put(&self, path: &str, body: Value) -> Reply {
+    pub(crate) fn put(&self, path: &str, body: Value) -> Reply {
         self.ask("PUT", path, body.to_string())
     }
 
-    pub(super) fn post(&self, path: &str, body: Value) -> Reply {
+    pub(crate) fn post(&self, path: &str, body: Value) -> Reply {
         self.ask("POST", path, body.to_string())
     }
 
-    pub(super) fn pay(&self, key: &str, body: &Value) -> Reply {
+    pub(crate) fn pay(&self, key: &str, body: &Value) -> Reply {
         self.with("Idempotency-Key", key).post("/v1/transactions", body.clone())
     }
 
     /// Captures, releases or reverses: `what` is such as `auth-9/capture`.
-    pub(super) fn follow(&self, key: &str, what: &str, body: Value) -> Reply {
+    pub(crate) fn follow(&self, key: &str, what: &str, body: Value) -> Reply {
         self.with("Idempotency-Key", key).post(&format!("/v1/transactions/{what}"), body)
     }
 
-    pub(super) fn cancel(&self, name: &str) -> Reply {
+    pub(crate) fn cancel(&self, name: &str) -> Reply {
         self.without("Content-Type").ask("POST", &format!("/v1/transactions/{name}/cancel"), "")
     }
 
-    pub(super) fn transaction(&self, name: &str) -> Reply {
+    pub(crate) fn transaction(&self, name: &str) -> Reply {
         self.get(&format!("/v1/transactions/{name}"))
     }
 
     /// Creates accounts in EUR, and pays an amount from the bank into each.
-    pub(super) fn open(&self, accounts: &[(&str, &str)]) {
+    pub(crate) fn open(&self, accounts: &[(&str, &str)]) {
         let create: Vec<Value> = accounts.iter().map(|(name, _)| json!({"ledger": "EUR", "name": name})).collect();
         let transfers: Vec<Value> = accounts.iter().map(|(name, amount)| leg("bank", name, amount)).collect();
         let key = format!("open:{}", accounts[0].0.replace('@', "."));
         self.pay(&key, &json!({"create": create, "transfers": transfers})).is(201);
     }
 
-    pub(super) fn account(&self, name: &str) -> Value {
+    pub(crate) fn account(&self, name: &str) -> Value {
         self.get(&format!("/v1/ledgers/EUR/accounts/{name}")).is(200).json
     }
 
-    pub(super) fn balance(&self, name: &str) -> Value {
+    pub(crate) fn balance(&self, name: &str) -> Value {
         self.account(name)["balance"].clone()
     }
 
     /// The rows of all pages of a list. The filter in `query` is only sent for the first.
-    pub(super) fn list(&self, path: &str, query: &str, limit: usize) -> Vec<Value> {
+    pub(crate) fn list(&self, path: &str, query: &str, limit: usize) -> Vec<Value> {
         let (mut rows, mut query) = (Vec::new(), query.to_owned());
         loop {
             let page = self.get(&format!("{path}?limit={limit}&{query}")).is(200).json;
@@ -146,7 +146,7 @@ impl Api {
     }
 
     /// Makes `count` calls at once, spread over all nodes. Losing a race is no reason for a 503, so none is repeated.
-    pub(super) fn race(&self, count: usize, call: impl Fn(&Api, usize) -> Reply + Sync) -> Vec<Reply> {
+    pub(crate) fn race(&self, count: usize, call: impl Fn(&Api, usize) -> Reply + Sync) -> Vec<Reply> {
         let call = |index: usize| {
             let mut api = Api { is_strict: true, ..self.clone() };
             api.addresses.rotate_left(index % self.addresses.len());
@@ -160,20 +160,20 @@ impl Api {
 }
 
 /// How many of the replies have this status.
-pub(super) fn count(replies: &[Reply], status: u16) -> usize {
+pub(crate) fn count(replies: &[Reply], status: u16) -> usize {
     replies.iter().filter(|reply| reply.status == status).count()
 }
 
 #[derive(Debug)]
-pub(super) struct Reply {
-    pub(super) status: u16,
+pub(crate) struct Reply {
+    pub(crate) status: u16,
     headers: BTreeMap<String, String>,
-    pub(super) text: String,
-    pub(super) json: Value,
+    pub(crate) text: String,
+    pub(crate) json: Value,
 }
 
 impl Reply {
-    pub(super) fn read(mut stream: impl Read) -> Reply {
+    pub(crate) fn read(mut stream: impl Read) -> Reply {
         let (mut head, mut byte) = (String::new(), [0]);
         while !head.ends_with("\r\n\r\n") {
             stream.read_exact(&mut byte).unwrap();
@@ -211,43 +211,43 @@ impl Reply {
     }
 
     /// The value of a header; empty if it is missing.
-    pub(super) fn header(&self, name: &str) -> &str {
+    pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
 
     #[track_caller]
-    pub(super) fn is(self, status: u16) -> Reply {
+    pub(crate) fn is(self, status: u16) -> Reply {
         assert_eq!(self.status, status, "{}", self.text);
         self
     }
 
     #[track_caller]
-    pub(super) fn fails(self, status: u16, code: &str) -> Reply {
+    pub(crate) fn fails(self, status: u16, code: &str) -> Reply {
         self.is(status).has(json!({"code": code}))
     }
 
     #[track_caller]
-    pub(super) fn has(self, part: Value) -> Reply {
+    pub(crate) fn has(self, part: Value) -> Reply {
         assert_has(&self.json, &part);
         self
     }
 
     #[track_caller]
-    pub(super) fn says(self, words: &str) -> Reply {
+    pub(crate) fn says(self, words: &str) -> Reply {
         assert!(self.text.contains(words), "no `{words}` in {}", self.text);
         self
     }
 
     /// It has the same status and the same bytes as an earlier reply, and is marked as a replay.
     #[track_caller]
-    pub(super) fn replays(&self, first: &Reply) {
+    pub(crate) fn replays(&self, first: &Reply) {
         assert_eq!((self.status, &self.text, self.header("idempotent-replayed")), (first.status, &first.text, "true"));
     }
 }
 
 /// Asserts that objects have at least the members of `part`, at every depth. `null` there stands for a missing member.
 #[track_caller]
-pub(super) fn assert_has(whole: &Value, part: &Value) {
+pub(crate) fn assert_has(whole: &Value, part: &Value) {
     fn has(whole: &Value, part: &Value) -> bool {
         match (whole, part) {
             (Value::Object(_), Value::Object(part)) => part.iter().all(|(name, value)| has(&whole[name], value)),

@@ -3,7 +3,7 @@
 //! Starting a cluster costs more than most checks, so each test runs several on one.
 
 mod access;
-mod api;
+pub(crate) mod api;
 mod bad_input;
 mod changes;
 mod failures;

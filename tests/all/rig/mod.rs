@@ -142,7 +142,6 @@ impl Rig {
 
     /// Formats and starts the nodes, and waits until every group has a leader.
     fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> Rig {
-        let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let scratch = Scratch::new(name);
         let options = LocalOptions { executable: Some(executable.into()), ..LocalOptions::embedded() };
         let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
@@ -150,6 +149,21 @@ impl Rig {
             cluster.enable_http().expect("free ports");
         }
         cluster.format_all().expect("formatted");
+        Rig::launch(name, scratch, cluster)
+    }
+
+    /// The cluster whose `cluster.toml` and `data` are in this directory already, with HTTP.
+    pub(crate) fn resume(name: &str, scratch: Scratch) -> Rig {
+        let settings = Settings::load(Some(&scratch.0.join("cluster.toml"))).expect("a valid configuration");
+        let options = LocalOptions { executable: Some(BINARY.into()), ..LocalOptions::embedded() };
+        let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
+        cluster.join().expect("readable directories");
+        cluster.enable_http().expect("free ports");
+        Rig::launch(name, scratch, cluster)
+    }
+
+    fn launch(name: &str, scratch: Scratch, mut cluster: LocalCluster) -> Rig {
+        let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(bring_up(&mut cluster));
         // It needs all its nodes only for its founding.

@@ -1,0 +1,172 @@
+//! Checks the promise of `docs/reference/compatibility.md` against the files of every release, in `tests/releases/VERSION/`.
+//!
+//! Only [`record`] writes such a folder, and only once. If a test here fails, the change would break users: fix the change,
+//! not the folder. Tests take from the folders whatever may differ between releases, so one set of tests serves them all.
+
+mod openapi;
+mod record;
+mod step;
+mod vectors;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use drachma_protocol::ids::NodeId;
+use serde_json::Value;
+
+use crate::http::api::Api;
+use crate::rig::{Rig, Scratch, configuration, until};
+use step::Step;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const RECORD: &str = "cargo test --workspace --test all releases::record -- --ignored";
+
+/// `cluster.toml`, the data directories of its stopped nodes, `access.toml` and a token.
+const DATA: &str = "data.tar.gz";
+/// A plain and an encrypted backup of that cluster, and the key.
+const BACKUPS: &str = "backups.tar.gz";
+/// Retries, conflicts and reads, with the release's answers. None changes the books.
+const ANSWERS: &str = "answers.jsonl";
+/// Requests that continue what the release has begun, such as the capture of its holds.
+const SEQUEL: &str = "sequel.jsonl";
+/// The name of a hold that was open when the cluster stopped, and has been overdue ever since.
+const OVERDUE: &str = "overdue";
+
+/// Generated files, of which a release has copies under the same names.
+const OPENAPI: &str = "crates/http/openapi.json";
+const VECTORS: &str = "docs/reference/test-vectors.json";
+const NAMED_VECTORS: &str = "docs/reference/named-vectors.json";
+
+/// The folder of a release.
+struct Release(PathBuf);
+
+impl Release {
+    fn of(version: &str) -> Release {
+        Release(Path::new(ROOT).join("tests/releases").join(version))
+    }
+
+    /// Runs a check on every release.
+    fn each(check: impl Fn(&Release)) {
+        let entries = fs::read_dir(Path::new(ROOT).join("tests/releases")).unwrap();
+        let folders: Vec<PathBuf> = entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()).collect();
+        assert!(!folders.is_empty(), "no release is recorded; run `{RECORD}`");
+        for folder in folders {
+            println!("checking {}", folder.display());
+            check(&Release(folder));
+        }
+    }
+
+    /// The path of its copy of a generated file.
+    fn copy_of(&self, file: &str) -> PathBuf {
+        self.0.join(Path::new(file).file_name().unwrap())
+    }
+
+    /// A generated file as it was in this release, and as it is today.
+    fn then_and_now(&self, file: &str) -> [Value; 2] {
+        [read_json(&self.copy_of(file)), today(file)]
+    }
+
+    fn unpack(&self, archive: &str) -> Scratch {
+        let scratch = Scratch::new("release");
+        tar(&scratch, "-xzf", &self.0.join(archive), &["--no-same-owner"]);
+        scratch
+    }
+
+    fn replay(&self, file: &str, rig: &Rig, api: &Api) {
+        for line in fs::read_to_string(self.0.join(file)).unwrap().lines() {
+            serde_json::from_str::<Step>(line).unwrap().run(rig, api);
+        }
+    }
+
+    /// The nodes get new ports and new certificates; everything else is as the release left it.
+    fn check_data(&self) {
+        let rig = Rig::resume("release", self.unpack(DATA));
+        let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path("token")).unwrap());
+        for node in rig.nodes() {
+            // A node that cannot read a snapshot would get the state from the others.
+            let log = rig.log(node);
+            assert!(log.matches("snapshot loaded").count() > rig.groups().len(), "{node}: {log}");
+        }
+        vectors::a_client_connects(self, rig.line(NodeId(1)));
+        await_expiry(&api, OVERDUE);
+        rig.says(0, "audit");
+        self.replay(ANSWERS, &rig, &api);
+        // Old rows must also survive the newest format level, and a move.
+        for line in ["upgrade finish", "shard move all g2"] {
+            rig.says(0, line);
+        }
+        self.replay(ANSWERS, &rig, &api);
+        self.replay(SEQUEL, &rig, &api);
+        rig.says(0, "audit");
+        // This compares all rows, old and new, with the live state.
+        let backups = self.unpack(BACKUPS);
+        for command in ["backup", "backup verify"] {
+            rig.says(0, &format!("{command} {}", backups.path("plain")));
+        }
+    }
+
+    fn check_backups(&self) {
+        let backups = self.unpack(BACKUPS);
+        let (url, key) = (backups.path("encrypted"), backups.path("key"));
+        let shape = backups.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+        let succeeds = |words: &[&str]| {
+            let output = backups.run(words);
+            assert!(output.status.success(), "{words:?}: {output:?}");
+        };
+        succeeds(&["backup", "verify", &backups.path("plain")]);
+        succeeds(&["backup", "verify", &url, "--key", &key]);
+        succeeds(&["--config", &shape, "restore", &url, "--key", &key, "--prepare", "new.toml"]);
+
+        let rig = Rig::with_http("restored", &fs::read_to_string(backups.path("new.toml")).unwrap());
+        rig.says(0, &format!("restore {url} --key {key}"));
+        let api = Api::new(&rig);
+        await_expiry(&api, OVERDUE);
+        self.replay(ANSWERS, &rig, &api);
+        self.replay(SEQUEL, &rig, &api);
+        rig.says(0, "audit");
+    }
+}
+
+fn read_json(path: &Path) -> Value {
+    serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap()
+}
+
+fn today(file: &str) -> Value {
+    read_json(&Path::new(ROOT).join(file))
+}
+
+/// Archives keep hard links, empty folders and permissions, and shrink the log's preallocated segments.
+fn tar(directory: &Scratch, mode: &str, archive: &Path, more: &[&str]) {
+    let output = Command::new("tar").arg(mode).arg(archive).args(more).current_dir(&directory.0).output();
+    assert!(output.as_ref().is_ok_and(|it| it.status.success()), "tar {mode} {}: {output:?}", archive.display());
+}
+
+fn await_expiry(api: &Api, hold: &str) {
+    until("the hold expires", || api.transaction(hold).is(200).json["hold"]["state"] == "expired");
+}
+
+#[test]
+fn every_release_is_recorded() {
+    let changelog = fs::read_to_string(Path::new(ROOT).join("CHANGELOG.md")).unwrap();
+    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(' ').next());
+    // 0.1.0 promised nothing, and a version such as 0.3.0-dev is no release.
+    let is_release = |it: &&str| it.chars().all(|c| c.is_ascii_digit() || c == '.') && *it != "0.1.0";
+    for version in headings.chain([VERSION]).filter(is_release) {
+        assert!(
+            Release::of(version).0.is_dir(),
+            "tests/releases/{version} is missing; in that version, run `{RECORD}`"
+        );
+    }
+}
+
+#[test]
+fn the_data_directories_of_every_release_give_the_same_answers() {
+    Release::each(Release::check_data);
+}
+
+#[test]
+fn the_backups_of_every_release_are_restored() {
+    Release::each(Release::check_backups);
+}
