@@ -231,15 +231,8 @@ step_release() {
 
 # Nine nodes under load go to a build with the test level, back, and forth again, and finish the upgrade.
 step_upgrade() {
-  local builds=$target/upgrade
-  mkdir -p "$builds"
-  cargo build --release --workspace --features drachma/next-level --quiet
-  cp "$target/release/drachma" "$builds/new"
-  # Last, so that the other steps find the ordinary build.
-  build_release
-  cp "$target/release/drachma" "$builds/old"
-  "$target/release/drachma-bench" upgrade "$builds/old" "$builds/new"
-  rm -r "$builds"
+  build_versions
+  "$target/release/drachma-bench" upgrade "$target/release/drachma" "$next_drachma"
 }
 
 # Exit status 77 means that there is no container engine.

@@ -36,6 +36,8 @@ fn status(standing: Standing) -> ReplicaStatus {
         announced: Some(end),
         witness: standing == WITNESS,
         start: Slot(0),
+        known_level: 1,
+        stored_level: 1,
         read_only: standing == READER,
         lacks_space: 0,
         went_back: Vec::new(),
