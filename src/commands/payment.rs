@@ -94,6 +94,9 @@ pub(super) async fn lookup(context: &Context, name: &TxnName) -> Outcome {
     }
     output::print_rows(context.format, [row(name, Verdict { outcome: "not_found", reason: None }, None)])?;
     output::remark("Not found yet; it may still arrive. Add `--cancel` to block it permanently");
+    if name.home().is_none() {
+        output::remark(format!("If it was sent with a home, that is part of its name, as in {name}@978:alice"));
+    }
     Ok(Exit::Failed)
 }
 

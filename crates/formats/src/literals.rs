@@ -133,7 +133,8 @@ impl Literal for Date {
 
 impl Literal for TxnName {
     const EXPECTED: &'static str = "a name of 1 to 255 letters, digits and `-_.:=` that begins with a letter or digit. \
-                                    It may end in its home: `@978:alice` (a ledger's number and an account), or `@~42`";
+                                    It may end in its home: `@978:alice` (a ledger's number and an account), or `@~42` \
+                                    (a raw account below 2^96), without leading zeros";
     const IS_NUMBER: bool = false;
 
     fn parse(text: &str) -> Option<TxnName> {

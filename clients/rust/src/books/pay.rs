@@ -351,6 +351,6 @@ impl Books {
 
 /// An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
 fn denied() -> Error {
-    let detail = "the user lacks a role, a ledger, a key or the right to this name; or a paying account does not exist";
+    let detail = "the user lacks a role, a ledger, a key or the right to this name or its home; or a paying account does not exist";
     Error::refused(Code::Denied, detail)
 }

@@ -20,7 +20,7 @@ pub const KINDS: [Kind; 6] = [
     Kind { name: "large batches", cost: 3.6, has_hashed_home: false },
     Kind { name: "holds and other transactions", cost: 5.0, has_hashed_home: false },
     Kind {
-        name: "named payments with the payer as home (`name@account`)",
+        name: "named payments with the payer as home (`NAME@978:alice`)",
         cost: COST_OF_NAMED,
         has_hashed_home: false,
     },

@@ -84,7 +84,9 @@ class Payment:
         if isinstance(self.amounts, str):
             raise Refused("invalid", "expected a list with one amount for each transfer", "/amounts")
         if self.hold is not None:
-            if not isinstance(self.hold, Hold) or not self.transfers or self.hold.seconds == 0:
+            if not isinstance(self.hold, Hold):
+                raise Refused("invalid", f"expected a Hold, such as Hold(600), got {self.hold!r}", "/hold")
+            if not self.transfers or self.hold.seconds == 0:
                 raise Refused("invalid", "a Hold needs transfers to reserve, and lasts at least 1 second", "/hold")
             checked(U32, self.hold.seconds or 0, "/hold/seconds")
         if o.HasCommitted(self.name) in self.conditions:
