@@ -147,7 +147,12 @@ fn load(
         let genesis = &Genesis { group, ..config.genesis.clone() };
         let name = SnapshotName { cluster: config.cluster, group, slot };
         let alone = !map.group(group).is_some_and(has_copy);
-        match storage::load_with(&config.data, name, (factory::seed(), genesis, config.table_parts), config.storage.known_level) {
+        match storage::load_with(
+            &config.data,
+            name,
+            (factory::seed(), genesis, config.table_parts),
+            config.storage.known_level,
+        ) {
             Ok(ledger) => {
                 tracing::info!(%group, %slot, millis = begun.elapsed().as_millis() as u64, "snapshot loaded");
                 Ok(Some((group, Box::new(ledger))))

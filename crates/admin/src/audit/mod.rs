@@ -135,6 +135,9 @@ impl Audit {
         } else if let Err(silent) = self.match_groups(groups, &mut judgement).await {
             judgement.report.incomplete(unseen(&silent));
         }
+        if !still && groups.len() > 1 && judgement.report.verdict == Verdict::Clean {
+            judgement.report.incomplete("the groups kept changing, so their sums were not compared".to_owned());
+        }
         judgement
     }
 
