@@ -41,8 +41,6 @@ pub enum Code {
     ExistsDifferent,
     /// An account can only be closed with a balance of zero and no holds.
     NotEmpty,
-    /// The account does not store its balances.
-    NoHistory,
     /// The group has reached `[limits] accounts`.
     AccountsLimit,
     /// A shard or an account has moved since the cursor was issued. Begin the list again.
@@ -61,7 +59,6 @@ impl Code {
             Code::NoSuchTransaction => "no_such_transaction",
             Code::ExistsDifferent => "exists_different",
             Code::NotEmpty => "not_empty",
-            Code::NoHistory => "no_history",
             Code::AccountsLimit => "accounts_limit",
             Code::CursorExpired => "cursor_expired",
         }

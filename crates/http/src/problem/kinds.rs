@@ -20,8 +20,6 @@ kinds! {
         "An amount is a string, with a point if its ledger has a scale, and is never rounded: \"50.00\" in EUR, \"5000\" in JPY.";
     IDEMPOTENCY_KEY_REQUIRED 400 "idempotency_key_required" "Idempotency key required"
         "Name the transaction in the header Idempotency-Key, such as order-4711, and send the same key with every retry.";
-    NO_HISTORY 400 "no_history" "Account without history"
-        "The account was created without history, so it has no statements and no past balances.";
     UNAUTHENTICATED 401 "unauthenticated" "Not authenticated"
         "Send the header `Authorization: Bearer drm_...`; `drachma token create USER` issues a token.";
     DENIED 403 "denied" "Denied"

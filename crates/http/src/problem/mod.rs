@@ -181,7 +181,6 @@ impl Problem {
             Code::NoSuchTransaction => &kinds::NO_SUCH_TRANSACTION,
             Code::ExistsDifferent => &kinds::EXISTS_DIFFERENT,
             Code::NotEmpty => &kinds::NOT_EMPTY,
-            Code::NoHistory => &kinds::NO_HISTORY,
             Code::AccountsLimit => &kinds::ACCOUNTS_LIMIT,
             Code::CursorExpired => &kinds::CURSOR_EXPIRED,
         };
