@@ -1,8 +1,9 @@
-//! The replicated state machine: accounts, keys, transfers, sessions, wait queues, and two-phase commit records.
+//! The replicated state machine: accounts, keys, their history, sessions, wait queues, and two-phase commit records.
 //!
 //! All replicas of a group apply the same log entries in the same order, so they have the same state after each entry
 //! and produce the same [`Output`]s. Only the leader's node acts on them. Votes and responses are functions of the log
-//! and survive a failover.
+//! and survive a failover. What an entry does depends on the group's [format level](crate::format), never on the build
+//! (hazard G48).
 //!
 //! **Applying an entry.** First, log time and date advance to the entry's, never backwards (hazard S26). Then, in this
 //! order (hazard A5): expired operations are removed, and the operations that this unblocks run; each command runs,
@@ -16,12 +17,12 @@
 //! (hazard A1); every posting asserts it.
 //!
 //! **Parts of the state**, each using only those before it: [`users`], [`history`], [`shards`], [`admission`],
-//! [`commit`], [`sessions`], [`replies`] and [`moves`]; in the placement group also the [`Catalog`]. [`apply`] connects and changes them, [`query`] reads them, and
-//! [`snapshot`] saves and loads them. [`access`] decides what a user may change or read.
+//! [`commit`], [`sessions`], [`replies`] and [`moves`]; in the placement group also the [`Catalog`]. [`apply`] connects
+//! and changes them, [`query`] reads them, and [`snapshot`] saves and loads them. [`access`] decides what a user may
+//! change or read.
 //!
 //! **Invalid input.** A leader encodes the envelope of an entry, so an undecodable entry is a broken invariant and
-//! panics. A client's command stays opaque until it is applied here; whatever it contains, it produces an output
-//! (hazard S4).
+//! panics. A client's command stays opaque until it is applied here; whatever it contains, it produces an output.
 
 mod access;
 mod admission;

@@ -13,8 +13,9 @@
 //! consensus that tolerates no faults: if its one coordinator fails, all participants block. Here every prepare and
 //! every decision is an entry of a replicated log, so only the loss of a majority of a group blocks.
 //!
-//! The group that owns the debit account coordinates. These are the steps of a single transaction; plain transfers usually
-//! share theirs, see [Bundles](#bundles).
+//! The transaction's *home* coordinates: the group that owns its name, or else its first account or key. For a transfer,
+//! that is the debit account. These are the steps of a single transaction; plain transfers usually share theirs, see
+//! [Bundles](#bundles).
 //!
 //! 1. The coordinator proposes `Begin`, which contains the local prepare, to its own log, and at the same time sends
 //!    `Prepare` to the other groups. Both contain an *attempt*, and all participants, each with the shards that it answers
@@ -33,7 +34,7 @@
 //!
 //! # Division of work
 //!
-//! All decisions are made when log entries are applied, by the rules in the ledger. The two roles of this module,
+//! All decisions are made when log entries are applied, by the rules in the ledger. The two roles of a commit,
 //! [`Coordinator`] and [`Participant`], are volatile: they turn messages into proposals, and outputs of applied entries
 //! into messages. They run on the node of the group's leader. A new leader rebuilds them from the records in the log
 //! ([`Serve`](crate::message::local::Serve)), which costs only time. A role that crashes, lags, repeats itself or acts
@@ -76,9 +77,8 @@
 //! in a table.
 //!
 //! **Exactly once.** The owner of a transaction's first account, and every other participant, keeps its id and outcome.
-//! A second request finds the
-//! outcome (`Known`), and a second `Prepare` is answered from it, on the credit side, too (hazard S8). A request that
-//! arrives while its transaction is in progress gets the same response (hazard S16).
+//! A second request finds the outcome (`Known`), and a second `Prepare` is answered from it, on the credit side, too
+//! (hazard S8). A request that arrives while its transaction is in progress gets the same response (hazard S16).
 //!
 //! **Values.** A transaction may read values, and write values that another group holds (a swap). Reads hold locks from
 //! prepare to resolve (hazard S2). The values travel in the votes; the decision contains all of them, and each resolve
