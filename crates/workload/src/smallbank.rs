@@ -14,8 +14,6 @@ use drachma_protocol::rng::Rng;
 
 use crate::jobs::{Ended, Job, Jobs, transaction, weighted};
 
-/// The name of this variant.
-pub const VARIANT: &str = "conserving";
 /// The amount of a deposit, in cents.
 pub const DEPOSIT: u128 = 130;
 /// The amount of a payment, in cents.

@@ -24,8 +24,6 @@ from ._store import Committed, Phase, Store, expect
 
 # A chain is a transaction, which has at most this number of operations.
 LONGEST_CHAIN = 1_024
-# The maximum number of rows of a page.
-LONGEST_PAGE = 1_024
 # The maximum number of times that a read of all groups begins.
 WALKS = 16
 

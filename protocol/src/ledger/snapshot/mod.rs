@@ -40,7 +40,7 @@ use super::replies::RepliesSnapshot;
 use super::section::Rows;
 use super::sessions::SessionsSnapshot;
 use crate::format::NEXT;
-use crate::ids::{Ballot, BundleId, Epoch, GroupId, ShardId, Slot};
+use crate::ids::{Ballot, BundleId, GroupId, ShardId, Slot};
 use crate::ledger::genesis::Limits;
 use crate::ledger::history::residents::Stay;
 use crate::ledger::moves::MoveRecord;
@@ -333,11 +333,6 @@ impl Snapshot {
     /// The members of the group.
     pub fn members(&self) -> Option<&Members> {
         self.0.head.clock.members.as_ref()
-    }
-
-    /// The version of the shard map.
-    pub fn epoch(&self) -> Epoch {
-        self.0.head.map.epoch
     }
 
     /// The files of the history that the snapshot links. They exist as long as the snapshot does.
