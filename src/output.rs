@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{CellAlignment, TableStyle};
-pub use drachma_admin::bytes;
+pub use drachma_admin::{bytes, list};
 use drachma_formats::date;
 pub use drachma_formats::json::{Cell, Object, wide};
 use drachma_formats::json::{Row, Table};
@@ -78,11 +78,6 @@ pub(crate) fn is_visible(character: char) -> bool {
         // After a letter, this leaves all visible characters unchanged, including combining marks.
         _ => String::from_iter(['a', character]).escape_debug().nth(1) == Some(character),
     }
-}
-
-/// Items separated by commas.
-pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// A value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.

@@ -141,7 +141,7 @@ fn show(context: &Context, args: &BalanceArgs, rows: Vec<named::Balance>) -> Out
 pub(super) fn not_read(ids: &[AccountId], status: Status) -> Failure {
     let named = match ids {
         [id] => format!("account {id}"),
-        ids => format!("one of the accounts {}", ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+        ids => format!("one of the accounts {}", output::list(ids)),
     };
     match status {
         Status::Denied => super::rights::denied(format!("read {named}")),

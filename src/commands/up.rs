@@ -158,7 +158,11 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     }
     if args.fresh {
         if !args.yes {
-            confirm(&format!("this deletes the data of {} in {}", names(&found.filled), cluster.data().display()))?;
+            confirm(&format!(
+                "this deletes the data of {} in {}",
+                output::list(&found.filled),
+                cluster.data().display()
+            ))?;
         }
         cluster.format_all()?;
         return Ok(OldData::Deleted);
@@ -179,10 +183,6 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     Ok(OldData::Kept)
 }
 
-fn names(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
 /// Asks the user to confirm something that cannot be undone.
 pub(super) fn confirm(deed: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
@@ -199,8 +199,8 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
     Failure::usage(format!(
         "{}: found data of {}, but none of {}; a disk was lost, or formatting was interrupted",
         root.display(),
-        names(&found.filled),
-        names(&found.empty)
+        output::list(&found.filled),
+        output::list(&found.empty)
     ))
     .hint(
         "restore the missing directories. If a disk is lost for good, start the other nodes with `drachma node --id \

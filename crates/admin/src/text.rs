@@ -5,7 +5,7 @@ use std::fmt::Display;
 use drachma_protocol::ids::ShardId;
 
 /// Items separated by commas.
-pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 

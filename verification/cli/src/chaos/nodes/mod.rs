@@ -30,6 +30,7 @@ use super::growth::Growth;
 use super::leaders::Leaders;
 use drachma::exit::Failure;
 use drachma::local::{LocalCluster, data};
+use drachma::output::list;
 
 /// Timeout of a leadership transfer, and of an order to move a shard.
 const MOVES: Duration = Duration::from_secs(2);
@@ -390,16 +391,14 @@ impl Nodes {
     /// The reason why that is not so.
     pub(super) fn complaint(&mut self) -> String {
         let changes = self.growth.open();
-        let list =
-            |nodes: &mut dyn Iterator<Item = NodeId>| nodes.map(|node| node.to_string()).collect::<Vec<_>>().join(", ");
         format!(
             "down: [{}], paused: [{}], starting: [{}], disk not recovered: [{}], links not restored: [{}], \
              changes of members or groups not complete: {changes}",
-            list(&mut self.down.iter().copied()),
-            list(&mut self.paused.iter().copied()),
-            list(&mut self.starting.iter().copied()),
-            list(&mut self.hurt.iter().copied()),
-            list(&mut self.all().into_iter().filter(|node| !self.obedience.is_calm(*node)))
+            list(&self.down),
+            list(&self.paused),
+            list(&self.starting),
+            list(&self.hurt),
+            list(self.all().into_iter().filter(|node| !self.obedience.is_calm(*node)))
         )
     }
 }
