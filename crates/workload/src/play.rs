@@ -177,7 +177,7 @@ impl Play {
             }
             Play::Smallbank(bank) => {
                 let funding = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
-                vec![Opening::Accounts(accounts_of(bank)), Opening::Transfers(funding)]
+                vec![Opening::Accounts(bank.opening()), Opening::Transfers(funding)]
             }
         }
     }
@@ -212,7 +212,7 @@ impl Play {
             Play::Bank(bank) => Rest::Accounts(bank.accounts.clone()),
             Play::Cycle(ring) => Rest::Keys((0..ring.length).map(|node| ring.key(node)).collect()),
             Play::Tpcb(branches) => Rest::Parts((0..branches.branches).map(|branch| branches.part(branch)).collect()),
-            Play::Smallbank(bank) => Rest::Accounts(accounts_of(bank).iter().map(|account| account.id).collect()),
+            Play::Smallbank(bank) => Rest::Accounts(bank.opening().iter().map(|account| account.id).collect()),
         }
     }
 
@@ -242,17 +242,11 @@ impl Play {
                 sums.check()
             }
             Play::Smallbank(bank) => {
-                let found =
-                    accounts_of(bank).into_iter().filter_map(|account| closing.accounts.get(&account.id).copied());
+                let found = bank.opening().into_iter().filter_map(|account| closing.accounts.get(&account.id).copied());
                 smallbank::check(bank, found)
             }
         }
     }
-}
-
-fn accounts_of(bank: &smallbank::Settings) -> Vec<NewAccount> {
-    let customers = (0..bank.customers).flat_map(|customer| bank.accounts(customer));
-    bank.own_accounts().into_iter().chain(customers).collect()
 }
 
 #[cfg(test)]

@@ -109,9 +109,10 @@ impl Settings {
         self.at(3 + 2 * customer)
     }
 
-    /// The accounts of the bank itself.
-    pub fn own_accounts(&self) -> [NewAccount; 2] {
-        [self.cash(), self.fees()].map(|id| self.account(id, Flags::NONE))
+    /// All accounts: the bank's own, then those of each customer.
+    pub fn opening(&self) -> Vec<NewAccount> {
+        let own = [self.cash(), self.fees()].map(|id| self.account(id, Flags::NONE));
+        own.into_iter().chain((0..self.customers).flat_map(|customer| self.accounts(customer))).collect()
     }
 
     /// A customer's accounts.
@@ -325,8 +326,7 @@ mod tests {
     }
 
     fn open(settings: &Settings) -> BTreeMap<AccountId, Account> {
-        let customers = (0..settings.customers).flat_map(|customer| settings.accounts(customer));
-        let all = settings.own_accounts().into_iter().chain(customers);
+        let all = settings.opening().into_iter();
         let mut bank: BTreeMap<AccountId, Account> =
             all.map(|new| (new.id, Account { id: new.id, flags: new.flags, ..Account::default() })).collect();
         (0..settings.customers).flat_map(|customer| settings.funding(customer)).for_each(|t| post(&mut bank, &t));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use drachma_client::{Client, Recorder, Status};
 use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation, Reply, Scan, Transaction, Transfer};
+use drachma_protocol::model::{Account, CreateResult, Operation, Reply, Scan, Transaction, Transfer};
 use drachma_protocol::rng::Rng;
 use drachma_sim::verify::{Verdict, clients};
 use drachma_workload::jobs::{Ended, Job, Jobs};
@@ -162,7 +162,7 @@ async fn watch(
 async fn look(client: &Client, ring: &cycle::Settings, bank: &smallbank::Settings) {
     let keys: Vec<Operation> = (0..ring.length).map(|node| Operation::Get(ring.key(node))).collect();
     cycle::check(ring, &client.query(&keys, None).await.unwrap()).unwrap();
-    let accounts: Vec<Operation> = accounts(bank).iter().map(|account| Operation::Read(account.id)).collect();
+    let accounts: Vec<Operation> = bank.opening().iter().map(|account| Operation::Read(account.id)).collect();
     let found: Vec<Account> = client.query(&accounts, None).await.unwrap().iter().map(account).collect();
     smallbank::check(bank, found).unwrap();
 }
@@ -172,11 +172,6 @@ fn account(reply: &Reply) -> Account {
         Reply::Account(account) => *account,
         other => panic!("{other:?}"),
     }
-}
-
-fn accounts(bank: &smallbank::Settings) -> Vec<NewAccount> {
-    let customers = (0..bank.customers).flat_map(|customer| bank.accounts(customer));
-    bank.own_accounts().into_iter().chain(customers).collect()
 }
 
 /// Writes the initial data of the workloads.
@@ -195,7 +190,7 @@ async fn open(
         let transaction = Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations);
         committed(client.transact(&transaction, None).await.status, &transaction.id);
     }
-    let created = client.create_accounts(&accounts(bank), None).await;
+    let created = client.create_accounts(&bank.opening(), None).await;
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
     let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
     client.transfers(&funding, None).await.iter().for_each(|answer| committed(answer.status, answer));
