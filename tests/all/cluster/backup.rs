@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use drachma::local::{data, ports};
 use drachma_client::{ChangeCursor, Status, Timestamp};
@@ -13,17 +13,7 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use serde_json::Value;
 
 use super::disks::{Mounted, mount};
-use crate::rig::{PATIENCE, Rig, configuration, text, transfer, until};
-
-/// A process that ends with its test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::rig::{PATIENCE, Rig, Running, configuration, text, transfer, until};
 
 impl Rig {
     /// Pays 1 from each of these accounts of g1 to one of g2.

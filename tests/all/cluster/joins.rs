@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use drachma::local::{data, ports};
 use drachma_actors::storage::{self, Joining};
@@ -12,35 +12,24 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, GroupFact, GroupStage};
 
 use crate::rig::tls::TLS;
-use crate::rig::{PATIENCE, Rig, Scratch, command, configuration, text, until};
+use crate::rig::{PATIENCE, Rig, Running, Scratch, command, configuration, text, until};
 
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);
 const N10: NodeId = NodeId(10);
 
-/// A node that runs as if on another machine: in its own directory, without a configuration. Killed when this is dropped.
-struct Elsewhere(Child);
-
-impl Elsewhere {
-    /// Runs `drachma node --id n10` with these arguments, and waits until it serves requests.
-    #[track_caller]
-    fn start(machine: &Scratch, arguments: &[&str]) -> Elsewhere {
-        let log = machine.0.join("log");
-        let mut command = command(&machine.0, &[&["node", "--id", "n10"], arguments].concat());
-        command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
-        let mut node = Elsewhere(command.spawn().unwrap());
-        let mut line = String::new();
-        BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert!(line.starts_with("ready n10"), "{}", std::fs::read_to_string(log).unwrap());
-        node
-    }
-}
-
-impl Drop for Elsewhere {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Runs `drachma node --id n10` with these arguments as if on another machine: in its own directory, without a configuration.
+/// Waits until it serves requests.
+#[track_caller]
+fn start_elsewhere(machine: &Scratch, arguments: &[&str]) -> Running {
+    let log = machine.0.join("log");
+    let mut command = command(&machine.0, &[&["node", "--id", "n10"], arguments].concat());
+    command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
+    let mut node = Running(command.spawn().unwrap());
+    let mut line = String::new();
+    BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    assert!(line.starts_with("ready n10"), "{}", std::fs::read_to_string(log).unwrap());
+    node
 }
 
 /// Two free addresses, which stay reserved while the first value exists.
@@ -94,7 +83,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     // This one gets to know the new node although it is down.
     rig.cluster.kill(N3).unwrap();
     let seed = rig.address(N1);
-    let node = Elsewhere::start(&machine, &["--join", &seed, "--address", &first]);
+    let node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
     rig.restart(N3);
     until("n3 knows n10", || map_of(&rig, N3).node(N10).is_some());
     run(&rig, "member replace n3 n10");
@@ -103,9 +92,9 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
 
     drop(node);
-    drop(Elsewhere::start(&machine, &[]));
+    drop(start_elsewhere(&machine, &[]));
     // The others find it at a new address, and need it for a majority.
-    let node = Elsewhere::start(&machine, &["--join", &seed, "--address", &second]);
+    let node = start_elsewhere(&machine, &["--join", &seed, "--address", &second]);
     until("n1 has the new address", || map_of(&rig, N1).node(N10).unwrap().address == second);
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.assert_serves(1);
@@ -116,7 +105,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     std::fs::remove_dir_all(machine.0.join("data")).unwrap();
     machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &second], 2, &["add --format"]);
     assert!(machine.run(&["node", "--id", "n10", "--join", &seed, "--format"]).status.success());
-    let _node = Elsewhere::start(&machine, &[]);
+    let _node = start_elsewhere(&machine, &[]);
     assert_eq!(run(&rig, "member replace-disk n10").matches("admitted").count(), 3);
 }
 
@@ -130,9 +119,9 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     let as_owner = ["node", "--id", "n10", "--join", &seed, "--address", &address, "--identity", &owner];
     machine.refused(&as_owner, 2, &["drachma cert join n10"]);
     std::fs::rename(rig.identity("n10"), &file).unwrap();
-    drop(Elsewhere::start(&machine, &["--join", "--identity", "n10.pem", "--address", &address]));
+    drop(start_elsewhere(&machine, &["--join", "--identity", "n10.pem", "--address", &address]));
     std::fs::remove_file(file).unwrap();
-    let mut node = Elsewhere::start(&machine, &[]);
+    let mut node = start_elsewhere(&machine, &[]);
     // The owner reaches it, so it has the cluster's users.
     run(&rig, "member add g1 n10 --read-only");
     until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
@@ -171,7 +160,7 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     other.refused(&join("n11", &seed), 2, &["cannot listen"]);
     other.refused(&["node", "--id", "n11", "--join", &seed], 2, &["needs --address"]);
     assert!(other.content().is_empty(), "a refused node keeps nothing");
-    let _node = Elsewhere::start(&machine, &["--join", &seed, "--address", &first]);
+    let _node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
     assert_eq!(map_of(&rig, N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
 }
 
@@ -313,8 +302,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     let identity = data.join("tls/n10.pem");
     let file = std::fs::read_to_string(&identity).unwrap();
     assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);
-    let tenth =
-        Elsewhere::start(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
+    let tenth = start_elsewhere(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
     // Two of the three are in one zone.
     run("group relocate g3 n2 n3 n10 --force --timeout 30s");
     // The first answer may be `admitted`, if the change of members is not yet on enough disks.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use drachma::local::ports::{self, Ports};
 use drachma_client::{Client, Identity, Options};
@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::company::Company;
 use crate::rig::tls::{TLS, client_side};
-use crate::rig::{BINARY, PATIENCE, Scratch, command, configuration, content, text, until};
+use crate::rig::{BINARY, PATIENCE, Running, Scratch, command, configuration, content, text, until};
 
 /// A directory with a configuration, whose nodes are formatted and started by hand. `@3` in a command line is the address
 /// with which n3 is configured; there are nine such addresses.
@@ -24,9 +24,6 @@ struct Site {
     scratch: Scratch,
     ports: Ports,
 }
-
-/// A process that is killed when this is dropped.
-struct Running(Child);
 
 impl Site {
     /// Two groups, each on all of these nodes.
@@ -128,13 +125,6 @@ impl Running {
     fn status(&mut self) -> Option<i32> {
         until("the process ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

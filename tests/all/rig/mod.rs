@@ -90,6 +90,16 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
+/// A process that is killed when this is dropped.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// A running cluster on free ports, in its own directory, used from one thread. Dropping it removes everything.
 pub(crate) struct Rig {
     // Dropped in this order: connections, nodes, files.
