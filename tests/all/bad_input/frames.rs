@@ -7,7 +7,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId};
 use drachma_protocol::message::client::{Call, MapCall, Request, Response, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::hello::{Caller, Hello, Refusal};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_HELLO};
@@ -237,9 +237,7 @@ fn a_node_that_comes_back_with_another_directory_is_no_voter() {
     drop(client.clone());
     let end = Instant::now() + PATIENCE;
     loop {
-        let OperatorAnswer::ReplicaStatus(status) = rig.ask(n3, 1, OperatorCall::ReplicaStatus(NoArguments {})) else {
-            panic!("another answer");
-        };
+        let status = rig.replica(n3, 1);
         if status.foreign {
             break;
         }

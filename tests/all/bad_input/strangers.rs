@@ -9,7 +9,6 @@ use drachma_protocol::ids::{Attempt, Ballot, GroupId, Incarnation, NodeId, Repli
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart, Resolve, Verdict};
 use drachma_protocol::message::hello::{Hello, Refusal, Welcome};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::time::{Date, LogTime, Moment};
@@ -74,10 +73,7 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
     let (before, leader) = (rig.settled(), rig.leader(1));
     let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
     let (victim, other) = (followers[0], followers[1]);
-    let status = || match rig.ask(victim, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
-        OperatorAnswer::ReplicaStatus(status) => status,
-        other => panic!("{other:?}"),
-    };
+    let status = || rig.replica(victim, 1);
     let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
     let foreign = Company::new().issue(&[&format!("{leader}.node.drachma"), "node.drachma"]);
     let plain = || Line::open(&rig.address(victim));

@@ -2,7 +2,7 @@
 
 use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{HistoryStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::HistoryStatus;
 use drachma_protocol::model::Transfer;
 
 use crate::rig::{PATIENCE, Rig, transfer, until};
@@ -20,10 +20,7 @@ const G1: GroupId = GroupId(1);
 const TRANSFERS: u128 = 60_000;
 
 fn history(rig: &Rig, node: NodeId) -> HistoryStatus {
-    match rig.ask(node, G1.0, OperatorCall::ReplicaStatus(NoArguments {})) {
-        OperatorAnswer::ReplicaStatus(status) => *status.history,
-        other => panic!("{other:?}"),
-    }
+    *rig.replica(node, G1.0).history
 }
 
 /// The bytes of a node's snapshots. A history of this size has no files of its own.

@@ -9,7 +9,7 @@ use drachma_actors::storage::{self, Joining};
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, GroupFact, GroupStage};
+use drachma_protocol::placement::cluster::{ClusterOrder, GroupFact, GroupStage};
 
 use crate::rig::tls::TLS;
 use crate::rig::{PATIENCE, Rig, Running, Scratch, command, configuration, text, until};
@@ -56,13 +56,6 @@ fn add_node(rig: &mut Rig, node: NodeId) {
     runtime.block_on(rig.cluster.add_nodes(&[node], PATIENCE)).unwrap();
 }
 
-fn map_of(rig: &Rig, node: NodeId) -> ClusterMap {
-    match rig.ask(node, GroupId::NONE.0, OperatorCall::Cluster(NoArguments {})) {
-        OperatorAnswer::Cluster(page) => page.map,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// The incarnation with which a node votes in a group.
 fn incarnation(rig: &mut Rig, group: u16, node: NodeId) -> Incarnation {
     let leader = rig.leader(group);
@@ -85,7 +78,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     let seed = rig.address(N1);
     let node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
     rig.restart(N3);
-    until("n3 knows n10", || map_of(&rig, N3).node(N10).is_some());
+    until("n3 knows n10", || rig.map_of(N3).node(N10).is_some());
     run(&rig, "member replace n3 n10");
     until("n3 has deleted its replicas", || replicas(&data::directory(rig.cluster.data(), N3)) == 0);
     let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
@@ -95,7 +88,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     drop(start_elsewhere(&machine, &[]));
     // The others find it at a new address, and need it for a majority.
     let node = start_elsewhere(&machine, &["--join", &seed, "--address", &second]);
-    until("n1 has the new address", || map_of(&rig, N1).node(N10).unwrap().address == second);
+    until("n1 has the new address", || rig.map_of(N1).node(N10).unwrap().address == second);
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.assert_serves(1);
     rig.restart(NodeId(2));
@@ -125,7 +118,7 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     // The owner reaches it, so it has the cluster's users.
     run(&rig, "member add g1 n10 --read-only");
     until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
-    until("n10 has kept the zone of its join file", || map_of(&rig, N1).zone(N10) == Some("rack-7"));
+    until("n10 has kept the zone of its join file", || rig.map_of(N1).zone(N10) == Some("rack-7"));
     let OperatorAnswer::Founding(founding) = rig.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else { panic!() };
     assert_eq!(founding.access, "", "only nodes get the users");
 
@@ -144,7 +137,7 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     let seed = rig.address(N1);
     // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard that.
     let begin = |machine: &Scratch| {
-        data::format_with(rig.cluster.settings(), &map_of(&rig, N1), &machine.0.join("data"), N10).unwrap();
+        data::format_with(rig.cluster.settings(), &rig.map_of(N1), &machine.0.join("data"), N10).unwrap();
         Joining::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
     };
     let [directory, _] = [&machine, &other].map(begin);
@@ -161,7 +154,7 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     other.refused(&["node", "--id", "n11", "--join", &seed], 2, &["needs --address"]);
     assert!(other.content().is_empty(), "a refused node keeps nothing");
     let _node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
-    assert_eq!(map_of(&rig, N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
+    assert_eq!(rig.map_of(N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
 }
 
 #[test]
@@ -210,7 +203,7 @@ fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
 #[test]
 fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another() {
     let (mut rig, n2) = (Rig::start("sync", &configuration(3, &[&[1], &[3]])), NodeId(2));
-    until("n3 has the members", || map_of(&rig, N3).groups.iter().all(|fact| !fact.may_found()));
+    until("n3 has the members", || rig.map_of(N3).groups.iter().all(|fact| !fact.may_found()));
     rig.cluster.kill(N3).unwrap();
     run(&rig, "group relocate g1 n2");
     let aside = data::directory(rig.cluster.data(), N1).join("aside");
@@ -220,9 +213,9 @@ fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another()
     rig.cluster.kill(N1).unwrap();
     rig.restart(N3);
     until("n3 asks for help", || rig.log(N3).contains("drachma node sync n3 --from"));
-    assert_eq!(map_of(&rig, N3).group(GroupId(1)).unwrap().voters, [N1]);
+    assert_eq!(rig.map_of(N3).group(GroupId(1)).unwrap().voters, [N1]);
     run(&rig, "node sync n3 --from n2");
-    assert_eq!(map_of(&rig, N3).group(GroupId(1)).unwrap().voters, [n2]);
+    assert_eq!(rig.map_of(N3).group(GroupId(1)).unwrap().voters, [n2]);
     rig.assert_serves(1);
 }
 
@@ -236,7 +229,7 @@ fn a_group_that_has_never_had_a_leader_is_removed() {
     run(&rig, "group remove g3");
     until("n2 has deleted it", || rig.count(NodeId(2), "replicas_deleted") == 1);
     rig.restart(N3);
-    until("n3 knows", || map_of(&rig, N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
+    until("n3 knows", || rig.map_of(N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
     run(&rig, "node remove n3");
     order(&rig, ClusterOrder::AbandonGroup(GroupId(1)));
     rig.assert_serves(1);

@@ -8,7 +8,6 @@ use drachma_client::Status;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wal::record::{LearnRecord, Record};
 use drachma_protocol::wire::codec::to_vec;
@@ -39,13 +38,6 @@ fn start(rig: &mut Rig, node: NodeId) {
     rig.cluster.start(node).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(rig.cluster.wait_ready(node, PATIENCE)).unwrap();
-}
-
-fn replica(rig: &Rig, node: NodeId) -> ReplicaStatus {
-    match rig.ask(node, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
-        OperatorAnswer::ReplicaStatus(status) => status,
-        other => panic!("{other:?}"),
-    }
 }
 
 fn says(rig: &Rig, line: &str) -> (Option<i32>, String) {
@@ -79,7 +71,7 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
         start(&mut rig, N1);
         let answer = rig.block_on(rig.client.transfer(transfer(id, 1900, 1901, 1), Some(PATIENCE)));
         assert_eq!(answer.status, Status::Committed);
-        until("everything before the entry is applied", || replica(&rig, N1).applied == slot);
+        until("everything before the entry is applied", || rig.replica(N1, 1).applied == slot);
         let named = format!("quarantined: the entry at slot {slot}");
         until("status says what to do", || {
             let (_, status) = says(&rig, "status");
@@ -98,7 +90,7 @@ fn a_quarantined_replica_votes_and_a_corrected_build_resumes_it() {
     let mut rig = Rig::small("resume");
     rig.assert_serves(1);
     rig.settled();
-    let (slot, others) = (replica(&rig, N1).applied, [NodeId(2), NodeId(3)]);
+    let (slot, others) = (rig.replica(N1, 1).applied, [NodeId(2), NodeId(3)]);
     rig.cluster.stop(&others).unwrap();
     // As if an earlier build had panicked at the next entry on n2.
     let notes = data::directory(rig.cluster.data(), others[0]).join("quarantine");
@@ -106,8 +98,8 @@ fn a_quarantined_replica_votes_and_a_corrected_build_resumes_it() {
     std::fs::write(notes.join("g1"), format!("slot {slot}, panics 2\n")).unwrap();
     start(&mut rig, others[0]);
     rig.assert_serves(2);
-    until("n2 has the entries", || replica(&rig, others[0]).chosen > slot);
-    assert_eq!((rig.leader(1), replica(&rig, others[0]).applied), (N1, slot));
+    until("n2 has the entries", || rig.replica(others[0], 1).chosen > slot);
+    assert_eq!((rig.leader(1), rig.replica(others[0], 1).applied), (N1, slot));
 
     start(&mut rig, others[1]);
     let (status, said) = says(&rig, "group resume g1");

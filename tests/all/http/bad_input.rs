@@ -4,7 +4,6 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use drachma_protocol::ids::Ballot;
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use serde_json::json;
 
 use super::api::{Api, Reply, leg, one};
@@ -36,11 +35,7 @@ fn bad_requests_get_their_problems_and_move_nothing() {
 
 /// The highest ballot that a replica of the group has promised.
 fn ballot(rig: &Rig, group: u16) -> Option<Ballot> {
-    let promise = |node| match rig.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})) {
-        OperatorAnswer::ReplicaStatus(status) => status.promise,
-        other => panic!("{other:?}"),
-    };
-    rig.nodes().into_iter().map(promise).max()
+    rig.nodes().into_iter().map(|node| rig.replica(node, group).promise).max()
 }
 
 fn malformed_bodies(_: &Rig, api: &Api) {

@@ -17,8 +17,11 @@ use drachma_client::{Client, Options};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::message::command::Entry;
-use drachma_protocol::message::operator::{InDoubtPage, NoArguments, OperatorAnswer, OperatorCall, PageCall};
+use drachma_protocol::message::operator::{
+    InDoubtPage, NoArguments, OperatorAnswer, OperatorCall, PageCall, ReplicaStatus,
+};
 use drachma_protocol::model::Transfer;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::from_slice;
 use rustix::process::Pid;
@@ -237,6 +240,22 @@ impl Rig {
                 Ok(answer) => return answer,
                 Err(error) => assert!(Instant::now() < end, "{node}: {error}"),
             }
+        }
+    }
+
+    /// The status of a node's replica of a group.
+    pub(crate) fn replica(&self, node: NodeId, group: u16) -> ReplicaStatus {
+        match self.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})) {
+            OperatorAnswer::ReplicaStatus(status) => status,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// A node's own copy of the cluster map.
+    pub(crate) fn map_of(&self, node: NodeId) -> ClusterMap {
+        match self.ask(node, GroupId::NONE.0, OperatorCall::Cluster(NoArguments {})) {
+            OperatorAnswer::Cluster(page) => page.map,
+            other => panic!("{other:?}"),
         }
     }
 

@@ -6,7 +6,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::{Content, Entry, FORMAT};
 use drachma_protocol::message::members::{ClusterCall, ClusterDone, MembersCall};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::ChosenEntries;
 use drachma_protocol::message::{Message, PaxosMessage, peer};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage};
@@ -19,20 +19,6 @@ use crate::rig::tls::TLS;
 use crate::rig::{Heard, Line, Rig, configuration, hello_frame, raw_frame, until};
 
 const N9: NodeId = NodeId(9);
-
-fn map_of(rig: &Rig, node: NodeId) -> ClusterMap {
-    match rig.ask(node, GroupId::NONE.0, OperatorCall::Cluster(NoArguments {})) {
-        OperatorAnswer::Cluster(page) => page.map,
-        other => panic!("{other:?}"),
-    }
-}
-
-fn replica(rig: &Rig) -> ReplicaStatus {
-    match rig.ask(N1, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
-        OperatorAnswer::ReplicaStatus(status) => status,
-        other => panic!("{other:?}"),
-    }
-}
 
 fn order(order: ClusterOrder) -> Call {
     Call::Operator(OperatorCall::ChangeCluster(ClusterCall { order }))
@@ -58,13 +44,13 @@ fn tell(mut line: Line, kind: Kind, map: &ClusterMap) {
 /// The map of n1, with everything that it has accepted so far: an order is answered after the next write.
 fn saved_map(rig: &Rig) -> ClusterMap {
     rig.caller(N1).answer(GroupId::NONE.0, order(ClusterOrder::RemoveNode(NodeId(77))));
-    map_of(rig, N1)
+    rig.map_of(N1)
 }
 
 /// A cluster whose groups have begun, as far as n1 knows.
 fn begun(name: &str, nodes: u16, groups: &[&[u16]]) -> Rig {
     let rig = Rig::start(name, &(configuration(nodes, groups) + TLS));
-    until("n1 has the members", || map_of(&rig, N1).groups.iter().all(|fact| !fact.may_found()));
+    until("n1 has the members", || rig.map_of(N1).groups.iter().all(|fact| !fact.may_found()));
     rig
 }
 
@@ -75,7 +61,7 @@ fn a_join_file_joins_once_and_changes_nothing_else() {
     let mut holder = rig.caller_as("n9", N1);
     let add = MembersCall { after: ReplicaId(1), add_read_only: vec![N9], ..MembersCall::default() };
     let found = ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1], Vec::new()));
-    let orders = [found, ClusterOrder::AdoptMap(map_of(&rig, N1)), ClusterOrder::RemoveNode(N1)].map(order);
+    let orders = [found, ClusterOrder::AdoptMap(rig.map_of(N1)), ClusterOrder::RemoveNode(N1)].map(order);
     let calls = [OperatorCall::ChangeMembers(add), OperatorCall::Close(NoArguments {})].map(Call::Operator);
     for call in orders.into_iter().chain(calls).chain([join(10, 1)]) {
         assert_eq!(holder.refused(1, call.clone()), Why::Denied, "{call:?}");
@@ -109,7 +95,7 @@ fn a_node_that_is_no_member_is_not_believed() {
         assert_eq!(saved_map(&rig), before);
     }
 
-    let start = replica(&rig).chosen;
+    let start = rig.replica(N1, 1).chosen;
     let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
     let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
     let (at, mut out) = (|node| Address { node, group: GroupId(1), role: RoleKind::Replica }, Vec::new());
@@ -117,7 +103,7 @@ fn a_node_that_is_no_member_is_not_believed() {
     let mut line = as_peer(&rig, N9);
     line.say(&out);
     until("the entry is dropped", || rig.count(N1, "peer_messages_not_member") == 1);
-    assert_eq!(replica(&rig).chosen, start);
+    assert_eq!(rig.replica(N1, 1).chosen, start);
     rig.assert_unharmed();
 }
 
