@@ -3,7 +3,6 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use drachma::local::data;
 use drachma_config::Settings;
@@ -11,7 +10,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
 use crate::cluster::members::{copy_all, put_back};
-use crate::rig::{PATIENCE, Rig, text};
+use crate::rig::{Rig, text, until};
 
 const G1: GroupId = GroupId(1);
 const N1: NodeId = NodeId(1);
@@ -35,15 +34,6 @@ fn back_up(rig: &Rig, node: NodeId) -> PathBuf {
     let copy = directory.with_extension("copy");
     copy_all(&directory, &copy);
     copy
-}
-
-/// As [`Rig::until`], for conditions that ask nodes.
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// Whether `status` shows this text, whatever its exit status.
