@@ -25,7 +25,7 @@ pub const KINDS: [Kind; 6] = [
         has_hashed_home: false,
     },
     // Most of the cost of HTTP is the same wherever the accounts are.
-    Kind { name: "HTTP payments with the payer as home", cost: 2.1, has_hashed_home: false },
+    Kind { name: "HTTP payments with the payer as home", cost: 2.6, has_hashed_home: false },
     Kind { name: "named payments whose names say no home", cost: COST_OF_NAMED, has_hashed_home: true },
 ];
 
