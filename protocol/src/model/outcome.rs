@@ -69,6 +69,9 @@ pub enum Reason {
     NoSuchTransaction,
     /// The account to close has a balance or holds. Given by a client, in a [condition](super::Condition::Never).
     NotEmpty,
+    /// A reason that the connection's version of the protocol does not have. Later nodes send it in place of their new ones,
+    /// because no other reason fits every case: after `Condition`, for example, a client would read again and retry.
+    Other,
 }
 wire_tags!(Reason {
     1 => ExceedsCredits, 2 => ExceedsDebits, 3 => NoSuchAccount, 4 => SameAccount, 5 => ZeroAmount,
@@ -77,6 +80,7 @@ wire_tags!(Reason {
     17 => PendingExpired, 18 => ExceedsPendingAmount, 19 => PendingDifferentAccounts, 20 => LinkedEventFailed,
     21 => LinkedEventChainOpen, 22 => ExistsDifferent, 23 => AccountsLimit, 24 => KeyBytesLimit, 25 => NoHistory,
     26 => ZeroId, 27 => ExceedsReversible, 28 => NotAHold, 29 => NotReversible, 30 => NoSuchTransaction, 31 => NotEmpty,
+    32 => Other,
 });
 
 impl fmt::Display for Reason {
@@ -113,6 +117,7 @@ impl fmt::Display for Reason {
             Reason::NotReversible => "not_reversible",
             Reason::NoSuchTransaction => "no_such_transaction",
             Reason::NotEmpty => "not_empty",
+            Reason::Other => "other",
         })
     }
 }

@@ -146,6 +146,7 @@ class Reason(Name):
     NOT_REVERSIBLE = 29
     NO_SUCH_TRANSACTION = 30
     NOT_EMPTY = 31
+    OTHER = 32
 
 
 class Verdict(Name):

@@ -132,7 +132,7 @@ mod tests {
         let unexplained: Vec<String> =
             reasons.filter(|reason| of_rejection(*reason).code == "rejected").map(|it| it.to_string()).collect();
         let impossible = "zero_amount id_conflict pending_different_accounts linked_event_failed linked_event_chain_open \
-                          no_history zero_id not_empty";
+                          no_history zero_id not_empty other";
         assert_eq!(unexplained.join(" "), impossible);
     }
 

@@ -102,6 +102,8 @@ fn is_true(end: &End<'_>, accounts: &BTreeMap<AccountId, Account>, transfer: &Tr
         | Reason::NotReversible
         | Reason::NoSuchTransaction
         | Reason::NotEmpty => false,
+        // No ledger decides this: it stands for a later version's reason.
+        Reason::Other => false,
         // A conflict concerns content that the history does not have under this id.
         Reason::Cancelled | Reason::IdConflict => true,
     }
