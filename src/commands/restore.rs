@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_admin::Admin;
-use drachma_backup::Backup;
+use drachma_backup::{Backup, moment};
 use drachma_formats::date;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::ledger::Restore;
@@ -77,7 +77,7 @@ impl From<drachma_backup::Error> for Stopped {
 /// the cluster does not respond.
 pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     block_on(async {
-        let backup = Backup::open(&args.url, args.key.as_deref()).await?;
+        let backup = open(args).await?;
         let chosen = chosen_cut(args, &backup).await?;
         match &args.prepare {
             Some(file) => prepare(args, &backup, chosen.unwrap_or(backup.end()), file, globals).await,
@@ -87,6 +87,22 @@ pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
             }
         }
     })
+}
+
+/// The backup. If a newer version has continued it, only the part before that: this is the way back after an upgrade.
+async fn open(args: &RestoreArgs) -> Result<Backup, Failure> {
+    let (backup, newer) = Backup::open_readable(&args.url, args.key.as_deref()).await?;
+    let Some(newer) = newer else { return Ok(backup) };
+    let (end, cursor) = (moment(backup.end()), ChangeCursor::before(backup.cluster(), backup.end()));
+    // Without --prepare, the cut is that of the new cluster.
+    if args.prepare.is_some() && args.at.is_none() && args.before.is_none() && args.cursor.is_none() {
+        let hint = format!("or restore only the changes up to {end}, and lose all later ones, with --cursor {cursor}");
+        return Err(Failure::from(newer).hint(hint));
+    }
+    output::remark(format!(
+        "warning: this version reads the backup only up to {end}; all later changes have a newer format level, and are ignored"
+    ));
+    Ok(backup)
 }
 
 fn how_to_prepare(url: &str) -> String {

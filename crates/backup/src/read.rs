@@ -43,15 +43,37 @@ impl Backup {
     /// Opens the backup in a directory, or at a `file://` or `s3://` URL. An encrypted one needs its key file.
     ///
     /// # Errors
-    /// If there is none, the key is wrong, or its first or last object is damaged.
+    /// If there is none, the key is wrong, or its first or last object is damaged or of a higher format level.
     pub async fn open(url: &str, key: Option<&Path>) -> Result<Backup, Error> {
+        let (backup, newer) = Backup::open_readable(url, key).await?;
+        newer.map_or(Ok(backup), Err)
+    }
+
+    /// Opens a backup that a newer version may have continued. It then ends before the first object of a higher format level, whose
+    /// error is returned with it. The caller must not pass that end off as the backup's (hazard B27).
+    ///
+    /// # Errors
+    /// Otherwise those of [`Backup::open`].
+    pub async fn open_readable(url: &str, key: Option<&Path>) -> Result<(Backup, Option<Error>), Error> {
         let store = Store::open(url, key, false)?;
         let (founding, numbers) = (store.get(0).await?, store.numbers().await?);
-        match founding {
-            Some(founding) => Backup::found(store, &founding)?.up_to(numbers.last()).await,
-            None if numbers.is_empty() => Err(Error::Usage(format!("there is no backup in {url}"))),
-            None => Err(Error::Missing(store.place(0))),
+        let mut backup = match founding {
+            Some(founding) => Backup::found(store, &founding)?,
+            None if numbers.is_empty() => return Err(Error::Usage(format!("there is no backup in {url}"))),
+            None => return Err(Error::Missing(store.place(0))),
+        };
+        // A binary search that begins with the last object. Levels never fall, since no writer continues what it cannot read.
+        let mut number = numbers.last().copied().unwrap_or(0);
+        let (mut beyond, mut newer) = (number, None);
+        while number > backup.last.number {
+            match backup.after(number).await {
+                Ok(after) => backup.last = after,
+                Err(error @ Error::Object { flaw: Flaw::Level(_), .. }) => (beyond, newer) = (number, Some(error)),
+                Err(error) => return Err(error),
+            }
+            number = backup.last.number.midpoint(beyond);
         }
+        Ok((backup, newer))
     }
 
     /// The backup with these bytes of its founding, and nothing after it.

@@ -12,7 +12,7 @@ use drachma_protocol::model::{
     TxnName, Value,
 };
 use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch};
+use drachma_protocol::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
 use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::to_vec;
 use tempfile::TempDir;
@@ -155,6 +155,21 @@ async fn b27_a_higher_format_level_is_neither_read_nor_continued() {
     fs::write(object(&directory, 3), Envelope { level: FORMAT + 1, ..envelope }.seal()).unwrap();
     assert!(complaint(&directory).await.contains("use a newer release"));
     assert!(matches!(writer(&directory).await, Err(Error::Object { flaw: Flaw::Level(_), .. })));
+}
+
+#[tokio::test]
+async fn b27_the_part_before_a_higher_format_level_can_be_restored() {
+    let (directory, _) = written(&three()).await;
+    let open = async || Backup::open_readable(url(directory.path()), None).await.unwrap();
+    assert!(matches!(open().await, (backup, None) if backup.end() == Timestamp(35)));
+    for (number, end) in [(3, Timestamp(25)), (2, Timestamp(15)), (1, Tip::EMPTY.end)] {
+        let envelope = Envelope::open(&fs::read(object(&directory, number)).unwrap().into()).unwrap();
+        fs::write(object(&directory, number), Envelope { level: FORMAT + 1, ..envelope }.seal()).unwrap();
+        let (backup, newer) = open().await;
+        assert!(newer.unwrap().to_string().contains(&format!("{number:012} has format level")));
+        assert_eq!((backup.end(), backup.verify().await.unwrap().transactions), (end, number - 1));
+        backup.replay::<Error>(end, false, async |_, _| Ok(())).await.unwrap();
+    }
 }
 
 #[tokio::test]

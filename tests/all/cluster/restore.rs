@@ -2,10 +2,12 @@
 
 use drachma_backup::Backup;
 use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, CursorError, Timestamp};
+use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::ShardId;
 use drachma_protocol::ledger::Restore;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::{OperatorCall, RestoreCall};
+use drachma_protocol::stream::chain::Envelope;
 
 use crate::rig::{PATIENCE, Rig, configuration};
 
@@ -140,4 +142,38 @@ fn b15_b16_three_groups_are_restored_into_two() {
     let again = path("again");
     new.says(0, &format!("backup {again}"));
     new.says(0, &format!("backup verify {again}"));
+}
+
+#[test]
+fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
+    let old = Rig::start("continued_old", &configuration(1, &[&[1], &[1]]));
+    let (url, prepared) = (old.scratch.path("backup"), old.scratch.path("new.toml"));
+    let back_up = |payment: &str| {
+        old.says(0, payment);
+        old.says(0, &format!("backup {url}"));
+        crate::rig::content(std::path::Path::new(&url))
+    };
+    let (before, after) = (back_up("transfer 1 2 3 --id a1"), back_up("transfer 1 2 4 --id a2"));
+    for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
+        let newer = Envelope { level: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
+        std::fs::write(std::path::Path::new(&url).join(path), newer.seal()).unwrap();
+    }
+
+    old.expect(2, &format!("backup verify {url}"), "use a newer release");
+    let shape = old.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+    let prepare = |status: i32, cut: &[&str]| {
+        let words = ["--config", shape.as_str(), "restore", url.as_str(), "--prepare", prepared.as_str()];
+        let output = old.scratch.run(&[&words[..], cut].concat());
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        crate::rig::text(&output.stderr)
+    };
+    assert!(prepare(2, &["--before", "a2"]).contains("reads the backup only up to"));
+    let refusal = prepare(2, &[]);
+    let cursor = refusal.split_once("--cursor ").unwrap().1.trim();
+    assert!(prepare(0, &["--cursor", cursor]).contains("reads the backup only up to"));
+
+    let new = Rig::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
+    new.expect(0, &format!("restore {url}"), "reads the backup only up to");
+    new.says(6, "transfer 1 2 1 --id a1");
+    new.says(0, "transfer 1 2 1 --id a2");
 }
