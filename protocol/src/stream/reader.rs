@@ -53,7 +53,7 @@ pub enum Step {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum StreamError {
     /// The cluster writes rows of a newer format, whose new fields this build would drop (hazard B27).
-    #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade it")]
+    #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade this program")]
     Level(u8),
     /// A transfer or a hold has only one side.
     #[error("one side of a transfer is missing from the history; run `drachma audit`. The other side is {0:?}")]
