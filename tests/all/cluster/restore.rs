@@ -156,7 +156,7 @@ fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut(
     let (before, after) = (back_up("transfer 1 2 3 --id a1"), back_up("transfer 1 2 4 --id a2"));
     for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
         let newer = Envelope { level: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
-        std::fs::write(std::path::Path::new(&url).join(path), newer.seal()).unwrap();
+        std::fs::write(path, newer.seal()).unwrap();
     }
 
     old.expect(2, &format!("backup verify {url}"), "use a newer release");
