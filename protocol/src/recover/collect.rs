@@ -228,6 +228,11 @@ impl Collector {
         Collector { ledger, chosen, stop, step, has_stopped: false, before: None, key_changes, seen }
     }
 
+    /// The state after the steps that it has applied.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
     /// The entry that it needs next; `None` once it has stopped.
     pub fn wants(&self) -> Option<Slot> {
         (!self.has_stopped).then_some(self.step.slot)

@@ -7,6 +7,7 @@ mod codec_properties;
 mod hazards;
 mod layers;
 mod messages;
+mod peers;
 mod sizes;
 mod values;
 mod vectors;

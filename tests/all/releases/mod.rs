@@ -5,6 +5,7 @@
 
 mod openapi;
 mod record;
+mod states;
 mod step;
 mod vectors;
 
@@ -31,6 +32,10 @@ const BACKUPS: &str = "backups.tar.gz";
 const ANSWERS: &str = "answers.jsonl";
 /// Requests that continue what the release has begun, such as the capture of its holds.
 const SEQUEL: &str = "sequel.jsonl";
+/// The position and the digest of each replica in the data directories.
+const STATES: &str = "states.txt";
+/// The cluster's effective settings, as the release writes them.
+const SETTINGS: &str = "settings.toml";
 /// The name of a hold that was open when the cluster stopped, and has been overdue ever since.
 const OVERDUE: &str = "overdue";
 
@@ -38,6 +43,8 @@ const OVERDUE: &str = "overdue";
 const OPENAPI: &str = "crates/http/openapi.json";
 const VECTORS: &str = "docs/reference/test-vectors.json";
 const NAMED_VECTORS: &str = "docs/reference/named-vectors.json";
+/// `protocol/tests/all/peers.rs` checks the copies of this one.
+const PEER_VECTORS: &str = "protocol/tests/peer-vectors.txt";
 
 /// The folder of a release.
 struct Release(PathBuf);

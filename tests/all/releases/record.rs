@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Key;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::step::Step;
 use super::{ANSWERS, BACKUPS, DATA, NAMED_VECTORS, OPENAPI, OVERDUE, ROOT, Release, SEQUEL, VECTORS, VERSION};
-use super::{await_expiry, tar};
+use super::{PEER_VECTORS, SETTINGS, STATES, await_expiry, states, tar};
 use crate::http::api::{Api, leg, one};
 use crate::rig::{Rig, Scratch, content, until};
 
@@ -324,10 +325,16 @@ fn record() {
     // The folder appears only if it passes the tests.
     let scratch = Scratch::new("draft");
     let draft = Release(scratch.0.clone());
-    for file in [OPENAPI, VECTORS, NAMED_VECTORS] {
+    for file in [OPENAPI, VECTORS, NAMED_VECTORS, PEER_VECTORS] {
         fs::copy(Path::new(ROOT).join(file), draft.copy_of(file)).unwrap();
     }
     record_cluster(&draft);
+    let digests = states::replayed(&draft);
+    assert_eq!(digests, states::replayed(&draft), "a digest depends on more than the log");
+    fs::write(draft.0.join(STATES), digests).unwrap();
+    let settings = Settings::parse(CLUSTER, "cluster.toml").unwrap().to_toml();
+    assert_eq!(Settings::parse(&settings, SETTINGS).unwrap().to_toml(), settings);
+    fs::write(draft.0.join(SETTINGS), settings).unwrap();
     draft.check_data();
     draft.check_backups();
     let files = content(&draft.0);

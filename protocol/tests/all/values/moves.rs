@@ -78,7 +78,7 @@ fn handover() -> impl Strategy<Value = Handover> {
 
 fn stream() -> BoxedStrategy<StreamId> {
     (id(), ballot(), u64s())
-        .prop_map(|(id, ballot, number)| StreamId { id, ballot, number, level: number as u8 })
+        .prop_map(|(id, ballot, number)| StreamId { id, ballot, number, level: drachma_protocol::format::FORMAT })
         .boxed()
 }
 

@@ -1,0 +1,190 @@
+//! Checks that today's code still reads and writes the log entries and the frames between nodes of every release. A node that is
+//! being upgraded must, until its groups are raised (hazard G47).
+//!
+//! `protocol/tests/peer-vectors.txt` has samples of each kind at the newest level, and each release has a copy of it. `UPDATE_GOLDEN=1`
+//! rewrites the file, and never the copies.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{GroupId, NodeId, ShardId, Term};
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::command::{Command, Content, Entry};
+use drachma_protocol::message::moves::{MoveCommand, MoveMessage};
+use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
+use drachma_protocol::model::Members;
+use drachma_protocol::placement::catalog::CatalogCommand;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::keeper::MapMessage;
+use drachma_protocol::placement::map::{GuestTally, Ownership};
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+use drachma_protocol::wire::frame::{self, Kind, NEWEST};
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::TestRunner;
+
+use crate::values;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const FILE: &str = "peer-vectors.txt";
+/// Enough arbitrary values that the rarest kind is among them.
+const DRAWS: usize = 4000;
+/// Samples of each kind. One alone would leave many optional parts out.
+const SAMPLES: usize = 3;
+
+/// The name of a kind, such as `Txn/Move/Offer`, and the bytes of a frame or an entry.
+type Sample = (String, Vec<u8>);
+
+fn draw<S: Strategy>(strategy: S) -> impl Iterator<Item = S::Value> {
+    let mut runner = TestRunner::deterministic();
+    (0..DRAWS).map(move |_| strategy.new_tree(&mut runner).unwrap().current())
+}
+
+fn framed(name: String, message: &Message) -> Sample {
+    let (group, roles) = match message {
+        Message::Paxos(_) => (GroupId(1), [RoleKind::Leader, RoleKind::Replica]),
+        _ => (GroupId(2), [RoleKind::Coordinator, RoleKind::Participant]),
+    };
+    let from = Address { node: NodeId(1), group: GroupId(1), role: roles[0] };
+    let mut bytes = Vec::new();
+    peer::encode(&mut bytes, NEWEST, from, Address { node: NodeId(2), group, role: roles[1] }, message);
+    (name, bytes)
+}
+
+fn of_txn(message: TxnMessage) -> Option<Sample> {
+    let name = match &message {
+        TxnMessage::LogPosition(position) if position.level() > FORMAT => return None,
+        TxnMessage::Move(inner) => format!("Txn/Move/{}", inner.kind()),
+        other => format!("Txn/{}", other.kind()),
+    };
+    Some(framed(name, &Message::Txn(message)))
+}
+
+/// An entry for each command of this one.
+fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
+    let sample = |name: &str, content: Content| {
+        (format!("Entry/{name}"), to_vec(&Entry { format: FORMAT, time, date, content }))
+    };
+    let alone = |command: Command| {
+        let name = match &command {
+            Command::Move(inner) => format!("Commands/Move/{}", inner.kind()),
+            Command::Catalog(numbered) => format!("Commands/Catalog/{}", numbered.1.kind()),
+            other => format!("Commands/{}", other.kind()),
+        };
+        sample(&name, Content::Commands(vec![command]))
+    };
+    match content {
+        Content::Commands(commands) => commands.into_iter().map(alone).collect(),
+        Content::Members(members) => vec![sample("Members", Content::Members(Members { level: FORMAT, ..members }))],
+        other => vec![sample(other.kind(), other)],
+    }
+}
+
+/// Arbitrary maps are rarely valid, so this one is made by hand.
+fn of_maps() -> [Sample; 5] {
+    let nodes = [1, 2, 3].map(NodeId);
+    let groups = [
+        GroupFact::founding_placement(GroupId(0), nodes.to_vec()),
+        GroupFact::founding(GroupId(1), nodes.to_vec(), vec![NodeId(3)]),
+    ];
+    let mut map = ClusterMap::founding(nodes.map(|node| (node, format!("{node}:7101"))), groups);
+    let guests = GuestTally { count: 6, crossings: 7 };
+    map.owners.push(Ownership { shard: ShardId(4), term: Term(5), owner: GroupId(1), guests });
+    let map = Arc::new(map);
+    let messages = [
+        MapMessage::Digest(u64::MAX),
+        MapMessage::Map(map.clone()),
+        MapMessage::Report(map.clone()),
+        MapMessage::Announcement(map.clone()),
+        MapMessage::News(map),
+    ];
+    messages.map(|message| {
+        let mut bytes = Vec::new();
+        frame::encode(&mut bytes, NEWEST, message.kind(), 0, &message);
+        (format!("{:?}", message.kind()), bytes)
+    })
+}
+
+/// The file's text: a line for each sample, with its name and its bytes in hexadecimal.
+fn document() -> String {
+    let of_paxos = |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &Message::Paxos(message));
+    let mut samples = Vec::from(of_maps());
+    samples.extend(draw(values::paxos_message()).map(of_paxos));
+    samples.extend(draw(values::txn_message()).filter_map(of_txn));
+    samples.extend(draw(values::entry()).flat_map(of_entry));
+    let mut kinds: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
+    for (name, bytes) in samples {
+        kinds.entry(name).or_default().push(bytes);
+    }
+    let mut text = String::new();
+    for (name, samples) in &kinds {
+        for bytes in samples.iter().take(SAMPLES) {
+            let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            text += &format!("{name} {}\n", hex.concat());
+        }
+    }
+    text
+}
+
+/// Decodes a sample, and encodes it again.
+fn again(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
+    if name.starts_with("Entry/") {
+        return from_slice::<Entry>(bytes).ok().map(|entry| to_vec(&entry));
+    }
+    let (read, mut out) = (frame::decode(bytes).ok()?, Vec::new());
+    if matches!(read.kind, Kind::Paxos | Kind::Txn) {
+        let (from, to, message) = peer::decode(read, NodeId(1), NodeId(2)).ok()?;
+        peer::encode(&mut out, read.version, from, to, &message);
+    } else {
+        frame::encode(&mut out, read.version, read.kind, 0, &MapMessage::decode(read.kind, read.body).ok()?);
+    }
+    frame::VERSIONS.contains(&read.version).then_some(out)
+}
+
+/// The names of the samples that today's code cannot read, or would write differently.
+fn changed(text: &str) -> Vec<&str> {
+    let differs = |(name, hex): &(&str, &str)| {
+        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        again(name, &bytes).as_ref() != Some(&bytes)
+    };
+    text.lines().map(|line| line.split_once(' ').unwrap()).filter(differs).map(|(name, _)| name).collect()
+}
+
+#[test]
+fn the_peer_vectors_have_every_kind_of_message_and_command() {
+    let (text, path) = (document(), Path::new(ROOT).join("tests").join(FILE));
+    let unions: [(&str, &[(&str, u64)]); 7] = [
+        ("Paxos", PaxosMessage::KINDS),
+        ("Txn", TxnMessage::KINDS),
+        ("Txn/Move", MoveMessage::KINDS),
+        ("Entry", Content::KINDS),
+        ("Entry/Commands", Command::KINDS),
+        ("Entry/Commands/Move", MoveCommand::KINDS),
+        ("Entry/Commands/Catalog", CatalogCommand::KINDS),
+    ];
+    let cases = unions.iter().flat_map(|(outer, kinds)| kinds.iter().map(move |(kind, _)| format!("{outer}/{kind}")));
+    let of_peers = Kind::ALL.into_iter().filter(|kind| *kind >= Kind::Paxos).map(|kind| format!("{kind:?}"));
+    for name in cases.chain(of_peers) {
+        let is_one = |line: &str| line.strip_prefix(name.as_str()).is_some_and(|rest| rest.starts_with([' ', '/']));
+        assert!(text.lines().any(is_one), "no {name} is drawn; add it in protocol/tests/all/values/");
+    }
+    assert_eq!(changed(&text), Vec::<&str>::new());
+    assert_eq!(changed("Entry/Commands 9401"), ["Entry/Commands"], "the check can fail");
+
+    if std::env::var_os("UPDATE_GOLDEN").is_some_and(|value| value == "1") {
+        fs::write(&path, &text).unwrap();
+    }
+    assert!(fs::read_to_string(&path).is_ok_and(|it| it == text), "UPDATE_GOLDEN=1 writes {} anew", path.display());
+}
+
+#[test]
+fn g47_the_peer_vectors_of_every_release_keep_their_bytes() {
+    let entries = fs::read_dir(Path::new(ROOT).join("../tests/releases")).unwrap();
+    for release in entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()) {
+        let text = fs::read_to_string(release.join(FILE)).unwrap();
+        assert_eq!(changed(&text), Vec::<&str>::new(), "nodes of {} would not understand these", release.display());
+    }
+}
