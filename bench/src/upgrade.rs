@@ -41,6 +41,9 @@ pub(crate) struct UpgradeOptions {
     old: PathBuf,
     /// A program that knows a higher format level
     new: PathBuf,
+    /// The new program has no higher level, so going back must also work after `upgrade finish`
+    #[arg(long)]
+    same_level: bool,
     /// Clients for each kind of payment: within a group, across groups, and named
     #[arg(long, default_value_t = 8, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     clients: u64,
@@ -63,15 +66,18 @@ enum Step {
     GoBackTooLate,
 }
 
-const STEPS: [(&str, Step); 7] = [
-    ("nothing", Step::Nothing),
-    ("upgrade", Step::Upgrade),
-    ("go back", Step::GoBack),
-    ("upgrade again", Step::Upgrade),
-    ("finish", Step::Finish),
-    ("go back too late", Step::GoBackTooLate),
-    ("restart", Step::Upgrade),
-];
+/// The caller says whether the level rises. If the programs were asked, a build that lacks its new level would pass.
+fn steps(same_level: bool) -> [(&'static str, Step); 7] {
+    [
+        ("nothing", Step::Nothing),
+        ("upgrade", Step::Upgrade),
+        ("go back", Step::GoBack),
+        ("upgrade again", Step::Upgrade),
+        ("finish", Step::Finish),
+        if same_level { ("go back again", Step::GoBack) } else { ("go back too late", Step::GoBackTooLate) },
+        ("restart", Step::Upgrade),
+    ]
+}
 
 /// `drachma-bench upgrade`.
 pub(crate) async fn measure(options: &UpgradeOptions) -> Outcome {
@@ -97,8 +103,8 @@ async fn run(options: &UpgradeOptions) -> Outcome {
         }
     }
     sleep(REST).await;
-    let mut starts = Vec::new();
-    for (name, step) in STEPS {
+    let (steps, mut starts) = (steps(options.same_level), Vec::new());
+    for (name, step) in steps {
         remark(format!("step: {name}"));
         starts.push(load.borrow_mut().begin_period());
         execute(step, &mut cluster, &old, &new).await?;
@@ -109,7 +115,7 @@ async fn run(options: &UpgradeOptions) -> Outcome {
     clients.join_all().await;
 
     line(format!("{:<18}{:>8}  {:<16}{}", "step", "takes s", "payments", transfers::HEADER))?;
-    for (period, (name, _)) in STEPS.iter().enumerate() {
+    for (period, (name, _)) in steps.iter().enumerate() {
         let length = starts[period + 1] - starts[period];
         for (set, (kind, ..)) in KINDS.iter().enumerate() {
             let row = load.borrow().row(period, set, length);
