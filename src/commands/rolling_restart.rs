@@ -85,7 +85,10 @@ pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome 
         let steps = restart::plan(&admin, &args.nodes, args.allow_downtime).await?;
         let mut restarter = match local {
             Some(cluster) => Restarter::local(cluster, &steps)?,
-            None => Restarter::Commands(commands(args.command.as_deref().unwrap_or_default(), &steps)?),
+            None => {
+                let all: Vec<_> = context.client.map().nodes.into_iter().map(|it| (it.node, it.address)).collect();
+                Restarter::Commands(commands(args.command.as_deref().unwrap_or_default(), &steps, &all)?)
+            }
         };
         if args.dry_run {
             print_plan(context.format, &steps, &restarter)?;
@@ -116,8 +119,8 @@ async fn check_program(binary: &Path) -> Result<(), String> {
     }
 }
 
-/// Each node's command.
-fn commands(template: &str, steps: &[Step]) -> Result<BTreeMap<NodeId, String>, Failure> {
+/// The command of each step's node. `all` has the addresses of all nodes of the cluster.
+fn commands(template: &str, steps: &[Step], all: &[(NodeId, String)]) -> Result<BTreeMap<NodeId, String>, Failure> {
     let mut commands: BTreeMap<NodeId, String> = BTreeMap::new();
     for Step { node, address, .. } in steps {
         // A node chooses its own address, and must not be able to run anything on this machine.
@@ -128,8 +131,14 @@ fn commands(template: &str, steps: &[Step]) -> Result<BTreeMap<NodeId, String>, 
             let failure = Failure::usage(format!("the host of {node}, `{host}`, is not safe in a shell command"));
             return Err(failure.hint("use {node} instead of {host}"));
         }
+        // It would also restart a node that is not prepared, whether or not that one is named.
+        let is_by_host = template.contains("{host}") && !template.contains("{node}");
+        let neighbour = all.iter().find(|(other, at)| other != node && split(at).0.eq_ignore_ascii_case(host));
+        if let Some((other, _)) = neighbour.filter(|_| is_by_host) {
+            let failure = Failure::usage(format!("{node} and {other} share a host, so the command may restart both"));
+            return Err(failure.hint("restart only one process, and name it with {node}"));
+        }
         let command = template.replace("{node}", &node.to_string()).replace("{host}", host);
-        // It would restart a node that is not prepared.
         if let Some((other, _)) = commands.iter().find(|(_, known)| **known == command) {
             let failure = Failure::usage(format!("{other} and {node} would have the same command, `{command}`"));
             return Err(failure.hint("tell them apart with {node} or {host}"));
@@ -293,6 +302,11 @@ mod tests {
     use super::*;
 
     fn filled(template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
+        filled_for(addresses.len(), template, addresses)
+    }
+
+    /// The commands if only the first nodes are named.
+    fn filled_for(named: usize, template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
         let step = |(node, address): (u16, &&str)| Step {
             node: NodeId(node),
             address: (*address).to_owned(),
@@ -303,7 +317,10 @@ mod tests {
             obstacle: None,
         };
         let steps: Vec<Step> = (1..).zip(addresses).map(step).collect();
-        commands(template, &steps).map(|all| all.into_values().collect()).map_err(|failure| failure.message)
+        let nodes: Vec<_> = steps.iter().map(|step| (step.node, step.address.clone())).collect();
+        commands(template, &steps[..named], &nodes)
+            .map(|all| all.into_values().collect())
+            .map_err(|failure| failure.message)
     }
 
     #[test]
@@ -311,7 +328,18 @@ mod tests {
         let both = filled("ssh {host} restart {node}", &["db-1.example:7101", "[::1]:7101"]).unwrap();
         assert_eq!(both, ["ssh db-1.example restart n1", "ssh ::1 restart n2"]);
         assert_eq!(filled("restart", &["a:1"]).unwrap(), ["restart"]);
-        assert!(filled("ssh {host} restart", &["a:1", "a:2"]).unwrap_err().contains("n1 and n2 would have the same"));
+        assert!(filled("restart", &["a:1", "b:1"]).unwrap_err().contains("n1 and n2 would have the same"));
+    }
+
+    #[test]
+    fn a_command_for_a_host_is_refused_if_any_other_node_runs_there() {
+        for named in [1, 2] {
+            let refusal = filled_for(named, "ssh {host} reboot", &["a:1", "a:2"]).unwrap_err();
+            assert!(refusal.contains("n1 and n2 share a host"), "{refusal}");
+        }
+        assert_eq!(filled_for(1, "ssh {host} reboot", &["a:1", "b:1", "b:2"]).unwrap(), ["ssh a reboot"]);
+        assert_eq!(filled_for(1, "ssh {host} restart {node}", &["a:1", "a:2"]).unwrap(), ["ssh a restart n1"]);
+        assert_eq!(filled_for(1, "restart", &["a:1", "a:2"]).unwrap(), ["restart"]);
     }
 
     #[test]
