@@ -114,7 +114,8 @@ impl Reports {
         self.all().filter(move |(at, problem)| *at == node && problem.concerns(group)).map(|(_, problem)| problem)
     }
 
-    fn works(&self, node: NodeId, group: GroupId) -> bool {
+    /// Whether a node responds, and reports nothing that keeps its replica from working.
+    pub(crate) fn works(&self, node: NodeId, group: GroupId) -> bool {
         self.0.contains_key(&node) && self.of(node, group).all(|problem| problem.impact == Impact::Warning)
     }
 

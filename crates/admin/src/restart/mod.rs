@@ -49,7 +49,8 @@ pub struct Step {
     pub obstacle: Option<String>,
 }
 
-/// Plans the restart of these nodes, or of all if none is named. Nodes that do not respond come first, the others by id.
+/// Plans the restart of these nodes, or of all if none is named. Nodes that do not respond come first, then those with a
+/// learner that cannot catch up, then the others by id.
 ///
 /// # Errors
 /// If a node does not exist; or if a group cannot serve without one of them, unless downtime is allowed.

@@ -148,6 +148,20 @@ fn a_change_of_members_is_waited_for_unless_its_learner_is_down() {
 }
 
 #[test]
+fn a_learner_that_is_too_old_for_its_group_is_restarted_first() {
+    let view = view(&[VOTER, VOTER, VOTER, LEARNER], |health| {
+        let mut members = Members::default();
+        members.change.add.push(NodeId(4));
+        health.groups[0].members = Some(members);
+        let (kind, text, advice) = ("level_unknown".to_owned(), String::new(), String::new());
+        let problem = Problem { kind, impact: Impact::Replica, group: Some(G1), peer: None, text, advice };
+        health.reports.0.insert(NodeId(4), vec![problem]);
+    });
+    assert_eq!(free(&view), [4, 5]);
+    assert_eq!(Vec::from_iter(view.plan(&[], false).unwrap().iter().map(|step| step.node.0)), [4, 1, 2, 3, 5]);
+}
+
+#[test]
 fn nodes_that_are_down_come_first() {
     let view = view(&[VOTER; 3], |health| stop(health, 3));
     let order = |nodes: &[NodeId]| Vec::from_iter(view.plan(nodes, false).unwrap().iter().map(|step| step.node.0));

@@ -41,7 +41,8 @@ impl View {
         let wanted = self.health.nodes.iter().filter(|(node, _)| nodes.is_empty() || nodes.contains(node));
         let mut steps: Vec<Step> = wanted.map(|(node, address)| self.step(*node, address)).collect();
         // Their groups may be waiting for them, as after a run that has failed.
-        steps.sort_by_key(|step| step.is_up);
+        let is_stuck = |node: NodeId| self.groups().any(|group| self.is_stuck_learner(group, node));
+        steps.sort_by_key(|step| (step.is_up, !is_stuck(step.node)));
         match steps.iter().find_map(|step| Some((step.node, *step.downtime.first()?))) {
             Some((node, group)) if !allow_downtime => Err(Error::NeedsDowntime { node, group }),
             _ => Ok(steps),
@@ -76,6 +77,13 @@ impl View {
         reached.zip(self.marks.get(&group.id)).is_some_and(|(reached, mark)| reached >= *mark)
     }
 
+    /// Whether a node is a learner that cannot catch up: it is down, or too old for the group's format level, for example. Its change
+    /// of members does not end before it is restarted.
+    fn is_stuck_learner(&self, group: &Group, node: NodeId) -> bool {
+        let learner = replica(group, node).filter(|own| matches!(own.standing, Standing::Joining(_)));
+        learner.is_some_and(|own| own.status.is_none() || !self.health.reports.works(node, group.id))
+    }
+
     /// Why a node may not stop now; `None` if it may. The groups with `downtime` do not count.
     pub(super) fn obstacle(&self, node: NodeId, downtime: &[GroupId]) -> Option<String> {
         self.groups().filter(|group| !downtime.contains(&group.id)).find_map(|group| {
@@ -83,8 +91,8 @@ impl View {
             let mut missing = vec![node];
             if health::voters(group).any(|voter| voter == node) {
                 missing.extend(health::voters(group).filter(|voter| !self.keeps_up(group, *voter)));
-            } else if own.status.is_none() {
-                // A learner that is down must be started, or its change of members never ends.
+            } else if own.status.is_none() || self.is_stuck_learner(group, node) {
+                // No majority counts on it, and the change of members may be waiting for its restart.
                 return None;
             }
             let finding = health::obstacle(group, &self.health.reports, &missing)?;
