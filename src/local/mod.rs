@@ -173,9 +173,7 @@ impl LocalCluster {
         };
         let Some(state) = state::load(&data)? else { return wrong("`drachma up` has not started this cluster") };
         match data::joined_by_intact(&settings, &data)? {
-            settings if state.config != state::fingerprint(&settings) => {
-                wrong("the cluster was started from another configuration")
-            }
+            settings if !state.is_from(&settings) => wrong("the cluster was started from another configuration"),
             settings => {
                 let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
                 (cluster.noted, cluster.http) = (true, state.http);

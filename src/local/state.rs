@@ -11,11 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalError;
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// The content of `up.json`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct UpState {
+    /// The version of the program that has written it.
+    #[serde(default)]
+    pub(super) version: String,
     /// A hash of the whole configuration.
     pub(super) config: String,
+    /// The configured addresses, by the number of the node.
+    #[serde(default)]
+    pub(super) addresses: BTreeMap<u16, String>,
     /// The nodes that belong to it.
     pub(super) nodes: Vec<String>,
     /// The HTTP addresses that `up` has chosen, by the number of the node.
@@ -23,8 +31,19 @@ pub(super) struct UpState {
     pub(super) http: BTreeMap<u16, String>,
 }
 
+impl UpState {
+    /// Whether `up` was run with these settings. Another version has other keys and defaults, so its hash says nothing. Then the
+    /// addresses must be the same; the data directories check the cluster's identity, and nodes start from the copy that `up` has made.
+    pub(super) fn is_from(&self, settings: &Settings) -> bool {
+        if self.version == VERSION {
+            return self.config == fingerprint(settings);
+        }
+        self.addresses.iter().all(|(node, address)| settings.listed_address(NodeId(*node)) == Some(address.as_str()))
+    }
+}
+
 /// A hash of the whole configuration, except for the path of the certificates, which the nodes' copy spells out.
-pub(super) fn fingerprint(settings: &Settings) -> String {
+fn fingerprint(settings: &Settings) -> String {
     format!("{:032x}", xxhash_rust::xxh3::xxh3_128(settings.clone().with_tls_dir(None).to_toml().as_bytes()))
 }
 
@@ -44,7 +63,10 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), LocalError> {
 
 pub(super) fn save(data: &Path, settings: &Settings, http: &BTreeMap<u16, String>) -> Result<(), LocalError> {
     let nodes = settings.nodes().iter().map(|node| node.id.to_string()).collect();
-    store(data, &UpState { config: fingerprint(settings), nodes, http: http.clone() })
+    let address = |node: NodeId| Some((node.0, settings.listed_address(node)?.to_owned()));
+    let addresses = settings.nodes().iter().filter_map(|node| address(node.id)).collect();
+    let (version, config) = (VERSION.to_owned(), fingerprint(settings));
+    store(data, &UpState { version, config, addresses, nodes, http: http.clone() })
 }
 
 /// Replaces the HTTP addresses, after a node has joined.

@@ -140,7 +140,16 @@ fn only_the_cluster_that_was_started_is_attached_to() {
     cluster.note().unwrap();
     drop(cluster);
     LocalCluster::attach(sample.clone(), data.clone()).unwrap();
-    let other = sample.with_ports(vec![(N1, "127.0.0.1:1".to_owned())]);
+    let other = sample.clone().with_ports(vec![(N1, "127.0.0.1:1".to_owned())]);
+    for settings in [&other, &sample.clone().with_chaos()] {
+        assert!(refused(settings).contains("from another configuration"), "{}", refused(settings));
+    }
+
+    // Another version, for which the same file gives other effective settings.
+    let mut state = super::state::load(&data).unwrap().unwrap();
+    (state.version, state.config) = ("0.0.1".to_owned(), "another hash".to_owned());
+    std::fs::write(data.join("up.json"), serde_json::to_string(&state).unwrap()).unwrap();
+    LocalCluster::attach(sample, data.clone()).unwrap();
     assert!(refused(&other).contains("from another configuration"), "{}", refused(&other));
 }
 

@@ -55,7 +55,8 @@ pub fn difference(was: &str, is: &str) -> String {
     gone.chain(come).collect()
 }
 
-/// A complete `cluster.toml` of the effective settings, with these read-only members.
+/// A complete `cluster.toml` of the effective settings, with these read-only members. Nodes store it, and must still read it after
+/// going back to an earlier version: so a key that is added after 0.2.0 is only written if it differs from its default.
 pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
