@@ -18,10 +18,11 @@ use drachma_protocol::model::Grant;
 use drachma_protocol::placement::catalog::Catalog;
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
-use drachma_protocol::placement::event::{Goal, Stage, Verb};
+use drachma_protocol::placement::event::{Event, Goal, Stage, Verb};
 use drachma_protocol::role::Input;
 
 use super::census::Group;
+use super::watching::MayWait;
 use super::{World, balancing};
 use crate::checkers::Class;
 use crate::coverage::Kind;
@@ -85,9 +86,18 @@ fn untrue(world: &World<'_>, configuration: &Configuration) -> Option<String> {
 }
 
 /// An event that has not ended, or a change that the newest configuration lacks.
-pub(super) fn unrest(world: &World<'_>) -> Option<String> {
+pub(super) fn unrest(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
     let (group, catalog) = catalog(world)?;
-    if let Some(event) = catalog.open().next() {
+    let waits = |goal: &Goal| match goal {
+        Goal::Move(it) => may_wait(world.newest.map.owner(it.shard), it.to),
+        Goal::Accounts(it) => may_wait(it.from, it.to),
+        _ => false,
+    };
+    let is_held =
+        |event: &Event| event.goals().any(|(goal, step)| !matches!(step.stage, Stage::Done(_)) && waits(goal));
+    // An event that waits for another one is judged by that one.
+    let is_any_held = catalog.open().any(|event| is_held(event));
+    if let Some(event) = catalog.open().find(|event| !(is_held(event) || (is_any_held && event.waits_for.is_some()))) {
         return Some(format!("an event of {group} does not end: {event:?}"));
     }
     if !balancing::orders(world, catalog).is_empty() {

@@ -115,11 +115,6 @@ fn finish(world: &mut World<'_>) {
     for group in unraised(world).map(Group::id).collect::<Vec<_>>() {
         order(world, group);
     }
-    // Without all its replicas a group keeps its level, and its moves to and from the others wait for an operator who replaces the
-    // missing one. That is the design, so such a run need not come to rest.
-    let levels: BTreeSet<u8> = world.census.data().filter_map(|group| Some(group.members.as_ref()?.level)).collect();
-    let is_blocked = unraised(world).any(|group| group.founding.is_data() && !is_whole(world, group));
-    world.patient |= is_blocked && levels.len() > 1;
     world.at(world.now + FINISH_EVERY, Event::Upgrade);
 }
 
@@ -180,6 +175,15 @@ pub(super) fn is_unfinished(world: &World<'_>) -> bool {
 pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     let group = unraised(world).find(|group| is_unfinished(world) && is_whole(world, group))?;
     Some(format!("the format level of {} is not raised", group.id()))
+}
+
+/// Whether moves between groups of different levels are all that has not come to rest. Without all its replicas a group keeps its
+/// level, and these moves wait for an operator who replaces the missing one. That is the design; [`unrest`] finds any other group
+/// that is not raised.
+pub(super) fn only_moves_wait(world: &World<'_>) -> bool {
+    let level = |group: GroupId| world.census.members(group).map(|members| members.level);
+    let differ = |one: GroupId, other: GroupId| level(one).zip(level(other)).is_some_and(|(one, other)| one != other);
+    world.unrest().is_some() && super::watching::unrest_except(world, &differ).is_none()
 }
 
 /// Fails unless a group may have the test level.

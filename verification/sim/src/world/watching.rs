@@ -156,7 +156,7 @@ impl World<'_> {
         for node in 0..self.nodes.len() {
             self.count_rows(node, None);
         }
-        if self.hopeless || (stuck.is_some() && self.patient) {
+        if self.hopeless || (stuck.is_some() && (self.patient || upgrade::only_moves_wait(self))) {
             return true;
         }
         let parts = self.parts();
@@ -241,47 +241,55 @@ impl World<'_> {
 
     /// The first thing among the healed nodes and the clients that has not recovered yet.
     pub(super) fn unrest(&self) -> Option<String> {
-        if let Some(waiting) = self.waiting_client() {
-            return Some(waiting);
-        }
-        if let Some(down) = self.nodes.iter().find(|node| self.healthy.contains(&node.id) && !node.is_up()) {
-            return Some(format!("{} has not come back", down.id));
-        }
-        if let Some((node, group)) = self.unnoticed() {
-            return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
-        }
-        if let Some(unsettled) = self.unsettled().filter(|_| self.swarm.clients.changing) {
-            return Some(unsettled);
-        }
-        if let Some(unfinished) = upgrade::unrest(self) {
-            return Some(unfinished);
-        }
-        if let Some(unknown) = self.unknown_owner().or_else(|| placing::unrest(self)) {
-            return Some(unknown);
-        }
-        if let Some(unfinished) = restorer::unrest(self).or_else(|| follower::unrest(self)) {
-            return Some(unfinished);
-        }
-        if self.now < self.since + self.swarm.safety + CLOCKS {
-            return Some("the clocks were set right just now".to_owned());
-        }
-        let mut lengths: BTreeMap<GroupId, Slot> = BTreeMap::new();
-        for (node, ledger, group) in self.healthy_replicas() {
-            if let Some(unfinished) = unfinished(group, node.id, ledger) {
-                return Some(unfinished);
-            }
-            let applied = ledger.applied();
-            let length = *lengths.entry(group).or_insert(applied);
-            if length != applied {
-                return Some(format!("{group} on {} has applied {applied}, another replica {length}", node.id));
-            }
-        }
-        None
+        unrest_except(self, &|_, _| false)
     }
 }
 
+/// Says whether a move from one group to another may stay undecided.
+pub(super) type MayWait<'a> = &'a dyn Fn(GroupId, GroupId) -> bool;
+
+/// As [`World::unrest`], apart from the moves that may wait.
+pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
+    if let Some(waiting) = world.waiting_client() {
+        return Some(waiting);
+    }
+    if let Some(down) = world.nodes.iter().find(|node| world.healthy.contains(&node.id) && !node.is_up()) {
+        return Some(format!("{} has not come back", down.id));
+    }
+    if let Some((node, group)) = world.unnoticed() {
+        return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
+    }
+    if let Some(unsettled) = world.unsettled().filter(|_| world.swarm.clients.changing) {
+        return Some(unsettled);
+    }
+    if let Some(unfinished) = upgrade::unrest(world) {
+        return Some(unfinished);
+    }
+    if let Some(unknown) = world.unknown_owner().or_else(|| placing::unrest(world, may_wait)) {
+        return Some(unknown);
+    }
+    if let Some(unfinished) = restorer::unrest(world).or_else(|| follower::unrest(world)) {
+        return Some(unfinished);
+    }
+    if world.now < world.since + world.swarm.safety + CLOCKS {
+        return Some("the clocks were set right just now".to_owned());
+    }
+    let mut lengths: BTreeMap<GroupId, Slot> = BTreeMap::new();
+    for (node, ledger, group) in world.healthy_replicas() {
+        if let Some(unfinished) = unfinished(group, node.id, ledger, may_wait) {
+            return Some(unfinished);
+        }
+        let applied = ledger.applied();
+        let length = *lengths.entry(group).or_insert(applied);
+        if length != applied {
+            return Some(format!("{group} on {} has applied {applied}, another replica {length}", node.id));
+        }
+    }
+    None
+}
+
 /// What a replica's group still has to do.
-pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger) -> Option<String> {
+pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger, may_wait: MayWait<'_>) -> Option<String> {
     if ledger.is_busy() {
         return Some(format!("{group} on {node} is in the midst of an entry"));
     }
@@ -289,7 +297,9 @@ pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger) -> Optio
     if totals.in_doubt + totals.coordinated + totals.waiting > 0 {
         return Some(format!("{group} on {node} is not at rest: {totals:?}"));
     }
-    let (departures, arrivals) = (ledger.view().departures(), ledger.view().arrivals());
+    let (mut departures, mut arrivals) = (ledger.view().departures(), ledger.view().arrivals());
+    departures.retain(|it| it.phase.is_decided() || !may_wait(group, it.to.target));
+    arrivals.retain(|it| !may_wait(it.stream.id.source, group));
     if !departures.is_empty() || !arrivals.is_empty() {
         return Some(format!("{group} on {node} still has moves: {departures:?} {arrivals:?}"));
     }
