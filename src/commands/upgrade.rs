@@ -66,7 +66,7 @@ fn rows(survey: &Survey) -> Vec<Vec<Cell>> {
     let groups = survey.groups.iter().map(|(id, group)| {
         let remark = match group.behind.is_empty() {
             true => Cell::None,
-            false => Cell::text(format!("no snapshot of this level yet on {}", output::list(&group.behind))),
+            false => Cell::text(format!("no snapshot of this level reported by {}", output::list(&group.behind))),
         };
         vec![Cell::None, Cell::text(id), Cell::None, Cell::number(group.level), remark]
     });

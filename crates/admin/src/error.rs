@@ -230,7 +230,7 @@ pub enum Error {
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
     /// A replica still has data of an earlier format level.
-    #[error("{node} has not written a snapshot of {group} since its format level was raised")]
+    #[error("{node} has not reported a snapshot of {group} since its format level was raised")]
     NoSnapshotSinceRaise { node: NodeId, group: GroupId },
 }
 

@@ -29,7 +29,7 @@ pub struct Survey {
 pub struct GroupLevel {
     /// The highest level that a replica has applied.
     pub level: u8,
-    /// The responding replicas that have no snapshot of that level yet.
+    /// The replicas that have no snapshot of that level yet, or do not respond.
     pub behind: Vec<NodeId>,
 }
 
@@ -57,8 +57,8 @@ impl Survey {
             }
         }
         for ((node, group), answer) in replicas.iter().zip(stored) {
-            if let (Ok(OperatorAnswer::ReplicaStatus(status)), Some(group)) = (answer, groups.get_mut(group))
-                && status.stored_level < group.level
+            if let Some(group) = groups.get_mut(group)
+                && !has_snapshot(answer.ok().as_ref(), group.level)
             {
                 group.behind.push(*node);
             }
@@ -86,6 +86,11 @@ impl Survey {
         let silent = self.nodes.iter().find(|(_, status)| status.is_none());
         silent.map_or(Ok(()), |(node, _)| Err(Error::UpgradeNeedsNode(*node)))
     }
+}
+
+/// Whether a replica's answer shows a snapshot of this level. Its node may respond while the replica hangs, so silence does not.
+fn has_snapshot(answer: Option<&OperatorAnswer>, level: u8) -> bool {
+    matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if status.stored_level >= level)
 }
 
 /// Raises all groups to the highest level that the nodes know, and returns it once every replica has a snapshot of that level.
@@ -136,5 +141,16 @@ async fn raise(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
             _ => Err(Error::RaiseBusy(group)),
         },
         other => Err(Error::unexpected(&other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_without_a_status_is_behind() {
+        assert!(!has_snapshot(None, 2));
+        assert!(!has_snapshot(Some(&OperatorAnswer::AcceptLoss(NoArguments {})), 2));
     }
 }
