@@ -456,3 +456,16 @@ fn goes_down_and_comes_back(up: &Up) {
     assert!(up.table(0, "up --detach --fresh --yes").contains("Deleted the previous cluster's data"));
     assert_eq!(up.table(0, "balance 3001"), "10\n");
 }
+
+#[test]
+fn an_audit_without_a_still_moment_is_not_clean() {
+    use drachma_admin::audit::{Verdict, audit};
+
+    let rig = crate::rig::Rig::small("not_still");
+    // With no time to wait it has one round of totals, like an audit under load that never gets two equal ones.
+    crate::rig::until("only the sums are missing", || {
+        let report = rig.block_on(audit(&rig.client, None, std::iter::empty(), std::time::Duration::ZERO));
+        assert_eq!(report.verdict, Verdict::Incomplete, "{report:?}");
+        report.findings == ["the groups kept changing, so their sums were not compared"]
+    });
+}
