@@ -217,6 +217,11 @@ impl Acceptor {
         if !self.has_promised(node, message.ballot, led, cx) {
             return;
         }
+        // Entries of a later leader were learned since the promise, so this one can get nothing chosen any more.
+        let led = self.log.leader_before(self.log.chosen()).max(led);
+        if led > message.ballot {
+            return self.refuse(node, message.ballot, led, cx);
+        }
         let is_next_part = planted!(Bug::SynchronisedInParts => message.start > message.from, else false);
         if self.is_synchronised(message.ballot) && !is_next_part {
             self.acknowledge(node, cx); // A copy: the acknowledgement may have been lost.
@@ -241,7 +246,7 @@ impl Acceptor {
             return;
         }
         let entries: Vec<Bytes> = entries.into_iter().skip(chosen.distance_from(from)).collect();
-        if !follow(node, &entries, self.log.leader_before(chosen).max(led), ballot, cx) {
+        if !follow(node, &entries, led, ballot, cx) {
             return;
         }
         self.accepted = ballot;
