@@ -147,7 +147,7 @@ fn load(
         let genesis = &Genesis { group, ..config.genesis.clone() };
         let name = SnapshotName { cluster: config.cluster, group, slot };
         let alone = !map.group(group).is_some_and(has_copy);
-        match storage::load_with(
+        match storage::load(
             &config.data,
             name,
             (factory::seed(), genesis, config.table_parts),

@@ -12,7 +12,7 @@ use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::files::Layout;
-use super::snapshot_files::{SnapshotFiles, load_with};
+use super::snapshot_files::SnapshotFiles;
 use super::snapshot_tests::genesis;
 use super::tests::{CLUSTER, Directory, G1, Log, flip};
 use super::{LogEvent, StorageError};
@@ -117,7 +117,7 @@ fn a_node_that_starts_removes_what_another_process_has_left() {
 
 fn load(directory: &Directory) -> Result<Ledger, StorageError> {
     let name = SnapshotName { cluster: CLUSTER, group: G1, slot: Slot(1) };
-    load_with(&directory.0, name, (9, &genesis(ACCOUNTS), 1), FORMAT)
+    super::load(&directory.0, name, (9, &genesis(ACCOUNTS), 1), FORMAT)
 }
 
 /// A node with a snapshot of G1 whose history is in files.

@@ -67,8 +67,7 @@ pub use joining::{Joining, settings_file};
 pub use map_file::cluster_map;
 pub use open::{LogFiles, open};
 pub use reader::LogReader;
-pub use snapshot_files::load;
-pub(crate) use snapshot_files::load_with;
+pub(crate) use snapshot_files::load;
 pub use survivor::{Survivor, refuse_collected};
 
 /// The owner of a directory.

@@ -17,8 +17,6 @@ use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, 
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::lsm::RowFile;
 
-use drachma_protocol::collections::table::PARTS;
-
 use super::files::{self, Layout, Steps};
 use super::history::{HistoryFiles, Written};
 use super::{StorageError, private};
@@ -151,22 +149,11 @@ impl SnapshotDevice for SnapshotFiles {
     }
 }
 
-/// Loads a snapshot of a data directory. `seed` is for the hash tables.
+/// Loads a snapshot of a data directory. `tables` has the seed of the hash tables, and their number of parts.
 ///
 /// # Errors
 /// If it is damaged (with file and offset), belongs to another cluster, is above `known_level`, or cannot be read.
-pub fn load(
-    data: &Path,
-    name: SnapshotName,
-    seed: u64,
-    genesis: &Genesis,
-    known_level: u8,
-) -> Result<Ledger, StorageError> {
-    load_with(data, name, (seed, genesis, PARTS), known_level)
-}
-
-/// As [`load`], with the tables split into `parts` parts.
-pub(crate) fn load_with(
+pub(crate) fn load(
     data: &Path,
     name: SnapshotName,
     tables: (u64, &Genesis, usize),

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use drachma_config::StorageConfig;
+use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::file::{HEADER, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter};
@@ -63,7 +64,7 @@ impl Directory {
     }
 
     fn load(&self, accounts: u64, slot: u64) -> Result<Ledger, StorageError> {
-        load(&self.0, name(slot), 11, &genesis(accounts), FORMAT)
+        load(&self.0, name(slot), (11, &genesis(accounts), PARTS), FORMAT)
     }
 }
 
@@ -259,7 +260,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     fs::write(&path, &good).unwrap();
     assert!(directory.load(20_000, 20).is_ok());
     let other = Genesis { limits: Limits { waiting: 5, ..Limits::default() }, ..genesis(20_000) };
-    let error = load(&directory.0, name(20), 11, &other, FORMAT).expect_err("of another cluster");
+    let error = load(&directory.0, name(20), (11, &other, PARTS), FORMAT).expect_err("of another cluster");
     assert!(matches!(error, StorageError::SnapshotUnusable { .. }), "{error}");
     fs::remove_file(&path).unwrap();
     let error = directory.load(20_000, 20).expect_err("it is missing");

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use drachma_config::Settings;
+use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
@@ -43,6 +44,8 @@ pub struct Survivor {
     pub founded: Settings,
     /// Its replicas of data groups.
     pub replicas: Vec<ReplicaLog>,
+    /// The parts of its tables. Only tests with `small_tables` need to change it.
+    pub table_parts: usize,
     log: LogReader,
     known_level: u8,
     _lock: File,
@@ -71,7 +74,7 @@ impl Survivor {
             Some(replica)
         };
         let replicas = map.data_groups().filter_map(|fact| replica(fact.group)).collect();
-        Ok(Survivor { path, identity, map, founded, replicas, log, known_level, _lock: lock })
+        Ok(Survivor { path, identity, map, founded, replicas, table_parts: PARTS, log, known_level, _lock: lock })
     }
 
     /// The state of its cluster before the first change.
@@ -106,8 +109,8 @@ impl Survivor {
         // A panic leaves the state half changed, so the replay begins again, and then stops before that step.
         'replay: loop {
             let ledger = match start {
-                Slot(0) => Ledger::new(factory::seed(), &genesis),
-                _ => super::load(&self.path, name, factory::seed(), &genesis, self.known_level)?,
+                Slot(0) => Ledger::with_parts(factory::seed(), &genesis, self.table_parts),
+                _ => super::load(&self.path, name, (factory::seed(), &genesis, self.table_parts), self.known_level)?,
             };
             let mut collector = Collector::new(ledger, chosen, stop);
             while let Some(slot) = collector.wants().filter(|slot| *slot < length) {
