@@ -294,7 +294,7 @@ fn a_person_edits_lines_drops_them_and_finds_them_again() {
             hand.types("put h/1 dropped\u{3}");
             hand.sees("drachma> ");
             hand.types("vers\t\r");
-            hand.sees("command format");
+            hand.sees("format levels");
             hand.types("frobnicate\r");
             hand.sees("unrecognized subcommand");
             hand.sees("drachma> ");
