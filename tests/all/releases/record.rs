@@ -114,7 +114,8 @@ fn named_writes(n: u32) -> Vec<Step> {
                 {"committed": format!("top-up-{n}")},
                 {"ledger": "EUR", "account": alice, "at_least": "1.00"},
             ],
-            "transfers": [leg(alice, bob, "20.00"), leg(bob, "bank", "1.00")],
+            // A restore does not keep the order of two debits of one account, or of any two entries without `history`.
+            "transfers": [leg(alice, bob, "20.00"), leg("bank", alice, "1.00")],
             "writes": [{"key": "orders", "add": 1}, {"key": "basket", "delete": true}],
             "reference": reference,
             "metadata": {"note": "für Bob"},
