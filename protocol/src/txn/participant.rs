@@ -84,11 +84,25 @@ impl Serving {
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
 
+    /// Notes who speaks for a group. A new leader never mentions what its predecessor had begun and not logged (row T1), and the
+    /// clients' retries wait for that. So the latest attempts are checked at once, not only after `inquire_after`.
+    fn heard(&mut self, from: Address, cx: &mut Context<'_>) {
+        if !cx.shared.leaders.heard(from.group, from.node, cx.now) {
+            return;
+        }
+        let latest = self.attempts.iter().rev().take(SLICE);
+        let left = latest.filter(|(key, entry)| key.1.home == from.group && entry.asked == 0 && !entry.resolving);
+        for key in Vec::from_iter(left.map(|(key, _)| *key)) {
+            self.arm(key, cx.now);
+        }
+        self.bundles.follow(from, cx);
+    }
+
     fn on_prepare(&mut self, from: Address, prepare: Prepare, cx: &mut Context<'_>) {
         if !prepare.participants.contains(cx.shared.me.group) {
             return ignore::<Serving>("a prepare that is not for this group", cx);
         }
-        cx.shared.leaders.heard(from.group, from.node, cx.now);
+        self.heard(from, cx);
         let key = (prepare.txn, prepare.attempt);
         if let Some(entry) = self.attempts.get_mut(&key) {
             entry.node = Some(from.node);
@@ -114,7 +128,7 @@ impl Serving {
 
     // Never refused, because it relieves an overloaded group (hazard L8).
     fn on_resolve(&mut self, from: Address, resolve: Resolve, cx: &mut Context<'_>) {
-        cx.shared.leaders.heard(from.group, from.node, cx.now);
+        self.heard(from, cx);
         let key = (resolve.txn, resolve.attempt);
         planted!(
             Bug::NeverResolved => return,
@@ -143,7 +157,7 @@ impl Serving {
         {
             return ignore::<Serving>("an invalid probe", cx);
         }
-        cx.shared.leaders.heard(from.group, from.node, cx.now);
+        self.heard(from, cx);
         let mut missing = Vec::new();
         for key in probe.undecided {
             let Some(entry) = self.attempts.get_mut(&key) else {
@@ -308,11 +322,11 @@ impl Service for Serving {
                 bundle.steps().filter_map(message_of).for_each(|step| self.on_message(from, step, cx));
             }
             TxnMessage::Bundle(bundle) => {
-                cx.shared.leaders.heard(from.group, from.node, cx.now);
+                self.heard(from, cx);
                 self.bundles.on_bundle(from, bundle, &mut self.proposals, cx);
             }
             TxnMessage::BundleEnd(end) => {
-                cx.shared.leaders.heard(from.group, from.node, cx.now);
+                self.heard(from, cx);
                 self.bundles.on_end(from, end, cx);
             }
             TxnMessage::Vote(_)

@@ -22,7 +22,7 @@
 //!
 //! | row | failed | record | action |
 //! |---|---|---|---|
-//! | T1 | before `Begin` was chosen | none | none: participants will inquire, see rows I4 to I6 |
+//! | T1 | before `Begin` was chosen | none | none: participants inquire when they hear the new leader, or after a while; see rows I4 to I6 |
 //! | T2 | after `Begin` | undecided, time remains | request the votes again for the same attempt |
 //! | T3 | after `Begin` | undecided, its deadline has passed | decide abort |
 //! | T4 | after `Decide` | decided, with other participants | send the decision until all have acknowledged it |

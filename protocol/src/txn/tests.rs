@@ -167,6 +167,7 @@ scripts! {
     a_late_prepare_is_judged_by_the_ledger_s8,
     a_lost_acknowledgement_is_repeated_from_applied_state,
     a_new_leader_ends_a_bundle_by_its_votes,
+    a_new_leader_of_a_home_is_asked_at_once_t1,
     a_new_participant_answers_from_state_l13,
     a_new_term_refuses_what_waited_and_numbers_on,
     a_no_of_a_participant_rejects,

@@ -84,6 +84,14 @@ impl Bundles {
         }
     }
 
+    /// Sends the votes on a home's bundles to its new leader, which ends those that it does not know.
+    pub(super) fn follow(&mut self, leader: Address, cx: &mut Context<'_>) {
+        for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == leader.group && !entry.ending) {
+            entry.node = Some(leader.node);
+            entry.tell(cx);
+        }
+    }
+
     /// Proposes the ends, if it is time or there are other proposals.
     pub(super) fn propose_ends(&mut self, proposals: &mut Vec<Command>, now: Time) {
         self.ends.propose(proposals, now);
