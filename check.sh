@@ -41,7 +41,7 @@ build_release() { cargo build --release --workspace --quiet; }
 next_drachma=$target/next-level/drachma
 build_versions() {
   [ -z "${has_versions:-}" ] || return 0
-  cargo build --release --workspace --features drachma/next-level --quiet
+  cargo build --release --features next-level --quiet
   install -D "$target/release/drachma" "$next_drachma"
   # Last, so that the other steps find the ordinary build.
   build_release
