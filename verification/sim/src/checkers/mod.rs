@@ -581,7 +581,7 @@ impl Checkers {
             Box::new(lists::Lists),
             Box::new(pending::Pending),
             Box::new(names::Names::default()),
-            Box::new(rows::Rows),
+            Box::new(rows::Rows::default()),
             Box::new(lookups::Lookups),
             Box::new(contests::Contests),
             Box::new(sessions::Sessions),

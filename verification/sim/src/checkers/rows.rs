@@ -18,7 +18,12 @@ use super::{Checker, End, ReplicaView, Verdict, sides_of};
 const STATEMENTS: usize = 6;
 
 /// See the module.
-pub struct Rows;
+#[derive(Default)]
+pub struct Rows {
+    /// The named accounts that a restored backup has without their names. `recover` recreates an account from a transfer, which
+    /// only has its number; the checker of recoveries requires that it reports this.
+    pub nameless: BTreeSet<AccountId>,
+}
 
 /// What a replica tells about its history, besides its postings.
 #[derive(Clone, Debug, Default)]
@@ -131,7 +136,7 @@ impl Checker for Rows {
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         for (group, replica) in end.groups.iter().flat_map(|(group, all)| all.iter().map(move |it| (group, it))) {
             let Some(stored) = &replica.stored else { continue };
-            accounts(end, replica, stored)
+            accounts(end, replica, stored, &self.nameless)
                 .and_then(|()| holds(replica, stored))
                 .and_then(|()| stored.statements.iter().try_for_each(|it| statement(it, &replica.posted)))
                 .map_err(|text| format!("{group} on {}: {text}", replica.node))?;
@@ -149,14 +154,15 @@ impl Checker for Rows {
 }
 
 /// Checks that the transitions give the accounts, and that the lists have each once.
-fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored) -> Verdict {
+fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BTreeSet<AccountId>) -> Verdict {
     let mut replayed = BTreeMap::new();
     let mut closed: BTreeMap<AccountId, bool> = BTreeMap::new();
     for transition in &stored.transitions {
         let is_possible = match transition {
             Transition::Created((new, label)) => {
                 closed.insert(new.id, new.flags.has(Flags::CLOSED));
-                label.iter().any(|label| label.accounts().any(|id| id == new.id)) == new.id.needs_label()
+                let needs_label = new.id.needs_label() && !nameless.contains(&new.id);
+                label.iter().any(|label| label.accounts().any(|id| id == new.id)) == needs_label
                     && replayed.insert(new.id, (*new, label.clone())).is_none()
             }
             Transition::Switched(it) => closed.insert(it.account, it.is_closed).unwrap_or(false) != it.is_closed,

@@ -12,7 +12,7 @@ use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
-use drachma_protocol::model::{Operation, Outcome as Decided, Reason, TransferResult};
+use drachma_protocol::model::{Changed, Operation, Outcome as Decided, Reason, TransferResult, Transition};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::chain::{BackupFounding, FIRST, Part};
@@ -148,7 +148,7 @@ pub(super) fn restore(
     let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
     let swarm = draw_swarm(founding, cut, rng);
     let roles = RealRoles::new(swarm.shape.clone());
-    let mut world = World::new(&swarm, &roles, checkers(), rng, lines);
+    let mut world = World::new(&swarm, &roles, checkers(parts), rng, lines);
     // Sometimes the backup has dates in the new cluster's future.
     world.now = latest.unwrap_or(0).saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
     let mut later = retries(&swarm.shape.map, old, &expected, rng);
@@ -170,13 +170,20 @@ pub(super) fn restore(
 }
 
 /// Those that do not need the clients' requests since the founding.
-fn checkers() -> Checkers {
+fn checkers(backup: &[Part]) -> Checkers {
+    let nameless = backup::rows(backup).filter_map(|row| match &row.what {
+        Changed::Transition(it) => match **it {
+            Transition::Created((new, None)) => Some(new.id),
+            _ => None,
+        },
+        _ => None,
+    });
     let mut checkers = Checkers::none();
     checkers.add(Box::new(prefix::Prefix::default()));
     checkers.add(Box::new(digests::Digests::default()));
     checkers.add(Box::new(liveness::Liveness));
     checkers.add(Box::new(conservation::Conservation));
-    checkers.add(Box::new(rows::Rows));
+    checkers.add(Box::new(rows::Rows { nameless: nameless.collect() }));
     checkers
 }
 
