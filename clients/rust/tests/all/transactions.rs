@@ -216,6 +216,7 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
         match (kind, question.transactions()[0].id.0) {
             (CommandKind::TransactOverAtOnce, 1) => late(COMMITTED),
             (CommandKind::TransactOverAtOnce, 2) => late(TransferResult::Retry),
+            (CommandKind::TransactOverAtOnce, 6) => late(TransferResult::Denied),
             _ => done(&question, COMMITTED, None),
         }
     })
@@ -233,6 +234,9 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
         assert_eq!(client.transact(&payment(id, credits), None).await.status, Status::Committed);
         assert_eq!(std::mem::take(&mut *kinds.lock().unwrap()), expected, "{id}");
     }
+    // A late denial of the only attempt is final, so it needs no retry.
+    assert_eq!(client.transact(&payment(6, &[101]), None).await.status, Status::Denied);
+    assert_eq!(*kinds.lock().unwrap(), [together]);
 }
 
 #[tokio::test]
