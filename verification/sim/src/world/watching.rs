@@ -259,7 +259,7 @@ pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<
     if let Some((node, group)) = world.unnoticed() {
         return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
     }
-    if let Some(unsettled) = world.unsettled().filter(|_| world.swarm.clients.changing) {
+    if let Some(unsettled) = world.unsettled(may_wait).filter(|_| world.swarm.clients.changing) {
         return Some(unsettled);
     }
     if let Some(unfinished) = upgrade::unrest(world) {
