@@ -69,9 +69,9 @@ impl Bench {
                 let me = at(1, 1, RoleKind::Coordinator);
                 (me, Box::new(Coordinator::new(config(me))))
             }
-            "coordinator with bundles" => {
-                let me = at(1, 1, RoleKind::Coordinator);
-                (me, Box::new(Coordinator::new(TxnConfig { limit: 8, bundles: 1, ..config(me) })))
+            "coordinator with bundles" | "coordinator with two bundles" => {
+                let (me, bundles) = (at(1, 1, RoleKind::Coordinator), if kind.contains("two") { 2 } else { 1 });
+                (me, Box::new(Coordinator::new(TxnConfig { limit: 8, bundles, ..config(me) })))
             }
             "participant" => {
                 let me = at(4, 2, RoleKind::Participant);
@@ -154,6 +154,7 @@ scripts! {
     a_begin_that_is_late_is_kept_until_its_fate_is_known,
     a_bundle_is_answered_after_one_round,
     a_bundle_that_its_home_does_not_know_is_void,
+    a_bundle_that_its_target_skips_is_probed_for,
     a_bundle_waits_for_a_sign_of_its_target,
     a_transfer_that_waits_delays_no_other_of_a_request_at_once,
     a_credit_account_that_nobody_owns_is_rejected_by_the_own_group,
@@ -168,6 +169,7 @@ scripts! {
     a_lost_acknowledgement_is_repeated_from_applied_state,
     a_new_leader_ends_a_bundle_by_its_votes,
     a_new_leader_of_a_home_is_asked_at_once_t1,
+    a_new_leaders_repeated_ends_leave_room_for_its_bundles,
     a_new_participant_answers_from_state_l13,
     a_new_term_refuses_what_waited_and_numbers_on,
     a_no_of_a_participant_rejects,

@@ -348,6 +348,12 @@ impl Bundles {
         self.progress.iter().filter(is_owed).map(|(id, _)| *id).collect()
     }
 
+    /// Whether the target's vote on an earlier bundle is missing. It votes in order, so that vote or its bundle is lost.
+    pub(super) fn has_gap_before(&self, id: BundleId) -> bool {
+        let first = BundleId { home: id.home, target: id.target, ..BundleId::default() };
+        self.progress.range(first..id).any(|(_, it)| matches!(it, Progress::Voting(voting) if voting.other.is_none()))
+    }
+
     /// Resends what a target lacks.
     pub(super) fn resend(&self, target: GroupId, missing: &[BundleId], cx: &mut Context<'_>) {
         for id in missing.iter().filter(|id| id.target == target) {

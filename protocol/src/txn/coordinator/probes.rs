@@ -8,8 +8,8 @@
 //! Links keep the order of messages, and a role processes them in order. So when a probe is processed, everything sent
 //! before it has been processed, too, or is lost, however busy the group is.
 //!
-//! A group is probed when messages may have been lost: it has sent nothing for a while, its leader has changed, or the
-//! connection was lost. And at longer intervals in any case, because a busy node may drop messages.
+//! A group is probed when messages may have been lost: it has sent nothing for a while, its leader has changed, the
+//! connection was lost, or it has skipped a bundle. And at longer intervals in any case, because a busy node may drop messages.
 
 use super::decisions::Decisions;
 use super::peers::Place;

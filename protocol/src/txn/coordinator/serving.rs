@@ -672,6 +672,9 @@ impl Service for Serving {
             TxnMessage::ProbeReply(reply) => self.on_probe_reply(from, reply, cx),
             TxnMessage::BundleVote(vote) => {
                 self.peers.heard(vote.id.target, from.node, cx);
+                if self.bundles.has_gap_before(vote.id) {
+                    self.peers.probe_by(vote.id.target, cx.now + cx.shared.probe_after);
+                }
                 let alone = self.bundles.on_vote(vote, self.ballot, &mut self.requests, cx);
                 self.backlog.extend(alone);
             }

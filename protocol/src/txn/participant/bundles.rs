@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{AT_WORK, DOUBLINGS};
-use crate::ids::{BundleId, NodeId};
+use crate::ids::{BundleId, GroupId, NodeId};
 use crate::message::address::Address;
 use crate::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd, Command};
 use crate::message::output::PreparedBundle;
@@ -67,11 +67,17 @@ impl Bundles {
             if !entry.ending {
                 entry.tell(cx);
             }
-        } else if self.entries.keys().filter(|id| id.home == bundle.id.home).count() < BUNDLES_PER_TARGET {
+        } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET {
             // Further ones are dropped. The coordinator finds out when it probes.
             self.entries.insert(bundle.id, Entry::new(Some(from.node), None, cx));
             proposals.push(Command::Bundle(bundle));
         }
+    }
+
+    /// The number of a home's bundles whose end has not arrived. The others take no room from a new bundle, because their ends
+    /// are logged before it. They may be many: a new leader of the home repeats all ends that its log has not forgotten.
+    fn unended(&self, home: GroupId) -> usize {
+        self.entries.iter().filter(|(id, entry)| id.home == home && !entry.ending).count()
     }
 
     /// Handles the end of a bundle.
