@@ -1,5 +1,6 @@
 //! The data directories of local nodes: inspecting, formatting and deleting them.
 
+use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +26,16 @@ pub struct Inventory {
 /// The directory of a node.
 pub fn directory(data: &Path, node: NodeId) -> PathBuf {
     data.join(node.to_string())
+}
+
+/// The file that a running node locks, and in which it writes its process id.
+pub(super) fn lock_file(data: &Path, node: NodeId) -> PathBuf {
+    directory(data, node).join("lock")
+}
+
+/// Whether a process uses a node's directory, even one that was started by hand.
+pub fn is_in_use(data: &Path, node: NodeId) -> bool {
+    File::open(lock_file(data, node)).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Inspects the directory of every node of the settings, and those of other nodes that have joined.

@@ -165,15 +165,19 @@ impl LocalCluster {
     /// # Errors
     /// If there are none, or from a different configuration.
     pub fn attach(settings: Settings, data: PathBuf) -> Result<LocalCluster, LocalError> {
-        let wrong = |what: &str| {
+        let wrong = |what: &str, advice: &str| {
             let (origin, data) = (settings.origin(), data.display());
-            let message =
-                format!("{what} (this command uses {origin}, and the data in {data}); start it with `drachma up`");
+            let message = format!("{what} (this command uses {origin}, and the data in {data}); {advice}");
             Err(LocalError::State(message))
         };
-        let Some(state) = state::load(&data)? else { return wrong("`drachma up` has not started this cluster") };
+        let Some(state) = state::load(&data)? else {
+            return wrong("`drachma up` has not started this cluster", "start it with `drachma up`");
+        };
         match data::joined_by_intact(&settings, &data)? {
-            settings if !state.is_from(&settings) => wrong("the cluster was started from another configuration"),
+            settings if !state.is_from(&settings) => wrong(
+                "the cluster was started from another configuration",
+                "use that one, or apply this one with `drachma down` and `drachma up`",
+            ),
             settings => {
                 let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
                 (cluster.noted, cluster.http) = (true, state.http);
@@ -234,7 +238,11 @@ impl LocalCluster {
             if self.processes.get(&node).is_some_and(|process| process.pid() == pid) {
                 continue;
             }
-            if let Some(process) = Process::find(node, &self.data, pid) {
+            // If two commands have started the node at once, the pid file may name the process that has lost.
+            let holder = || std::fs::read_to_string(data::lock_file(&self.data, node)).ok()?.trim().parse().ok();
+            let is_new = |pid: &u32| self.processes.get(&node).is_none_or(|process| process.pid() != *pid);
+            let find = |pid| Process::find(node, &self.data, pid);
+            if let Some(process) = find(pid).or_else(|| holder().filter(is_new).and_then(find)) {
                 self.processes.insert(node, process);
             }
         }

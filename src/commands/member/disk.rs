@@ -90,7 +90,7 @@ async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure
             Failure::usage(format!("{node} has joined on another machine, so --discard cannot move its data"));
         return if args.discard { Err(failure) } else { Ok(()) };
     }
-    if cluster.is_running(node) {
+    if cluster.is_running(node) || data::is_in_use(&root, node) {
         if args.discard {
             return Err(Failure::usage(format!("{node} is running; stop it before you discard its data directory")));
         }
