@@ -240,7 +240,9 @@ pub(super) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> 
 async fn define_demo(cluster: &LocalCluster) -> bool {
     let settings = cluster.settings();
     let has_money = settings.accounts() >= 2 && settings.initial_balance() >= 5;
-    let (true, Ok(name)) = (settings.name() == "sample" && has_money, "demo".parse()) else { return false };
+    // A restored cluster has the ledgers of its backup, and does not serve before it is filled.
+    let is_sample = settings.name() == "sample" && !settings.is_restored();
+    let (true, Ok(name)) = (is_sample && has_money, "demo".parse()) else { return false };
     let Ok(client) = Client::connect(cluster.client_options(Some(READY))).await else { return false };
     Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
 }
