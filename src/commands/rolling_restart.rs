@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::restart::{self, Step};
+use drachma_admin::upgrade::Survey;
 use drachma_admin::{Admin, Error};
 use drachma_config::Settings;
 use drachma_config::address::split;
@@ -16,6 +17,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::version::known_level;
 use super::{Context, block_on, data_dir, rights};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
@@ -71,9 +73,6 @@ enum Restarter {
 /// Exit status 1 if a group needs a node, or a node was not restarted; 2 if the command or the program is unusable; 3 if a node does
 /// not return.
 pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome {
-    // The cluster that is checked must be the one that is restarted.
-    let endpoints = if args.command.is_some() { globals.endpoints.clone() } else { Vec::new() };
-    let globals = &Globals { endpoints, ..globals.clone() };
     block_on(async {
         let local = match args.command {
             Some(_) => None,
@@ -82,6 +81,9 @@ pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome 
         let context = Context::connect(globals).await?;
         rights::require_operator(&context).await?;
         let admin = context.admin();
+        if local.is_some() && args.binary.is_none() {
+            check_own_level(&admin).await?;
+        }
         let steps = restart::plan(&admin, &args.nodes, args.allow_downtime).await?;
         let mut restarter = match local {
             Some(cluster) => Restarter::local(cluster, &steps)?,
@@ -102,21 +104,40 @@ pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome 
 async fn attach(args: &RollingRestartArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
     let settings = Settings::load(globals.config.as_deref())?;
     let data = data_dir(globals, &settings);
-    let cluster = LocalCluster::attach(settings, data).map_err(|error| {
-        Failure::usage(error).hint("for other nodes, name the command that restarts one with --command")
-    })?;
+    let refusal =
+        |why: String| Failure::usage(why).hint("for other nodes, name the command that restarts one with --command");
+    let cluster = LocalCluster::attach(settings, data).map_err(|error| refusal(error.to_string()))?;
+    // The cluster that is checked must be the one that is restarted.
+    if let Some(other) = globals.endpoints.iter().find(|endpoint| !cluster.endpoints().contains(endpoint)) {
+        let origin = cluster.settings().origin();
+        return Err(refusal(format!("--endpoints or DRACHMA_ENDPOINTS names {other}, which is not in {origin}")));
+    }
     let Some(binary) = &args.binary else { return Ok(cluster) };
     let binary = std::path::absolute(binary)?;
-    check_program(&binary).await.map_err(|why| Failure::usage(format!("cannot use {}: {why}", binary.display())))?;
+    check_program(&binary, args.wait)
+        .await
+        .map_err(|why| Failure::usage(format!("cannot use {}: {why}", binary.display())))?;
     Ok(cluster.with_executable(binary))
 }
 
-async fn check_program(binary: &Path) -> Result<(), String> {
-    let output = Command::new(binary).arg("--version").stdin(Stdio::null()).output().await;
-    match output.map_err(|error| error.to_string())?.stdout.starts_with(b"drachma ") {
-        true => Ok(()),
-        false => Err("its --version is not that of drachma".to_owned()),
+async fn check_program(binary: &Path, wait: Duration) -> Result<(), String> {
+    let output = Command::new(binary).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let output =
+        timeout(wait, output).await.map_err(|_| format!("its --version has not ended within {}", units::show(wait)))?;
+    let output = output.map_err(|error| error.to_string())?;
+    match String::from_utf8_lossy(&output.stderr).lines().next() {
+        _ if output.stdout.starts_with(b"drachma ") => Ok(()),
+        Some(line) => Err(format!("its --version says: {}", output::visible(line))),
+        None => Err("its --version is not that of drachma".to_owned()),
     }
+}
+
+/// Refuses to stop a node that this program could not start again. That is easy to ask for, because `--binary` is not stored.
+async fn check_own_level(admin: &Admin) -> Result<(), Failure> {
+    let survey = Survey::take(admin).await?;
+    let Some((id, group)) = survey.groups.iter().find(|(_, group)| group.level > known_level()) else { return Ok(()) };
+    let failure = Failure::usage(format!("this program is too old for {id}, which has format level {}", group.level));
+    Err(failure.hint("call the new program, or name it with --binary"))
 }
 
 /// The command of each step's node. `all` has the addresses of all nodes of the cluster.
@@ -272,7 +293,11 @@ async fn execute(line: &str, wait: Duration) -> Result<(), String> {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("has failed ({status})")),
         Ok(Err(error)) => Err(format!("cannot be started: {error}")),
-        Err(_) => Err(format!("has not ended within {}", units::show(wait))),
+        // Killing the shell ends neither its children nor what they have begun on another host.
+        Err(_) => Err(format!(
+            "has not ended within {}, and may still stop the node: end it before you continue",
+            units::show(wait)
+        )),
     }
 }
 

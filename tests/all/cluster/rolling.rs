@@ -10,7 +10,7 @@ use drachma_config::{Settings, TlsMode};
 use serde_json::Value;
 
 use crate::rig::load::{Load, Plan, assert_no_errors};
-use crate::rig::{BINARY, PATIENCE, Scratch, command, configuration, text};
+use crate::rig::{BINARY, PATIENCE, Running, Scratch, command, configuration, text};
 
 /// A cluster with TLS, under a `drachma up` that stays in the foreground.
 struct Up {
@@ -59,6 +59,13 @@ impl Up {
         assert_eq!(self.changed(&before), changed, "{words:?}: {said}");
     }
 
+    /// Writes an executable shell script, and returns its path.
+    fn script(&self, name: &str, lines: &str) -> String {
+        let path = self.scratch.file(name, &format!("#!/bin/sh\n{lines}\n"));
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        path
+    }
+
     fn pids(&self) -> BTreeMap<u16, Option<String>> {
         let pid = |node: u16| std::fs::read_to_string(self.scratch.0.join(format!("data/n{node}.pid"))).ok();
         (1..=4).map(|node| (node, pid(node))).collect()
@@ -97,8 +104,10 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
     assert!(rows.iter().any(|row| row["transferred"].is_array()), "{rows:?}");
 
     up.refused(2, &["--binary", "missing"], "cannot use", &[]);
-    let broken = up.scratch.file("broken", "#!/bin/sh\necho drachma 9\necho out of order >&2\nexit 1\n");
-    std::fs::set_permissions(&broken, std::fs::Permissions::from_mode(0o755)).unwrap();
+    up.refused(2, &["--binary", &up.script("foreign", "echo no such libc >&2")], "says: no such libc", &[]);
+    up.refused(2, &["--binary", &up.script("hanging", "exec sleep 60"), "--wait", "1s"], "has not ended", &[]);
+    up.refused(2, &["--endpoints", "127.0.0.1:1"], "names 127.0.0.1:1, which is not in", &[]);
+    let broken = up.script("broken", "echo drachma 9\necho out of order >&2\nexit 1");
     up.refused(3, &["n2", "n3", "--binary", &broken], "with the nodes n2 n3", &[2]);
     up.refused(1, &["n1", "--wait", "1s"], "n1 cannot stop: g1", &[]);
     assert_eq!(up.restart(&["n1", "n2", "--binary", BINARY]), ["n2", "n1"], "the node that is down comes first");
@@ -122,4 +131,29 @@ fn a_group_with_one_replica_restarts_only_if_downtime_is_allowed() {
     let before = up.pids();
     assert_eq!(up.restart(&["--allow-downtime"]), ["n1"]);
     assert_eq!(up.changed(&before), [1]);
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "only debug builds take the test level from the environment")]
+fn a_program_that_is_too_old_for_the_data_stops_no_node() {
+    let up = Up::start("rolling-old", 1, &[&[1], &[1]]);
+    let new = up.script("new", &format!("DRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\""));
+    up.restart(&["--allow-downtime", "--binary", &new]);
+    up.run(0, &["upgrade", "finish"]);
+    up.refused(2, &["--allow-downtime"], "this program is too old", &[]);
+}
+
+#[test]
+fn a_node_is_found_by_its_lock_if_no_pid_file_names_it() {
+    let up = Up::start("rolling-lock", 3, &[&[1, 2, 3], &[1, 2, 3]]);
+    up.scratch.file("data/n2.pid", "1\n");
+    up.run(0, &["stop", "n2"]);
+
+    let mut node = command(&up.scratch.0, &["node", "--id", "n2"]);
+    let mut by_hand = Running(node.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut lines = BufReader::new(by_hand.0.stdout.as_mut().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().starts_with("ready n2")), "the previous process still runs");
+    let (_, said) = up.run(2, &["member", "replace-disk", "n2", "--discard"]);
+    assert!(said.contains("n2 is running"), "{said}");
+    assert!(!up.scratch.0.join("data/n2.discarded-1").exists());
 }
