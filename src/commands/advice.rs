@@ -119,7 +119,9 @@ fn hint(error: &Error) -> Option<String> {
         }
 
         Error::NeedsDowntime { .. } => "give it three voters with `drachma member add`, or add --allow-downtime",
-        Error::NodeNeeded { .. } => "it was not stopped. `drachma health` says what to repair first",
+        Error::NodeNeeded { .. } => {
+            "it was left as it is. `drachma health` says what to repair first; without a quorum, start or restart nodes by hand"
+        }
         Error::NotRestarted(_) => "check that the command restarts this node; --dry-run prints it",
         Error::NotBack { .. } => {
             "stop no other node. See its log, and remove the cause or put the previous program back; if it only needs more \

@@ -143,7 +143,10 @@ async fn lookup_at(context: &Context, args: &LookupArgs, map: &ShardMap, txn: Tx
     if let (None | Some(Settled::Rejected(Reason::Cancelled | Reason::NoSuchAccount)), Some(account)) = (settled, own)
         && context.client.read(account, timeout).await.account == Ok(None)
     {
-        return Err(balance::no_account(account).hint("--at takes the debit account of the transfer"));
+        let is_cancelled = matches!(settled, Some(Settled::Rejected(Reason::Cancelled)));
+        let effect =
+            if is_cancelled { format!("; {id} is cancelled only for account {account}") } else { String::new() };
+        return Err(balance::no_account(account).hint(format!("--at takes the debit account of the transfer{effect}")));
     }
     let exit = show(context, id, settled, blame(context, txn, settled.map_or(Status::Unknown, Status::from)).await)?;
     if let (Some(Settled::Rejected(Reason::Cancelled)), Some(account)) = (settled, args.at) {

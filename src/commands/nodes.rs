@@ -106,7 +106,7 @@ pub fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
         }
         output::print(globals.output, &HEADERS, &rows)?;
         if exit == Exit::Unavailable {
-            output::remark("a node cannot catch up while a group has no leader; `drachma status` shows which");
+            output::remark("a node has not caught up; `drachma status` shows why, such as a group without a leader");
         }
         Ok(exit)
     })

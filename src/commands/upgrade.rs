@@ -4,6 +4,7 @@ use clap::Subcommand;
 use drachma_admin::upgrade::{self, Survey};
 
 use super::Context;
+use super::version::known_level;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
 
@@ -43,6 +44,9 @@ pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
             let report = |group, level| output::remark(format!("Raised {group} to format level {level}"));
             let level = upgrade::finish(admin, report).await?;
             output::remark(format!("All groups are at format level {level}"));
+            if level < known_level() {
+                output::remark("hint: the nodes are older than this program; `drachma rolling-restart` comes first");
+            }
         }
     }
     Ok(Exit::Done)

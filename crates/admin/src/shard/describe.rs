@@ -37,7 +37,9 @@ pub fn detail(status: &MoveStatus) -> Option<String> {
         (MovePhase::Paused, _) if shard == ShardId::NONE => format!("{copied}; repeating the command resumes"),
         (MovePhase::Paused, _) => format!("{copied}; `drachma shard move {shard} {target}` resumes"),
         (MovePhase::Waiting, Some(group)) if group != target => format!("a transaction in doubt needs {group}"),
-        (MovePhase::Waiting, _) => format!("no response from {target}; `drachma health` may say why"),
+        (MovePhase::Waiting, _) => {
+            format!("no response from {target}; `drachma health` or `drachma upgrade status` may say why")
+        }
         (MovePhase::DatesDiffer, _) => format!("the clocks of {target} are behind those of the source"),
         (MovePhase::Draining | MovePhase::Frozen, _) => format!("handover attempt {attempts}"),
         (MovePhase::Committed, _) => format!("{target} has not confirmed it yet"),
