@@ -140,12 +140,17 @@ pub(crate) struct Due {
 
 /// The date of the next expiry.
 pub(crate) fn next_due(shards: &Shards) -> Option<Date> {
-    shards.due.first().map(|(date, _)| *date)
+    first_due(shards).map(|(date, _)| date)
+}
+
+/// The date and shard of the next expiry. The last date means never: dates saturate, so [`look_again`] could not postpone it.
+fn first_due(shards: &Shards) -> Option<(Date, ShardId)> {
+    shards.due.first().copied().filter(|(date, _)| date.0 < u64::MAX)
 }
 
 /// A pending transfer whose expiry has to be handled by now.
 pub(crate) fn due(shards: &Shards, now: Date) -> Option<Due> {
-    let (_, shard) = *shards.due.first()?;
+    let (_, shard) = first_due(shards)?;
     let (date, position, pending) = shards.own.get(shard).expect("a shard that is due is here").pending.due(now)?;
     Some(Due { date, pending, shard, position })
 }

@@ -191,6 +191,9 @@ fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
     assert_eq!(world.result(&pend(2, 1, 2, 4, Span(u64::MAX))), COMMITTED);
     world.wait_until(u64::MAX - 1);
     assert_eq!(world.state(2, 1), Some(PendingState::Open), "a very long time is one, too");
+    world.wait_until(u64::MAX);
+    assert_eq!(world.state(2, 1), Some(PendingState::Open), "the last date means never");
+    assert_eq!(world.ledger.view().next_due(), None);
 }
 
 #[test]
