@@ -9,6 +9,8 @@
 //! replica are small, or limited by its own leader's window. If the log refuses them anyway, they wait here and are
 //! offered again in order, so no record is lost or overtaken.
 
+mod quota;
+
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -33,6 +35,8 @@ use crate::mailbox::{Learned, MailboxRegistry, name};
 use crate::panics;
 use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError};
 use crate::transport::Links;
+
+use quota::LogQuota;
 
 /// The part of the log's credit that entries from other nodes must leave free.
 pub(crate) const LOG_RESERVE: usize = LIMIT_PEER;
@@ -245,6 +249,7 @@ pub(crate) struct Shell {
     again: bool,
     // When the role gets the wall-clock time again.
     clock_at: Time,
+    quota: LogQuota,
 }
 
 impl Shell {
@@ -261,6 +266,7 @@ impl Shell {
             admitted: 0,
             again: false,
             clock_at: Time(0),
+            quota: LogQuota::default(),
         }
     }
 
@@ -426,14 +432,19 @@ impl Shell {
         }
     }
 
-    fn tell(&self, trace: &Trace) {
+    fn tell(&mut self, trace: &Trace) {
         let Address { node, group, role } = self.me;
         let role = name(role);
+        if let Trace::Event { event, detail, notable: true } = trace
+            && let Some(omitted) = self.quota.admit(*event, self.now())
+        {
+            let (name, omitted) = (event.name(), (omitted > 0).then_some(omitted));
+            return match warning(*event) {
+                Some(text) => tracing::warn!(%node, %group, role, event = name, omitted, "{text}: {detail}"),
+                None => tracing::info!(%node, %group, role, event = name, omitted, "{}{detail}", lead_in(*event)),
+            };
+        }
         match trace {
-            Trace::Event { event, detail, notable: true } => match warning(*event) {
-                Some(text) => tracing::warn!(%node, %group, role, event = event.name(), "{text}: {detail}"),
-                None => tracing::info!(%node, %group, role, event = event.name(), "{}{detail}", lead_in(*event)),
-            },
             Trace::Event { event, detail, .. } => {
                 tracing::debug!(%node, %group, role, event = event.name(), "{detail}")
             }
