@@ -247,8 +247,12 @@ fn completions(shell: clap_complete::Shell) -> Outcome {
 }
 
 fn man(directory: &Path) -> Outcome {
+    // The version is in each page's footer. Only the main command has `--version`.
+    fn with_version(command: clap::Command) -> clap::Command {
+        command.version(env!("CARGO_PKG_VERSION")).disable_version_flag(true).mut_subcommands(with_version)
+    }
     std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+        .and_then(|()| clap_mangen::generate_to(Cli::command().mut_subcommands(with_version), directory))
         .map_err(|error| Failure::usage(format!("cannot write to {}: {error}", directory.display())))?;
     Ok(Exit::Done)
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, Subcommand};
+use drachma_admin::count;
 use drachma_backup::{Activity, Backup, Error, Verified, moment};
 use drachma_client::{ChangeCursor, ChangesError};
 use drachma_formats::bytes::to_hex;
@@ -183,7 +184,8 @@ fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
     }
     output::line(format!("The backup of cluster {} is intact, and its books are right.", backup.cluster()))?;
     output::print(format, &headers, &rows)?;
-    let mut lines = vec![format!("contents    {objects} objects, {transactions} transactions, {checks} checks")];
+    let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
+    let mut lines = vec![format!("contents    {}", contents.join(", "))];
     lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
     if *periods != [(FIRST, end)] {
         lines.push(format!("restorable  from the founding to {}, with --without-keys", moment(end)));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_actors::storage;
+use drachma_admin::count;
 use drachma_client::books::Books;
 use drachma_client::{Client, ClientError};
 use drachma_config::{Settings, TlsMode};
@@ -88,7 +89,7 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
             }
         }
         let (took, has_demo) = (began.elapsed(), define_demo(&cluster).await);
-        announce(&cluster, globals.output, (old, has_demo), took, args.detach)?;
+        announce(&cluster, globals, (old, has_demo), took, args.detach)?;
         if args.detach {
             return Ok(Exit::Done);
         }
@@ -295,12 +296,12 @@ impl OldData {
 
 fn announce(
     cluster: &LocalCluster,
-    format: Format,
+    globals: &Globals,
     (old, has_demo): (OldData, bool),
     took: Duration,
     detached: bool,
 ) -> Result<(), Failure> {
-    let settings = cluster.settings();
+    let (settings, format) = (cluster.settings(), globals.output);
     if format == Format::Json {
         let headers = ["kind", "nodes", "groups", "data", "state", "ready_ms", "http", "token_file"];
         let row = vec![
@@ -316,15 +317,20 @@ fn announce(
         output::print(format, &headers, &[row])?;
         return Ok(());
     }
-    let (nodes, groups) = (settings.nodes().len(), settings.groups().len());
+    let (nodes, groups) = (count(settings.nodes().len(), "node"), count(settings.groups().len(), "group"));
     for warning in settings.layout_warnings().iter().filter(|_| !matches!(old, OldData::Kept)) {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
     output::line(old.told(cluster.data()))?;
-    output::line(format!("up: {nodes} nodes, {groups} groups, every group has a leader ({} ms)", took.as_millis()))?;
+    output::line(format!("up: {nodes}, {groups}, every group has a leader ({} ms)", took.as_millis()))?;
     first_steps(cluster, has_demo).iter().try_for_each(output::line)?;
-    let how = if detached { "`drachma down` stops the nodes" } else { "Ctrl-C stops the nodes" };
-    output::line(how)?;
+    let how = match (&globals.data, &globals.config) {
+        _ if !detached => "Ctrl-C".to_owned(),
+        (Some(data), _) => format!("`drachma down --data {}`", data.display()),
+        (None, Some(config)) => format!("`drachma down --config {}`", config.display()),
+        (None, None) => "`drachma down`".to_owned(),
+    };
+    output::line(format!("{how} stops the nodes"))?;
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 
 use drachma_admin::audit::Verdict;
+use drachma_admin::count;
 use drachma_client::{Level, books};
 use drachma_formats::run_file::{Action, Row};
 use drachma_protocol::model::{Operation, Reason};
@@ -252,7 +253,6 @@ fn heading(plan: &Plan) -> String {
     if !plan.embedded || plan.data().is_some() {
         return format!("run {}", plan.identities.run_id);
     }
-    let count = |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
     let settings = &plan.settings;
     let (nodes, groups) = (count(settings.nodes().len(), "node"), count(settings.groups().len(), "group"));
     let mut text = format!("A temporary cluster of {nodes} in {groups}.");

@@ -158,6 +158,7 @@ fn commands_and_their_subcommands_have_manual_pages() {
     let page = |name: &str| std::fs::read_to_string(scratch.0.join("new/man1").join(name)).unwrap();
     assert!(page("drachma.1").contains("DRACHMA_IDENTITY"));
     assert!(page("drachma-member-replace-disk.1").contains("Readmit a node"));
+    assert!(page("drachma-member-replace-disk.1").contains(env!("CARGO_PKG_VERSION")));
     refused(&scratch, "man new/man1/drachma.1", 2, "cannot write to new/man1/drachma.1");
 }
 

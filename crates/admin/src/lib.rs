@@ -96,7 +96,7 @@ pub mod upgrade;
 pub use admin::{Admin, FullReplicas};
 pub use drachma_protocol::model::{MemberRole as Role, Standing};
 pub use error::{Error, ErrorKind};
-pub use text::{bytes, list};
+pub use text::{bytes, count, list};
 
 #[cfg(test)]
 mod tests;

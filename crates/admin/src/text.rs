@@ -9,6 +9,12 @@ pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// A number with a regular noun, such as `1 node` or `3 nodes`.
+pub fn count(number: impl Display, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
 /// A size with a binary unit, such as `1.5 MiB`.
 pub fn bytes(count: u64) -> String {
     let (unit, shift) =

@@ -307,6 +307,6 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     run("down");
     std::fs::remove_dir_all(data.join("n2")).unwrap();
     assert!(refusal("up --detach").contains("but none of n2;"));
-    assert!(run("up --detach --fresh --yes").contains("1 nodes, 2 groups"));
+    assert!(run("up --detach --fresh --yes").contains("1 node, 2 groups"));
     assert!(!data.join("n3").exists() && !data.join("n3.joined").exists());
 }
