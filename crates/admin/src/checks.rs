@@ -1,13 +1,12 @@
 //! Checks the nodes and groups that an operation names, before it changes anything.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT, GroupFact, GroupStage};
 use drachma_protocol::quorum::Quorum;
 
-use crate::{Admin, Error};
+use crate::{Admin, Error, node};
 
 /// The group must be open.
 pub(crate) fn group(map: &ClusterMap, group: GroupId) -> Result<&GroupFact, Error> {
@@ -47,8 +46,7 @@ pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = Gro
 
 /// Those of these nodes that respond.
 pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let answers = admin.ask_nodes(Vec::from_iter(nodes.clone()), OperatorCall::NodeStatus(NoArguments {})).await;
-    answers.into_iter().map(|(node, _)| node).collect()
+    node::statuses_of(admin, Vec::from_iter(nodes.clone())).await.into_keys().collect()
 }
 
 /// The nodes that respond, which must be a majority to create a group.
@@ -61,14 +59,22 @@ pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) ->
     }
 }
 
-/// Nodes that get a new replica, once for each time that they are named, must have room for it. They must also respond, or
-/// the group would wait for them.
-pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[NodeId]) -> Result<(), Error> {
-    let nodes: BTreeSet<NodeId> = new.iter().copied().collect();
-    let count = |node: NodeId| hosted(map, node).count() + new.iter().filter(|other| **other == node).count();
+/// Nodes that get a new replica, each of a group with this format level, must have room for it. They must also respond and know
+/// the level, or the group would wait for them.
+pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[(NodeId, u8)]) -> Result<(), Error> {
+    let nodes: BTreeSet<NodeId> = new.iter().map(|(node, _)| *node).collect();
+    let count = |node: NodeId| hosted(map, node).count() + new.iter().filter(|(other, _)| *other == node).count();
     if let Some(node) = nodes.iter().find(|node| count(**node) > GROUPS_PER_NODE_LIMIT) {
         return Err(Error::NodeFull(*node));
     }
-    let up = responding(admin, &nodes).await;
-    nodes.difference(&up).next().map_or(Ok(()), |node| Err(Error::NewMemberSilent(*node)))
+    let statuses = node::statuses_of(admin, Vec::from_iter(nodes.clone())).await;
+    if let Some(node) = nodes.iter().find(|node| !statuses.contains_key(node)) {
+        return Err(Error::NewMemberSilent(*node));
+    }
+    let old: BTreeMap<NodeId, u8> =
+        new.iter().copied().filter(|(node, level)| statuses[node].known_level < *level).collect();
+    match old.values().copied().max() {
+        Some(level) => Err(Error::NotUpgraded { nodes: old.into_keys().collect(), level }),
+        None => Ok(()),
+    }
 }

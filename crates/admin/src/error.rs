@@ -220,7 +220,7 @@ pub enum Error {
     /// A log entry has a format level that this program does not know.
     #[error("slot {slot} was written by a newer version, at format level {level}")]
     NewerEntry { slot: Slot, level: u8 },
-    /// An upgrade cannot be finished, because these nodes run an older version than others.
+    /// These nodes are too old to finish an upgrade, or to get a replica after one.
     #[error("format level {level} is unknown to {}", list(.nodes))]
     NotUpgraded { nodes: Vec<NodeId>, level: u8 },
     /// An upgrade cannot be finished without this node.

@@ -70,7 +70,12 @@ pub async fn list(admin: &Admin) -> Result<Vec<Node>, Error> {
 
 /// The status of each node that responds.
 pub async fn statuses(admin: &Admin) -> BTreeMap<NodeId, NodeStatus> {
-    let answers = admin.ask_nodes(admin.nodes(), OperatorCall::NodeStatus(NoArguments {})).await;
+    statuses_of(admin, admin.nodes()).await
+}
+
+/// The status of each of these nodes that responds.
+pub(crate) async fn statuses_of(admin: &Admin, nodes: Vec<NodeId>) -> BTreeMap<NodeId, NodeStatus> {
+    let answers = admin.ask_nodes(nodes, OperatorCall::NodeStatus(NoArguments {})).await;
     let status = |(node, answer)| if let OperatorAnswer::NodeStatus(it) = answer { Some((node, it)) } else { None };
     answers.into_iter().filter_map(status).collect()
 }

@@ -135,12 +135,18 @@ fn a_group_with_one_replica_restarts_only_if_downtime_is_allowed() {
 
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds take the test level from the environment")]
-fn a_program_that_is_too_old_for_the_data_stops_no_node() {
+fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
     let up = Up::start("rolling-old", 1, &[&[1], &[1]]);
     let new = up.script("new", &format!("DRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\""));
     up.restart(&["--allow-downtime", "--binary", &new]);
     up.run(0, &["upgrade", "finish"]);
     up.refused(2, &["--allow-downtime"], "this program is too old", &[]);
+
+    up.run(0, &["up", "--join", "n2"]);
+    for change in ["member replace n1 n2", "group add g9 n2"] {
+        let (_, said) = up.run(1, &Vec::from_iter(change.split(' ')));
+        assert!(said.contains("is unknown to n2"), "{change}: {said}");
+    }
 }
 
 #[test]

@@ -99,7 +99,7 @@ impl Addition {
     /// Plans a group. If it is `empty`, it gets no shards.
     ///
     /// # Errors
-    /// If its id is taken, it could not work with these nodes, one of them is down, or another group has no leader.
+    /// If its id is taken, it could not work with these nodes, one of them is down or too old, or another group has no leader.
     pub async fn plan(admin: &Admin, place: &Place, empty: bool) -> Result<Addition, Error> {
         let map = admin.cluster_map().await?;
         let (group, order) = (place.group, place.founding());
@@ -107,7 +107,9 @@ impl Addition {
             .map_err(|result| member::refusal(group, &Members::default(), GoalRefusal::Members(result)))?;
         let exists = life::is_founded(&map, &order)?;
         if !exists {
-            checks::can_host(admin, &map, &order.founders).await?;
+            // A new group begins at the lowest level of the others.
+            let level = map.open_groups().map(|fact| fact.level).min().unwrap_or(order.level);
+            checks::can_host(admin, &map, &Vec::from_iter(order.founders.iter().map(|node| (*node, level)))).await?;
             checks::majority(admin, &map, group).await?;
         }
         if empty {

@@ -25,7 +25,7 @@ impl Plan {
     ///
     /// # Errors
     /// If a node or the group does not exist, the group has no leader or could not work with these members, or a new member is
-    /// down.
+    /// down or too old.
     pub async fn add(admin: &Admin, group: GroupId, nodes: &[NodeId], role: Role, even: bool) -> Result<Plan, Error> {
         let map = admin.cluster_map().await?;
         checks::group(&map, group)?;

@@ -85,7 +85,8 @@ impl Plan {
             // New nodes are checked below, with a better message.
             let call = goal.order(&members, |node| up.contains(&node) || !old.contains(&node));
             let call = call.map_err(|why| refusal(group, &members, why))?;
-            new.extend(call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten());
+            let added = call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten();
+            new.extend(added.map(|node| (*node, members.level)));
             roles.sort_by_key(|(node, _)| *node);
             let crowding = goal.check_zones(&members, map).err();
             steps.push(Step { goal: MembersGoal { roles, ..goal }, crowding, leader });
