@@ -51,7 +51,7 @@ kinds! {
     CURSOR_EXPIRED 410 "cursor_expired" "Cursor expired"
         "A shard or an account has moved since the cursor was issued. Begin the list again.";
     TOO_LARGE 413 "too_large" "Body too large"
-        "A body has at most 1 MiB, and a batch 4 MiB.";
+        "A body has at most 1 MiB, a batch 4 MiB, and the request for a session 1 KiB.";
     UNSUPPORTED_MEDIA_TYPE 415 "unsupported_media_type" "Unsupported media type"
         "Send the body uncompressed, with the header `Content-Type: application/json`, as `curl --json` does.";
     WRONG_HOST 421 "wrong_host" "Wrong host"
