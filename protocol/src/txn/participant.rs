@@ -86,6 +86,8 @@ impl Serving {
 
     /// Notes who speaks for a group. A new leader never mentions what its predecessor had begun and not logged (row T1), and the
     /// clients' retries wait for that. So the latest attempts are checked at once, not only after `inquire_after`.
+    ///
+    /// Call it after handling the bundles that the message names, or their votes are sent twice.
     fn heard(&mut self, from: Address, cx: &mut Context<'_>) {
         if !cx.shared.leaders.heard(from.group, from.node, cx.now) {
             return;
@@ -157,7 +159,6 @@ impl Serving {
         {
             return ignore::<Serving>("an invalid probe", cx);
         }
-        self.heard(from, cx);
         let mut missing = Vec::new();
         for key in probe.undecided {
             let Some(entry) = self.attempts.get_mut(&key) else {
@@ -178,6 +179,7 @@ impl Serving {
         let lacks = |key: &Key| self.attempts.get(key).is_none_or(|entry| !entry.resolving);
         missing.extend(probe.decided.into_iter().filter(lacks));
         let bundles = self.bundles.on_probe(from, probe.bundles, cx);
+        self.heard(from, cx);
         let reply = ProbeReply { group: cx.shared.me.group, missing, bundles };
         cx.send(from.group, Some(from.node), TxnMessage::ProbeReply(reply));
     }
@@ -322,12 +324,12 @@ impl Service for Serving {
                 bundle.steps().filter_map(message_of).for_each(|step| self.on_message(from, step, cx));
             }
             TxnMessage::Bundle(bundle) => {
-                self.heard(from, cx);
                 self.bundles.on_bundle(from, bundle, &mut self.proposals, cx);
+                self.heard(from, cx);
             }
             TxnMessage::BundleEnd(end) => {
-                self.heard(from, cx);
                 self.bundles.on_end(from, end, cx);
+                self.heard(from, cx);
             }
             TxnMessage::Vote(_)
             | TxnMessage::Resolved(_)

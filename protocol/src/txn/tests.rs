@@ -168,6 +168,7 @@ scripts! {
     a_late_prepare_is_judged_by_the_ledger_s8,
     a_lost_acknowledgement_is_repeated_from_applied_state,
     a_new_leader_ends_a_bundle_by_its_votes,
+    a_new_leader_of_a_home_gets_each_vote_once,
     a_new_leader_of_a_home_is_asked_at_once_t1,
     a_new_leaders_repeated_ends_leave_room_for_its_bundles,
     a_new_participant_answers_from_state_l13,

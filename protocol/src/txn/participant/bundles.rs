@@ -90,11 +90,12 @@ impl Bundles {
         }
     }
 
-    /// Sends the votes on a home's bundles to its new leader, which ends those that it does not know.
+    /// Sends a home's new leader the votes on the bundles that it has not mentioned. It ends those that it does not know.
     pub(super) fn follow(&mut self, leader: Address, cx: &mut Context<'_>) {
         for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == leader.group && !entry.ending) {
-            entry.node = Some(leader.node);
-            entry.tell(cx);
+            if entry.node.replace(leader.node) != Some(leader.node) {
+                entry.tell(cx);
+            }
         }
     }
 

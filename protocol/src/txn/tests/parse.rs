@@ -364,8 +364,8 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
         "ack" => TxnMessage::Resolved(Resolved { txn: words.txn(), attempt: words.attempt(HOME), group }),
         "inquire" => TxnMessage::Inquire(Inquire { txn: words.txn(), attempt: words.attempt(HOME), group }),
         "probe" => {
-            let probe = Probe { group, ..Probe::default() };
             let attempts = words.attempts();
+            let probe = Probe { group, bundles: words.bundles(), ..Probe::default() };
             let decided = words.flag("decided");
             TxnMessage::Probe(if decided {
                 Probe { decided: attempts, ..probe }
