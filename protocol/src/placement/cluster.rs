@@ -551,9 +551,13 @@ impl ClusterMap {
             return Err(ClusterResult::IdTaken(Nothing {}));
         }
         // The operator's build may be newer or older than the cluster.
-        let level = self.open_groups().map(|open| open.level).min().unwrap_or(FORMAT);
-        self.learn_group(&GroupFact { stage, level, ..fact });
+        self.learn_group(&GroupFact { stage, level: self.founding_level(), ..fact });
         Ok(())
+    }
+
+    /// The format level at which a new group begins: the lowest of the open groups.
+    pub fn founding_level(&self) -> u8 {
+        self.open_groups().map(|open| open.level).min().unwrap_or(FORMAT)
     }
 
     /// What a node with the replicas `hosted` has to do, in order.

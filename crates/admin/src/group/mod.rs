@@ -107,8 +107,7 @@ impl Addition {
             .map_err(|result| member::refusal(group, &Members::default(), GoalRefusal::Members(result)))?;
         let exists = life::is_founded(&map, &order)?;
         if !exists {
-            // A new group begins at the lowest level of the others.
-            let level = map.open_groups().map(|fact| fact.level).min().unwrap_or(order.level);
+            let level = map.founding_level();
             checks::can_host(admin, &map, &Vec::from_iter(order.founders.iter().map(|node| (*node, level)))).await?;
             checks::majority(admin, &map, group).await?;
         }
