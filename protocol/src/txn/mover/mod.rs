@@ -141,7 +141,13 @@ fn answer_for_accounts(origin: Origin, result: OrderResult, cx: &mut Context<'_>
 fn refuse(stream: StreamId, cx: &mut Context<'_>) {
     let (target, history) = (cx.shared.me.group, HistoryCursor::default());
     let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull, refusal: None };
-    cx.send(stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(progress)));
+    respond(stream.id.source, MoveMessage::Progress(progress), cx);
+}
+
+/// Sends a response to the source of a move. Nothing is expected back, so the silence that follows must not count against its
+/// leader: this group's own next request would go to another node.
+fn respond(source: GroupId, message: MoveMessage, cx: &mut Context<'_>) {
+    cx.send(source, cx.shared.leaders.rotate(source, 0), TxnMessage::Move(message));
 }
 
 impl Serving {
@@ -317,11 +323,11 @@ impl Service for Serving {
             MoveOutput::Ended(id) if id.source == GroupId::NONE => self.restoring.on_ended(id, cx),
             MoveOutput::Progress(it) if it.stream.id.source != here => {
                 self.imports.on_progress(it.stream, it.pieces);
-                cx.send(it.stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(it)));
+                respond(it.stream.id.source, MoveMessage::Progress(it), cx);
             }
             MoveOutput::Ended(id) if id.source != here => {
                 self.imports.on_ended(id);
-                cx.send(id.source, None, TxnMessage::Move(MoveMessage::Ended((id, here))));
+                respond(id.source, MoveMessage::Ended((id, here)), cx);
             }
             MoveOutput::Progress(_) | MoveOutput::Ended(_) => {}
         }

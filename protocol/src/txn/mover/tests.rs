@@ -207,7 +207,10 @@ impl World {
     fn carry_out(&mut self, group: usize, effect: Effect) {
         match effect {
             Effect::Continue => self.inputs.push_back((group, Input::Timer)),
-            Effect::Send { message: Message::Txn(message), .. } => self.send(group, message),
+            Effect::Send { to, message: Message::Txn(message) } => {
+                assert_eq!(to.node, address(1 - group).node, "messages go to the leader");
+                self.send(group, message);
+            }
             Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => self.pull(group, pull),
             Effect::Send { message: Message::Local(LocalMessage::OpenShards(open)), .. } => {
                 self.say(
@@ -403,6 +406,21 @@ impl World {
         self.settle();
         std::mem::take(&mut self.said)
     }
+}
+
+#[test]
+fn the_silence_after_a_response_does_not_count_against_a_leader() {
+    let mut world = World::new(&map());
+    let routes = Routes::new([(GroupId(1), vec![NodeId(1), NodeId(3)]), (GroupId(2), vec![NodeId(2)])]);
+    world.groups[1].mover = Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(1), routes, map(), 7) });
+    for line in ["lead g2", "move", "wait 1000", "owner g2"] {
+        world.command(line);
+    }
+    let back = MoveOrder { shard: ShardId(0), term: Term(2), action: MoveAction::Start(Destination::new(GroupId(1))) };
+    world.apply(1, Content::Commands(vec![Command::Move(MoveCommand::Order((1, back)))]));
+    world.settle();
+    world.command("wait 40");
+    world.command("owner g1");
 }
 
 macro_rules! scripts {
