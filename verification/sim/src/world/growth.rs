@@ -19,7 +19,7 @@ use super::census::Group;
 use super::events::Event;
 use super::placing::Logged;
 use super::submitter::Submitter;
-use super::watching::MayWait;
+use super::watching::{MayWait, waiting_moves};
 use crate::checkers::Class;
 use crate::coverage::{self, Kind};
 use crate::disk::Crash;
@@ -391,10 +391,7 @@ impl World<'_> {
     ///
     /// A group must not close while a shard is on its way to it, so it may wait as long as that move may.
     pub(super) fn unsettled(&self, may_wait: MayWait<'_>) -> Option<String> {
-        let awaits_shard = |group: GroupId| {
-            let replicas = self.healthy_replicas().filter(|(.., of)| *of == group);
-            replicas.flat_map(|(_, ledger, _)| ledger.view().arrivals()).any(|it| may_wait(it.stream.id.source, group))
-        };
+        let awaits_shard = |group: GroupId| waiting_moves(self, group, may_wait).iter().any(|id| id.source != group);
         if let Some(group) = self.operator.closing.filter(|group| !awaits_shard(*group)) {
             return Some(format!("{group} does not close"));
         }

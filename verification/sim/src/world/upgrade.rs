@@ -177,13 +177,13 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     Some(format!("the format level of {} is not raised", group.id()))
 }
 
-/// Whether moves between groups of different levels are all that has not come to rest. Without all its replicas a group keeps its
+/// What has not come to rest, apart from moves between groups of different levels. Without all its replicas a group keeps its
 /// level, and these moves wait for an operator who replaces the missing one. That is the design; [`unrest`] finds any other group
 /// that is not raised.
-pub(super) fn only_moves_wait(world: &World<'_>) -> bool {
+pub(super) fn unrest_besides_moves(world: &World<'_>) -> Option<String> {
     let level = |group: GroupId| world.census.members(group).map(|members| members.level);
     let differ = |one: GroupId, other: GroupId| level(one).zip(level(other)).is_some_and(|(one, other)| one != other);
-    world.unrest().is_some() && super::watching::unrest_except(world, &differ).is_none()
+    super::watching::unrest_except(world, &differ)
 }
 
 /// Fails unless a group may have the test level.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
+use drachma_protocol::ids::{GroupId, MoveId, NodeId, ShardId, Slot};
 use drachma_protocol::ledger::commit::table::Row;
 use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
@@ -149,15 +149,21 @@ impl World<'_> {
 
     /// Whether everything has recovered, or has failed to in time. The checkers of the end have run then.
     pub(super) fn is_over(&mut self) -> bool {
-        let stuck = self.unrest_with_broken_link().or_else(|| self.unrest());
+        let mut stuck = self.unrest_with_broken_link().or_else(|| self.unrest());
         if stuck.is_some() && self.is_within_bound() {
             return false;
         }
         for node in 0..self.nodes.len() {
             self.count_rows(node, None);
         }
-        if self.hopeless || (stuck.is_some() && (self.patient || upgrade::only_moves_wait(self))) {
+        if self.hopeless || (stuck.is_some() && self.patient) {
             return true;
+        }
+        if self.unrest().is_some() {
+            stuck = upgrade::unrest_besides_moves(self);
+            if stuck.is_none() {
+                return true;
+            }
         }
         let parts = self.parts();
         let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
@@ -247,6 +253,17 @@ impl World<'_> {
 
 /// Says whether a move from one group to another may stay undecided.
 pub(super) type MayWait<'a> = &'a dyn Fn(GroupId, GroupId) -> bool;
+
+/// The moves from and to a group that may wait.
+pub(super) fn waiting_moves(world: &World<'_>, group: GroupId, may_wait: MayWait<'_>) -> Vec<MoveId> {
+    let mut moves = Vec::new();
+    for (_, ledger, _) in world.healthy_replicas().filter(|(.., of)| *of == group) {
+        let departures = ledger.view().departures().into_iter().filter(|it| !it.phase.is_decided());
+        moves.extend(departures.filter(|it| may_wait(group, it.to.target)).map(|it| it.id));
+        moves.extend(ledger.view().arrivals().iter().map(|it| it.stream.id).filter(|id| may_wait(id.source, group)));
+    }
+    moves
+}
 
 /// As [`World::unrest`], apart from the moves that may wait.
 pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
