@@ -285,9 +285,11 @@ step_large-models() {
   "$drachma" check paxos
   "$drachma" check commit
   "$drachma" check commit --elections 2 --timers 0
-  "$drachma" check commit --bundles --end-at-once --timers 0
+  "$drachma" check commit --bundles --end-at-once --timers 0 --retries 0 --late-account
   "$drachma" check bundles
   # These do not end within minutes without a limit.
+  "$drachma" check commit --bundles --end-at-once --timers 0 --states 20000000
+  "$drachma" check commit --bundles --end-at-once --timers 0 --simulate --states 3000000
   "$drachma" check bundles --commands 2 --elections 1 --states 3000000
   "$drachma" check bundles --commands 2 --timers 1 --duplicating --states 3000000
   "$drachma" check commit --bundles --elections 2 --timers 0 --states 3000000

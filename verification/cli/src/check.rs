@@ -71,6 +71,9 @@ pub(crate) struct CheckArgs {
     /// How often a client may ask to cancel the first transfer or transaction, at any time [default: 0; for `bundles` 1]
     #[arg(long, value_name = "N")]
     pub cancels: Option<u8>,
+    /// How often a client may repeat a request that has no final response (only `commit` and `bundles`) [default: 1]
+    #[arg(long, value_name = "N")]
+    pub retries: Option<u8>,
     /// Also check this invariant: `log-matching` (`paxos`), `votes-are-applied` (`commit`, `bundles`), `ends-are-known` (`commit`)
     /// or `decisions-follow-votes` (`bundles`)
     #[arg(long, value_name = "NAME")]
@@ -162,6 +165,9 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if matches!(name, Name::Paxos | Name::Members) && args.cancels.is_some() {
         return Err(Failure::usage("`--cancels` works only with the models `commit`, `bundles` and `move`".to_owned()));
     }
+    if !matches!(name, Name::Commit | Name::Bundles) && args.retries.is_some() {
+        return Err(Failure::usage("`--retries` works only with the models `commit` and `bundles`".to_owned()));
+    }
     if name != Name::Commit && args.late_account {
         return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
     }
@@ -197,6 +203,7 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
         late_account: args.late_account,
         locked_account: args.locked_account,
         cancels: args.cancels.unwrap_or(usual.cancels),
+        retries: args.retries.unwrap_or(usual.retries),
         invariants: args.invariant.clone(),
         depth: args.depth,
         states: args.states.or(args.simulate.then_some(SIMULATED_STATES)),

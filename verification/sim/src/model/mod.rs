@@ -132,6 +132,8 @@ pub struct Options {
     pub locked_account: bool,
     /// How often a client may ask to cancel the first transfer or transaction. Not `paxos`.
     pub cancels: u8,
+    /// How often a client may repeat a request that has no final response. Only `commit` and `bundles`.
+    pub retries: u8,
     /// Invariants to check in addition to the default ones.
     pub invariants: Vec<String>,
     /// The maximum length of a path.
@@ -175,6 +177,7 @@ impl Options {
             late_account: false,
             locked_account: false,
             cancels: u8::from(model == Name::Bundles),
+            retries: 1,
             invariants: Vec::new(),
             depth: None,
             states: None,

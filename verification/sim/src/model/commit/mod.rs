@@ -42,8 +42,6 @@ type Letter = Shared<Envelope<TxnMessage>>;
 type Turn = (Shared<Node>, Arc<Vec<Said>>, Option<String>);
 type Applied = (Shared<Books>, Arc<Results>, Option<String>);
 
-/// The number of times that a client sends its request.
-const SENDS: u8 = 2;
 /// The most timers that may fire until all transactions have ended.
 const PATIENCE: usize = 100;
 
@@ -371,7 +369,9 @@ impl Commit {
     fn requests(&self, state: &State) -> Vec<u8> {
         let is_open = |number: &u8| {
             let (client, home) = (&state.clients[usize::from(*number)], self.home(usize::from(*number)));
-            client.answer.is_none() && client.sends < SENDS && client.waits != Some(state.groups[home].leader)
+            client.answer.is_none()
+                && client.sends <= self.options.retries
+                && client.waits != Some(state.groups[home].leader)
         };
         let open = (0..self.setup.commands).filter(is_open);
         let mut requests = Vec::from_iter(open.map(|number| self.setup.request(number).start));
@@ -679,11 +679,13 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
         })),
         alone(timer(command(Sometimes::new("an aborted transfer is tried again", |_, state: &State| {
             state.groups.iter().any(|group| group.books.tried_again)
-        })))),
+        }))))
+        .needs("--retries 1", bounds.retries > 0),
         bundled(election(timer(command(Sometimes::new(
             "a bundle and an attempt hold the same id",
             |_, state: &State| state.groups.iter().any(|group| group.books.holds_twice),
-        ))))),
+        )))))
+        .needs("--retries 1", bounds.retries > 0),
         cancels(command(Sometimes::new("a transfer is cancelled", |_, state: &State| {
             state.groups[0].books.sides.first().is_some_and(|side| side.0 == Some(Outcome::Rejected(Reason::Cancelled)))
         }))),
