@@ -285,7 +285,8 @@ step_large-models() {
   "$drachma" check paxos
   "$drachma" check commit
   "$drachma" check commit --elections 2 --timers 0
-  "$drachma" check commit --bundles --end-at-once --timers 0 --retries 0 --late-account
+  "$drachma" check commit --bundles --end-at-once --retries 0 --late-account
+  "$drachma" check commit --bundles --end-at-once --retries 0 --elections 2 --timers 0
   "$drachma" check bundles
   # These do not end within minutes without a limit.
   "$drachma" check commit --bundles --end-at-once --timers 0 --states 20000000

@@ -180,6 +180,7 @@ scripts! {
     a_prepare_beyond_the_limit_is_dropped_and_a_resolve_never_l8,
     a_prepare_is_proposed_once_and_its_vote_told_again_l13,
     a_probe_for_lost_messages_is_not_postponed,
+    a_probe_is_not_repeated_for_each_reply_of_two_leaders,
     a_probe_is_answered_with_what_is_missing,
     a_redirection_is_followed_at_once_but_not_for_ever,
     a_refusal_is_told_again_and_then_forgotten,

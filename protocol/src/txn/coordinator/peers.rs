@@ -8,6 +8,9 @@ use crate::txn::role::Context;
 
 /// Interval between probes of a group that is at work.
 const INTERVAL: Span = Span::from_millis(1_000);
+/// A new leader is probed at once, unless the last change is more recent than this. A deposed leader answers probes, too, so
+/// the alternating replies of two nodes would cause one probe after another.
+const NEW_LEADER_PAUSE: Span = Span::from_millis(5);
 
 /// All other groups so far.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +24,8 @@ struct Peer {
     // When the next round of probes begins if the group sends nothing until then, and when in any case.
     if_silent: Time,
     at_latest: Time,
+    // The earliest time at which a change of its leader causes a round.
+    if_new_leader: Time,
     // Where the current round continues after the next response.
     next: Option<Place>,
 }
@@ -42,7 +47,8 @@ impl Peers {
     /// until then.
     pub(super) fn add(&mut self, groups: impl IntoIterator<Item = GroupId>, due: Time) {
         for group in groups {
-            let new = || Peer { load: 0, if_silent: due, at_latest: due + INTERVAL, next: None };
+            let new =
+                || Peer { load: 0, if_silent: due, at_latest: due + INTERVAL, if_new_leader: Time(0), next: None };
             let peer = self.0.entry(group).or_insert_with(new);
             if peer.load == 0 {
                 *peer = new();
@@ -74,11 +80,12 @@ impl Peers {
 
     /// Records a message from a group's leader.
     pub(super) fn heard(&mut self, group: GroupId, node: NodeId, cx: &mut Context<'_>) {
-        if cx.shared.leaders.heard(group, node, cx.now) {
-            self.probe_by(group, cx.now);
-        }
-        if let Some(peer) = self.0.get_mut(&group) {
-            peer.if_silent = cx.now + cx.shared.probe_after;
+        let is_new_leader = cx.shared.leaders.heard(group, node, cx.now);
+        let Some(peer) = self.0.get_mut(&group) else { return };
+        peer.if_silent = cx.now + cx.shared.probe_after;
+        if is_new_leader {
+            peer.at_latest = peer.at_latest.min(peer.if_new_leader.max(cx.now));
+            peer.if_new_leader = cx.now + NEW_LEADER_PAUSE;
         }
     }
 
