@@ -40,6 +40,12 @@ impl Entry {
         Entry { node, vote, ending: false, asked: 0, since: cx.now, due: cx.now + cx.shared.inquire_after }
     }
 
+    /// Takes a node for the leader of its home. Returns whether that is news: after an inquiry, `node` was only a guess.
+    fn turn_to(&mut self, leader: NodeId) -> bool {
+        let has_asked = std::mem::take(&mut self.asked) > 0;
+        self.node.replace(leader) != Some(leader) || has_asked
+    }
+
     fn tell(&self, cx: &mut Context<'_>) {
         if let Some(vote) = &self.vote {
             cx.send(vote.id.home, self.node, TxnMessage::BundleVote(vote.clone()));
@@ -63,7 +69,7 @@ impl Bundles {
         cx: &mut Context<'_>,
     ) {
         if let Some(entry) = self.entries.get_mut(&bundle.id) {
-            entry.node = Some(from.node);
+            entry.turn_to(from.node);
             if !entry.ending {
                 entry.tell(cx);
             }
@@ -93,7 +99,7 @@ impl Bundles {
     /// Sends a home's new leader the votes on the bundles that it has not mentioned. It ends those that it does not know.
     pub(super) fn follow(&mut self, leader: Address, cx: &mut Context<'_>) {
         for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == leader.group && !entry.ending) {
-            if entry.node.replace(leader.node) != Some(leader.node) {
+            if entry.turn_to(leader.node) {
                 entry.tell(cx);
             }
         }
@@ -129,7 +135,7 @@ impl Bundles {
                 missing.push(id);
                 continue;
             };
-            entry.node = Some(from.node);
+            entry.turn_to(from.node);
             // An end without the transfers cannot be acknowledged after the bundle has ended here. Its time in the log must
             // pass, then the home hears that it is missing, and sends all of it.
             if !entry.ending && entry.vote.is_some() {
