@@ -93,8 +93,10 @@ pub(super) fn unrest(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String>
         (_, Stage::Done(_)) => false,
         (Goal::Move(it), _) if may_wait(world.newest.map.owner(it.shard), it.to) => true,
         // A shard must not leave while accounts move to or from it (rule M7), so its order waits as long as they may.
-        (Goal::Move(_), Stage::Sending(order)) if order.verb == Verb::Start => {
-            moves(order.group).any(|id| id.is_of_accounts())
+        (Goal::Move(it), Stage::Sending(order)) if order.verb == Verb::Start => {
+            let mut source = world.healthy_replicas().filter(|(.., group)| *group == order.group);
+            source.any(|(_, ledger, _)| ledger.view().moves_accounts_of(it.shard))
+                && moves(order.group).any(|id| id.is_of_accounts())
         }
         (Goal::Accounts(it), _) => may_wait(it.from, it.to),
         // Nor must the target of a move close.
@@ -104,7 +106,8 @@ pub(super) fn unrest(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String>
     let is_held = |event: &Event| event.goals().any(|(goal, step)| waits(goal, &step.stage));
     // An event that waits for another one is judged by that one.
     let is_any_held = catalog.open().any(|event| is_held(event));
-    if let Some(event) = catalog.open().find(|event| !(is_held(event) || (is_any_held && event.waits_for.is_some()))) {
+    let is_queued = |event: &Event| is_any_held && catalog.open().any(|first| event.waits_for == Some(first.number));
+    if let Some(event) = catalog.open().find(|event| !(is_held(event) || is_queued(event))) {
         return Some(format!("an event of {group} does not end: {event:?}"));
     }
     if !balancing::orders(world, catalog).is_empty() {

@@ -159,11 +159,10 @@ impl World<'_> {
         if self.hopeless || (stuck.is_some() && self.patient) {
             return true;
         }
-        if self.unrest().is_some() {
-            stuck = upgrade::unrest_besides_moves(self);
-            if stuck.is_none() {
-                return true;
-            }
+        if let Some(unrest) = self.unrest() {
+            let Some(unexcused) = upgrade::unrest_besides_moves(self) else { return true };
+            // The diagnosis of a broken link stays.
+            stuck = stuck.filter(|first| *first != unrest).or(Some(unexcused));
         }
         let parts = self.parts();
         let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
