@@ -215,13 +215,16 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
 }
 
 fn bounds(name: Name, options: &Options) -> String {
-    let Options { elections, moves, crashes, doubts, timers, drops, duplicates, commands, .. } = options;
+    let Options { elections, moves, crashes, doubts, timers, drops, duplicates, commands, retries, .. } = options;
     let depth = options.depth.map_or("any depth".to_owned(), |depth| format!("at most {depth} steps"));
     let orders = match name {
         Name::Move => format!("{} orders", options.orders),
-        Name::Bundles => format!("{} cancels, {} lost groups", options.cancels, u8::from(options.lost)),
+        Name::Bundles => {
+            format!("{retries} retries, {} cancels, {} lost groups", options.cancels, u8::from(options.lost))
+        }
         Name::Members => format!("{} voters exchanged", options.exchanged),
-        Name::Paxos | Name::Commit => format!("{moves} leader transfers"),
+        Name::Commit => format!("{retries} retries"),
+        Name::Paxos => format!("{moves} leader transfers"),
     };
     format!(
         "{}: {commands} commands, {elections} elections, {orders}, {crashes} crashes, {doubts} of them \
