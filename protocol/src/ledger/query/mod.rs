@@ -21,7 +21,7 @@ pub(super) mod sums;
 pub(super) mod timeline;
 pub(super) mod totals;
 
-use crate::ids::{Ballot, ShardId};
+use crate::ids::Ballot;
 use crate::ledger::commit::table::RowCounts;
 use crate::ledger::shards::{key_changes, reserve};
 use crate::ledger::state::View;
@@ -71,11 +71,6 @@ impl<'a> View<'a> {
     /// The copies of shards that are arriving.
     pub fn arrivals(self) -> Vec<CopyProgress> {
         self.state.moves.arrivals.values().map(|arrival| arrival.progress).collect()
-    }
-
-    /// Whether accounts are moving to or from a shard, so that it has to stay (rule M7).
-    pub fn moves_accounts_of(self, shard: ShardId) -> bool {
-        self.state.moves.needs(shard)
     }
 
     /// Whether applying must wait for the disk to finish [a task](crate::ledger::Ledger::next_task).

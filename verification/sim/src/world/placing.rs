@@ -95,7 +95,7 @@ pub(super) fn unrest(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String>
         // A shard must not leave while accounts move to or from it (rule M7), so its order waits as long as they may.
         (Goal::Move(it), Stage::Sending(order)) if order.verb == Verb::Start => {
             let mut source = world.healthy_replicas().filter(|(.., group)| *group == order.group);
-            source.any(|(_, ledger, _)| ledger.view().moves_accounts_of(it.shard))
+            source.any(|(_, ledger, _)| ledger.tenancy().moves_accounts_of(it.shard))
                 && moves(order.group).any(|id| id.is_of_accounts())
         }
         (Goal::Accounts(it), _) => may_wait(it.from, it.to),
