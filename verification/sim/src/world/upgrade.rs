@@ -161,9 +161,13 @@ fn unraised<'a>(world: &'a World<'_>) -> impl Iterator<Item = &'a Group> {
     world.census.open().filter(|group| group.members.as_ref().is_some_and(|members| members.level < NEXT))
 }
 
-/// Whether all replicas of a group were healed.
+/// Whether all replicas of a group were healed. A voter that has lost its disk counts as missing if a retired one stays in its
+/// place: that change of members only ends when an operator admits the new disk, and no level is raised during a change.
+/// [`World::unsettled`] finds a retired voter that stays without need.
 fn is_whole(world: &World<'_>, group: &Group) -> bool {
-    group.members.iter().flat_map(Members::nodes).all(|node| world.healthy.contains(&node))
+    let awaits_disk =
+        |it: &Members| !it.retired.is_empty() && it.voters.iter().any(|voter| !world.holds(group.id(), voter));
+    group.members.iter().all(|it| !awaits_disk(it) && it.nodes().all(|node| world.healthy.contains(&node)))
 }
 
 /// Whether the operator has yet to raise a group.
