@@ -20,6 +20,9 @@ pub struct Plan {
     /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them is in the
     /// backup, and in the rows of other groups.
     pub missing: Vec<ShardId>,
+    /// The groups that have left neither a majority nor a shard, but whose votes a healthy group needs to end its bundles. A closed
+    /// group looks like a lost one, so it may be among them.
+    pub awaited: Vec<GroupId>,
     /// Nothing is lost that has a lower timestamp, or an earlier date; `None` if nothing is lost at all.
     pub exact_until: Option<Moment>,
 }
@@ -135,8 +138,13 @@ pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<S
     let (damaged, missing) = (uncovered(layout, &sources, |it| it.is_healthy), uncovered(layout, &sources, |_| true));
     // A mark speaks for the shards of its state, wherever they have gone since.
     let stale = sources.iter().filter(|it| !it.is_healthy && it.holdings().next().is_some());
-    let marks = stale.map(|it| it.certain().mark).chain(missing.first().map(|_| Moment::default()));
-    let mut exact_until = marks.reduce(Moment::earliest);
+    let marks = stale.clone().map(|it| it.certain().mark).chain(missing.first().map(|_| Moment::default()));
+    // A refusal holds no shard at the target, so a group may be lost with nothing but a vote from which a client has its answer.
+    let healthy = sources.iter().filter(|it| it.is_healthy);
+    let covered = BTreeSet::from_iter(healthy.clone().chain(stale).filter_map(|it| it.group));
+    let unanswered = healthy.flat_map(|it| &it.certain().bundles).filter(|(it, _)| !covered.contains(&it.id.target));
+    let awaited = BTreeSet::from_iter(unanswered.clone().map(|(it, _)| it.id.target)).into_iter().collect();
+    let mut exact_until = marks.chain(unanswered.map(|(_, vote)| vote.at)).reduce(Moment::earliest);
     for (salvage, it) in salvages.iter().enumerate().filter(|(_, it)| it.replica.is_none()) {
         let Some(contents) = &it.contents else { continue };
         // A backup that ends within a gap of the keys has the ledger, but cannot vouch for everything.
@@ -145,7 +153,7 @@ pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<S
         }
         sources.push(Source { salvage, group: None, is_healthy: false, is_tail_chosen: true, contents });
     }
-    (Plan { groups, damaged, missing, exact_until }, sources)
+    (Plan { groups, damaged, missing, awaited, exact_until }, sources)
 }
 
 /// Tells which healthy source owns an account or a key.

@@ -46,7 +46,7 @@ impl Report {
         if format == Format::Json {
             return Ok(());
         }
-        let Plan { groups, damaged, missing, exact_until } = &self.plan;
+        let Plan { groups, damaged, missing, awaited, exact_until } = &self.plan;
         output::print(format, &GROUPS, &Vec::from_iter(groups.iter().map(group_row)))?;
         for (shards, what) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
             if !shards.is_empty() {
@@ -54,6 +54,9 @@ impl Report {
                     if shards.len() > SHARDS { format!(" and {} more", shards.len() - SHARDS) } else { String::new() };
                 output::line(format!("{what}: {}{rest}", output::list(shards.iter().take(SHARDS))))?;
             }
+        }
+        if !awaited.is_empty() {
+            output::line(format!("Groups whose votes on open transfers may be lost: {}", output::list(awaited)))?;
         }
         Ok(output::line(match exact_until {
             None => "Nothing is lost.".to_owned(),
@@ -90,7 +93,7 @@ impl Report {
 
     /// Writes and shows the summary.
     pub(super) fn end(mut self, verified: &Verified, format: Format) -> Result<(), Failure> {
-        let Plan { groups, damaged, missing, exact_until } = &self.plan;
+        let Plan { groups, damaged, missing, awaited, exact_until } = &self.plan;
         let groups = groups.iter().map(|group| Object(GROUPS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| Vec::from_iter(all.iter().map(ToString::to_string)));
         let counts = BTreeMap::from_iter(self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)));
@@ -99,6 +102,7 @@ impl Report {
         let summary = json!({
             "kind": "summary", "resend_from": resend.map(date::show), "resend_from_us": resend,
             "groups": Vec::from_iter(groups), "damaged_shards": damaged, "missing_shards": missing,
+            "awaited_groups": Vec::from_iter(awaited.iter().map(ToString::to_string)),
             "transactions": verified.transactions, "findings": counts, "suspense": sums, "warnings": self.warnings,
         });
         writeln!(self.file, "{summary}").and_then(|()| self.file.flush()).map_err(at(&self.path))?;

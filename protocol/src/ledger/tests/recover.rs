@@ -191,6 +191,23 @@ fn b25_bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
 }
 
 #[test]
+fn a_lost_group_without_shards_takes_its_votes_along() {
+    let (mut g1, mut g2) = pair();
+    let refused = bundle(id(1, 1), &[Transfer { ledger: 2, ..move_money(1, 1, 11, 4) }]);
+    g2.one(refused.clone());
+    move_shard(ShardId(1), &mut g2, &mut g1);
+    assert_eq!(merge([healthy(&g1), vec![]]).plan.exact_until, None, "one vote is no answer");
+
+    g1.one(refused);
+    let whole = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!(whole.findings[0].what, Repair::BundleEnded(Outcome::Rejected(Reason::LedgerMismatch)));
+    assert_eq!((whole.plan.exact_until, whole.plan.awaited), (None, vec![]));
+    let Plan { damaged, awaited, exact_until, .. } = merge([healthy(&g1), vec![]]).plan;
+    assert_eq!((damaged, awaited), (vec![], vec![G2]));
+    assert!(exact_until.is_some_and(|mark| mark.timestamp <= whole.findings[0].at.timestamp));
+}
+
+#[test]
 fn b18_an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does() {
     let (mut g1, g2) = pair();
     g1.run([1, 2, 3].map(|number| transfers(&[move_money(number, number, 9, 1)])));
