@@ -18,7 +18,7 @@ cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
 gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python typescript go clients openapi console)
-full=("${gate[@]}" generated release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
+full=("${gate[@]}" generated scenarios release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -221,6 +221,17 @@ step_generated() {
   "$venv/bin/pip" install --quiet --disable-pip-version-check openapi-generator-cli==7.26.0
   build_debug
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k generate
+}
+
+# Every fault-injection script that real processes can run.
+step_scenarios() {
+  build_debug
+  local script said failed=0
+  for script in $(grep -L '^where = "sim"' verification/scenarios/*.toml); do
+    echo "$script"
+    said=$("$drachma" chaos run "$script" --seed "$from" 2>&1) || { echo "$said"; failed=1; }
+  done
+  return $failed
 }
 
 step_release() {
