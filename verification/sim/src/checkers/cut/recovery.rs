@@ -399,12 +399,15 @@ impl Recovered {
         })
     }
 
-    /// If nothing is lost, it has every outcome that a client had been told. Some rejections are not recorded.
+    /// Before any loss, it has every outcome that a client had been told. Some rejections are not recorded.
     fn has_answers(&self, truth: &Stream, End { history, .. }: &End<'_>) -> Verdict {
         let transfers = history.transfers.iter().map(|(txn, it)| (txn, it.answers.first().copied()));
         let transactions = history.transactions.iter().chain(&history.pending_accounts);
         let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
-        for (txn, answer) in transfers.chain(transactions).filter(|_| self.plan.exact_until.is_none()) {
+        let late = truth.transactions.iter().filter(|(_, (at, _))| !self.is_exact(*at));
+        let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));
+        let late = BTreeMap::from_iter(late);
+        for (txn, answer) in transfers.chain(transactions).filter(|(txn, _)| !late.contains_key(*txn)) {
             let Some((_, told)) = answer.filter(|(at, _)| *at < self.at) else { continue };
             if truth.outcomes.get(txn) == Some(&told) && self.stream.outcomes.get(txn) != Some(&told) {
                 return Err(format!("{txn} was answered with {told:?}, and has {:?}", self.stream.outcomes.get(txn)));
