@@ -20,7 +20,7 @@ pub struct Plan {
     /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them is in the
     /// backup, and in the rows of other groups.
     pub missing: Vec<ShardId>,
-    /// The groups that have left neither a majority nor a shard, but whose votes a healthy group needs to end its bundles. A closed
+    /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a bundle or a swap. A closed
     /// group looks like a lost one, so it may be among them.
     pub awaited: Vec<GroupId>,
     /// Nothing is lost that has a lower timestamp, or an earlier date; `None` if nothing is lost at all.
@@ -130,6 +130,14 @@ fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_
     (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
 }
 
+/// The groups from which a state needs something that does not move with their shards, and since when. A client may have its answer
+/// already: from the refusal of a bundle's target, or from the home of a swap, whose record has the values that are still to be written.
+fn needs(stage: &Stage) -> impl Iterator<Item = (GroupId, Moment)> {
+    let swaps = stage.doubts.iter().filter(|it| !it.before.is_empty());
+    let homes = swaps.filter_map(|it| Some((it.attempt.home, it.since?)));
+    stage.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
+}
+
 /// The plan for some salvages, and those of them that it uses.
 pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<Source<'a>>) {
     let groups = BTreeSet::from_iter(salvages.iter().filter_map(|it| Some(it.replica?.group)));
@@ -139,12 +147,11 @@ pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<S
     // A mark speaks for the shards of its state, wherever they have gone since.
     let stale = sources.iter().filter(|it| !it.is_healthy && it.holdings().next().is_some());
     let marks = stale.clone().map(|it| it.certain().mark).chain(missing.first().map(|_| Moment::default()));
-    // A refusal holds no shard at the target, so a group may be lost with nothing but a vote from which a client has its answer.
     let healthy = sources.iter().filter(|it| it.is_healthy);
     let covered = BTreeSet::from_iter(healthy.clone().chain(stale).filter_map(|it| it.group));
-    let unanswered = healthy.flat_map(|it| &it.certain().bundles).filter(|(it, _)| !covered.contains(&it.id.target));
-    let awaited = BTreeSet::from_iter(unanswered.clone().map(|(it, _)| it.id.target)).into_iter().collect();
-    let mut exact_until = marks.chain(unanswered.map(|(_, vote)| vote.at)).reduce(Moment::earliest);
+    let unmet = Vec::from_iter(healthy.flat_map(|it| needs(it.certain())).filter(|it| !covered.contains(&it.0)));
+    let awaited = BTreeSet::from_iter(unmet.iter().map(|(group, _)| *group)).into_iter().collect();
+    let mut exact_until = marks.chain(unmet.iter().map(|(_, since)| *since)).reduce(Moment::earliest);
     for (salvage, it) in salvages.iter().enumerate().filter(|(_, it)| it.replica.is_none()) {
         let Some(contents) = &it.contents else { continue };
         // A backup that ends within a gap of the keys has the ledger, but cannot vouch for everything.

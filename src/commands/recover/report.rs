@@ -56,7 +56,7 @@ impl Report {
             }
         }
         if !awaited.is_empty() {
-            output::line(format!("Groups whose votes on open transfers may be lost: {}", output::list(awaited)))?;
+            output::line(format!("Lost groups that transactions in doubt wait for: {}", output::list(awaited)))?;
         }
         Ok(output::line(match exact_until {
             None => "Nothing is lost.".to_owned(),

@@ -302,6 +302,13 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.value(&left), after.value(&right)), (Some("r"), Some("l")));
     assert_eq!(merge([healthy(&g1), survivor(&g2, 2)]).kinds(), ["key_lost"], "the survivor has not prepared it");
+    let (mut emptied, mut heir) = (g1.clone(), g2.clone());
+    for shard in [S0, ShardId(2)] {
+        move_shard(shard, &mut emptied, &mut heir);
+    }
+    let after = merge([vec![], healthy(&heir)]);
+    assert!(after.kinds().contains(&"key_lost"), "the old value has not moved with its shard");
+    assert_eq!((after.plan.awaited, after.plan.exact_until.is_some()), (vec![G1], true));
     g1.one(Command::Forget(Forget { ended: vec![(txn, attempt(1))], bundles: vec![] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.kinds(), after.value(&right)), (vec!["completed", "key_lost"], Some("r")));

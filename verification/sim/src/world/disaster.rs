@@ -293,7 +293,7 @@ impl Remains {
             }
             used.extend(survivor.map(|it| Used { group, is_healthy, chosen: it.recovered.chosen, log }));
         }
-        // No disk tells a closed group from a lost one, so a bundle that was sent to one makes the plan cautious.
+        // No disk tells a closed group from a lost one, so anything that still waits for one makes the plan cautious.
         let awaits_closed = world.census.all().any(|it| it.is_closed && plan.awaited.contains(&it.id()));
         if plan.exact_until.is_some() && !awaits_closed && self.sound.len() == world.census.data().count() {
             return Err(format!("all groups are healthy, but the plan is {plan:?}").into());
