@@ -308,7 +308,7 @@ step_large-models() {
 }
 
 # The random tests at full length.
-step_random-tests() { cargo test "${planted[@]}"; }
+step_random-tests() { cargo test "${planted[@]}" --no-fail-fast; }
 
 step_planted() {
   cargo build "${planted[@]}"
