@@ -265,8 +265,8 @@ step_kubernetes() {
 
 # The comparison with other systems, briefly. It leaves out those that are not installed.
 step_compare() {
-  cargo clippy -p drachma-bench --features compare --all-targets --quiet -- -D warnings
-  cargo run -p drachma-bench --features compare --target-dir "$target/compare" --quiet -- compare --clients 4 --duration 1s
+  cargo clippy --workspace --features drachma-bench/compare --all-targets --quiet -- -D warnings
+  cargo run --release -p drachma-bench --features compare --quiet -- compare --clients 4 --duration 1s
 }
 
 # A cluster's whole life, on separate hosts. Exit status 77 means that this machine cannot create them.
