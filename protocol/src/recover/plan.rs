@@ -18,7 +18,7 @@ pub struct Plan {
     /// The shards that no healthy group has.
     pub damaged: Vec<ShardId>,
     /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them is in the
-    /// backup, and in the rows of other groups.
+    /// backup, in the rows of other groups, and in copies of unknown age.
     pub missing: Vec<ShardId>,
     /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a bundle or a swap. A closed
     /// group looks like a lost one, so it may be among them.
@@ -119,11 +119,13 @@ fn choose(group: GroupId, salvages: &[Salvage]) -> (GroupPlan, Option<Source<'_>
 }
 
 /// The shards of which some of the sources do not have everything. A copy only counts if the record of its commit survives: after
-/// a cancelled move, the shard has gone on elsewhere.
+/// a cancelled move, the shard has gone on elsewhere. And only in a healthy group: any other may have the copy of an earlier
+/// handover, which failed, and its mark says nothing of what the source has written since.
 fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
     let committed = BTreeSet::from_iter(sources.iter().flat_map(|it| &it.certain().departed));
-    let all = sources.iter().filter(|it| counts(it)).flat_map(|it| it.holdings());
-    let holdings = Vec::from_iter(all.filter(|it| it.arrival.is_none_or(|id| committed.contains(&id))));
+    let holdings = Vec::from_iter(sources.iter().filter(|it| counts(it)).flat_map(|source| {
+        source.holdings().filter(|it| it.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
+    }));
     let guests = BTreeSet::from_iter(holdings.iter().flat_map(|it| &it.guests));
     let complete = holdings.iter().filter(|it| it.away.iter().all(|account| guests.contains(account)));
     let covered = BTreeSet::from_iter(complete.map(|it| it.shard));

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, id};
 use super::keys::{Over, key_of, of, pair, pay, put};
-use super::moving::{S0, move_shard};
+use super::moving::{Moving, S0, move_shard};
 use super::names::{name_in, named};
 use super::phases::{pend, post};
 use super::*;
 use crate::ids::{ClusterId, Incarnation, NodeId, ShardId};
 use crate::message::changes::StreamOrigin;
 use crate::message::command::Forget;
+use crate::message::moves::MoveCommand;
 use crate::model::{Change, Changed, Flags, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value};
 use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
 use crate::stream::chain::{Part, Tip};
@@ -205,6 +206,25 @@ fn a_lost_group_without_shards_takes_its_votes_along() {
     let Plan { damaged, awaited, exact_until, .. } = merge([healthy(&g1), vec![]]).plan;
     assert_eq!((damaged, awaited), (vec![], vec![G2]));
     assert!(exact_until.is_some_and(|mark| mark.timestamp <= whole.findings[0].at.timestamp));
+}
+
+#[test]
+fn the_copy_of_a_survivor_may_be_older_than_the_one_that_was_committed() {
+    let (mut g1, mut g2) = pair();
+    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    moving.freeze(&mut g1, 1);
+    moving.round(&mut g1, &mut g2);
+    let copied = g2.log.len();
+    g1.step(MoveCommand::Reopen(moving.attempt(1)));
+    assert_eq!(g1.transfer(move_money(1, 1, 2, 4)), Some(COMMITTED));
+    moving.freeze(&mut g1, 2);
+    moving.round(&mut g1, &mut g2);
+    assert!(moving.commit(&mut g1, 2).is_some());
+
+    let after = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!((after.plan.exact_until, after.balances([1, 2])), (None, [6, 14]));
+    let plan = merge([healthy(&g1), survivor(&g2, copied)]).plan;
+    assert_eq!((plan.missing, plan.exact_until), (vec![S0], Some(Default::default())));
 }
 
 #[test]
