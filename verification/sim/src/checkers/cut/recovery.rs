@@ -147,6 +147,18 @@ fn is_same(one: &Changed, other: &Changed) -> bool {
     }
 }
 
+/// The row as a recovery derives it. A group whose clock is behind the date of a new hold counts the timeout from its own date, which
+/// nobody knows before it applies the commit.
+fn with_whole_timeout(row: &Change) -> Change {
+    let mut row = row.clone();
+    if let Changed::Transition(it) = &mut row.what
+        && let Transition::Hold(hold) = &mut **it
+    {
+        hold.expires_at = hold.expires_at.and(hold.timeout.map(|timeout| hold.made_at + timeout));
+    }
+    row
+}
+
 fn posted(row: &Changed) -> Option<&Transfer> {
     if let Changed::Posted(posting) = row { Some(&posting.transfer) } else { None }
 }
@@ -395,7 +407,8 @@ impl Recovered {
             // A posting may stand for its outcome, and an account that is closed and opened again needs no row.
             let may_differ = matches!(row.what, Changed::Outcome(_))
                 || matches!(transition(&row.what), Some(Transition::Switched(_)));
-            self.stream.has(row, may_differ, "which a healthy group had prepared")
+            let has = |row: &Change| self.stream.has(row, may_differ, "which a healthy group had prepared");
+            has(row).or_else(|error| has(&with_whole_timeout(row)).or(Err(error)))
         })
     }
 
