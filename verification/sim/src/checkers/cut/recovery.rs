@@ -148,7 +148,7 @@ fn is_same(one: &Changed, other: &Changed) -> bool {
 }
 
 /// The row as a recovery derives it. A group whose clock is behind the date of a new hold counts the timeout from its own date, which
-/// nobody knows before it applies the commit.
+/// is unknown until it applies the commit.
 fn with_whole_timeout(row: &Change) -> Change {
     let mut row = row.clone();
     if let Changed::Transition(it) = &mut row.what
