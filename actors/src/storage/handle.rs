@@ -291,7 +291,8 @@ fn cost(records: &[Record]) -> usize {
         | Record::Doubt(_)
         | Record::Snapshot(_)
         | Record::Remember(_)
-        | Record::Neighbours(_) => ENTRY,
+        | Record::Neighbours(_)
+        | Record::Skip(_) => ENTRY,
     };
     REQUEST + records.iter().map(record).sum::<usize>()
 }

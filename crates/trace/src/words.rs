@@ -95,6 +95,7 @@ impl Words {
                 Record::Doubt(_) => ("the log may be truncated".to_owned(), &[][..]),
                 Record::Base(base) => (format!("base at slot {}", base.start), &base.tail[..]),
                 Record::Snapshot(slot) => (format!("snapshot at {slot}"), &[][..]),
+                Record::Skip(other) => (format!("skip to {}", other.start), &[][..]),
                 Record::Neighbours(_) => ("progress of other groups".to_owned(), &[][..]),
                 Record::Remember(_) => ("progress of the others".to_owned(), &[][..]),
             };

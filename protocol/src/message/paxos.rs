@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::durable::Durable;
 use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
 use crate::time::{Date, Time};
-use crate::wal::lineage::{Lineage, LogMark};
+use crate::wal::lineage::{Lineage, LogMark, LogStart};
 use crate::wal::record::Remembered;
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
 
@@ -52,7 +52,8 @@ pub enum PaxosMessage {
     ReadIndex(ReadIndex),
     /// The response to [`ReadIndex`], after a quorum has confirmed the leader.
     ReadIndexReply(ReadIndexReply),
-    /// The response to a witness's [`FetchChosen`], if only a snapshot has the requested entries.
+    /// The response to a witness's [`FetchChosen`], if only a snapshot has the requested entries. A witness passes it on to
+    /// those who request entries that it has skipped.
     LogStart(LogStart),
 }
 wire_enum!(PaxosMessage {
@@ -427,18 +428,6 @@ pub struct SnapshotPiece {
     pub version: u64,
 }
 wire_struct!(SnapshotPiece { slot, offset, piece, size, version });
-
-/// Tells a witness where the sender's log begins, and how to recognise chosen entries in its own.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct LogStart {
-    /// The position of the sender's first entry.
-    pub start: Slot,
-    /// The sender's applied length.
-    pub applied: Slot,
-    /// The ballot of the last leader whose first entry is among the applied ones.
-    pub leader: Ballot,
-}
-wire_struct!(LogStart { start, applied, leader });
 
 /// Requests the current chosen length, so that a replica can tell the age of its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

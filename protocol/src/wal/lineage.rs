@@ -47,6 +47,18 @@ pub struct LogMark {
 }
 wire_struct!(LogMark { leadership, length });
 
+/// Where a full replica's log begins, and how others recognise the chosen entries before that in their own logs.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct LogStart {
+    /// The position of the replica's first entry.
+    pub start: Slot,
+    /// Its applied length.
+    pub applied: Slot,
+    /// The ballot of the last leader whose first entry is among the applied ones.
+    pub leader: Ballot,
+}
+wire_struct!(LogStart { start, applied, leader });
+
 /// The last leaderships of a log.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Lineage {

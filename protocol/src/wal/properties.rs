@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::index::Position;
+use super::lineage::LogStart;
 use super::record::{AcceptRecord, LearnRecord, Record, Recovered, Remembered, SynchroniseRecord};
 use super::recover::{Damage, Flaw, Recoverer, Recovery};
 use super::segment::{self, HEADER, Header, Owner};
@@ -36,6 +37,7 @@ struct Model {
     reached: usize,
     remembered: Vec<Remembered>,
     neighbours: Vec<Neighbour>,
+    skipped: LogStart,
 }
 
 impl Model {
@@ -52,6 +54,7 @@ impl Model {
             reached: Slot(self.reached as u64),
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
+            skipped: self.skipped,
             incarnation: self.incarnation,
         }
     }
@@ -100,6 +103,7 @@ impl Model {
             }
             Record::Remember(rows) => self.remembered = rows,
             Record::Neighbours(rows) => self.neighbours = rows,
+            Record::Skip(other) => self.skipped = other,
             Record::Base(_) => unreachable!("only the log itself writes bases"),
         }
     }
@@ -116,6 +120,9 @@ impl Model {
                 mark: Default::default(),
                 date: Date(rng.below(9)),
             }]),
+            13 if ballot.round < 6 => {
+                Record::Skip(LogStart { start: Slot(rng.below(9)), applied: Slot(9), leader: ballot })
+            }
             13 => Record::Remember(vec![Remembered { replica: ballot.replica, ballot, length: Slot(rng.below(9)) }]),
             // Mostly a snapshot of chosen entries; sometimes one from another replica, beyond the end of the log.
             12 if rng.chance(20) => Record::Snapshot(Slot(between(rng, self.start, self.log.len() + 3) as u64)),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::lineage::{Leadership, LogMark};
+use super::lineage::{Leadership, LogMark, LogStart};
 use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId, Slot};
 use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
@@ -32,10 +32,13 @@ pub enum Record {
     Remember(Vec<Remembered>),
     /// How far the other groups have come, as far as this replica knows. Replaces the previous such record.
     Neighbours(Vec<Neighbour>),
+    /// A witness continues from this log of a full replica, without the entries before it. Precedes that `Snapshot`, and
+    /// replaces the previous such record.
+    Skip(LogStart),
 }
 wire_enum!(Record {
     1 => Promise, 2 => Accept, 3 => Synchronise, 4 => Learn, 5 => Chosen, 6 => Doubt, 7 => Base, 8 => Snapshot,
-    9 => Remember, 10 => Neighbours,
+    9 => Remember, 10 => Neighbours, 11 => Skip,
 });
 
 impl Record {
@@ -51,7 +54,8 @@ impl Record {
             | Record::Doubt(_)
             | Record::Snapshot(_)
             | Record::Remember(_)
-            | Record::Neighbours(_) => &[],
+            | Record::Neighbours(_)
+            | Record::Skip(_) => &[],
         }
     }
 
@@ -64,7 +68,9 @@ impl Record {
             | Record::Chosen(chosen)
             | Record::Snapshot(chosen) => *chosen,
             Record::Learn(learn) => learn.start.plus(learn.entries.len()),
-            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) => Slot(0),
+            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) | Record::Skip(_) => {
+                Slot(0)
+            }
         }
     }
 }
@@ -159,6 +165,8 @@ pub struct BaseRecord {
     pub remembered: Vec<Remembered>,
     /// How far the other groups have come.
     pub neighbours: Vec<Neighbour>,
+    /// The last [`Record::Skip`]; all zero without one.
+    pub skipped: LogStart,
 }
 wire_struct!(BaseRecord {
     incarnation,
@@ -172,7 +180,8 @@ wire_struct!(BaseRecord {
     leadership,
     reached,
     remembered,
-    neighbours
+    neighbours;
+    skipped
 });
 
 /// The recovered state of a group.
@@ -202,4 +211,6 @@ pub struct Recovered {
     pub remembered: Vec<Remembered>,
     /// How far the other groups have come.
     pub neighbours: Vec<Neighbour>,
+    /// The last [`Record::Skip`]; all zero without one.
+    pub skipped: LogStart,
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::index::{Index, Position};
-use super::lineage::Leadership;
+use super::lineage::{Leadership, LogStart};
 use super::record::{BaseRecord, LearnRecord, Neighbour, Record, Recovered, Remembered, SynchroniseRecord};
 use crate::ids::{Ballot, Incarnation, Slot};
 use crate::planted::{Bug, planted};
@@ -36,6 +36,7 @@ pub struct GroupLog {
     reached: Slot,
     remembered: Vec<Remembered>,
     neighbours: Vec<Neighbour>,
+    skipped: LogStart,
     index: Index,
 }
 
@@ -66,6 +67,7 @@ impl GroupLog {
             Record::Snapshot(slot) => self.snapshot(*slot)?,
             Record::Remember(rows) => self.remembered.clone_from(rows),
             Record::Neighbours(rows) => self.neighbours.clone_from(rows),
+            Record::Skip(other) => self.skipped = *other,
         }
         assert_eq!(self.index.len(), self.len(), "the index covers the log");
         Ok(())
@@ -217,6 +219,7 @@ impl GroupLog {
             reached: base.reached,
             remembered: base.remembered.clone(),
             neighbours: base.neighbours.clone(),
+            skipped: base.skipped,
             index,
         }
     }
@@ -236,6 +239,7 @@ impl GroupLog {
             reached: self.reached,
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
+            skipped: self.skipped,
         }
     }
 
@@ -254,6 +258,7 @@ impl GroupLog {
             reached: self.reached,
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
+            skipped: self.skipped,
         }
     }
 }
@@ -275,7 +280,8 @@ pub fn entries(record: Record) -> Option<(Slot, Vec<Bytes>)> {
         | Record::Doubt(_)
         | Record::Snapshot(_)
         | Record::Remember(_)
-        | Record::Neighbours(_) => None,
+        | Record::Neighbours(_)
+        | Record::Skip(_) => None,
     }
 }
 

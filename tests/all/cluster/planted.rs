@@ -137,7 +137,8 @@ fn entries(record: &mut Record) -> Vec<&mut bytes::Bytes> {
         | Record::Doubt(_)
         | Record::Snapshot(_)
         | Record::Remember(_)
-        | Record::Neighbours(_) => Vec::new(),
+        | Record::Neighbours(_)
+        | Record::Skip(_) => Vec::new(),
     }
 }
 

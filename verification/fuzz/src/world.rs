@@ -106,8 +106,12 @@ impl Disk {
                 // Entries that were never here.
                 self.entries.resize(old.max(slot.0 as usize), Bytes::new());
             }
-            Record::Promise(_) | Record::Chosen(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) => {
-            }
+            Record::Promise(_)
+            | Record::Chosen(_)
+            | Record::Doubt(_)
+            | Record::Remember(_)
+            | Record::Neighbours(_)
+            | Record::Skip(_) => {}
             Record::Base(_) => unreachable!("only the log itself writes bases"),
         }
         assert_eq!(self.entries.len() as u64, self.log.len().0, "the entries are those of the log");

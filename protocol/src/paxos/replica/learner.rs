@@ -9,13 +9,13 @@ use crate::message::PaxosMessage;
 use crate::message::client::{Response, Why};
 use crate::message::command::Entry;
 use crate::message::operator::{LogPage, OperatorAnswer, PageCall};
-use crate::message::paxos::{ChosenEntries, FetchChosen, LogStart};
+use crate::message::paxos::{ChosenEntries, FetchChosen};
 use crate::paxos::PART_BYTES;
 use crate::paxos::window::Window;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event, Timer};
 use crate::time::{Span, Time};
-use crate::wal::lineage::LogMark;
+use crate::wal::lineage::{LogMark, LogStart};
 
 use super::Replica;
 use super::acceptor::{are_well_formed, follow};
@@ -187,6 +187,9 @@ impl Replica {
         }
         let (start, has_no_state) = (self.snapshots.start(), self.is_restoring() || self.common.is_witness());
         let (ledger, cx) = (&self.executor.ledger, &mut self.common.with(effects));
+        if fetch.from < start.min(self.snapshots.skipped().start) {
+            return cx.send(node, PaxosMessage::LogStart(self.snapshots.skipped()));
+        }
         if self.learner.serve(node, fetch.from, start, self.acceptor.log(), cx) || has_no_state {
             return;
         }

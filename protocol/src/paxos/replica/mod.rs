@@ -122,7 +122,7 @@ impl Replica {
             transfer: InTransit::new(ledger.level()),
             executor: Executor::new(ledger),
             scans: Surveys::default(),
-            snapshots: OwnSnapshots::starting_at(recovered.start),
+            snapshots: OwnSnapshots::starting_at(recovered.start, recovered.skipped),
             reads: Reads::default(),
             local_reads: LocalReads::default(),
             exports: Exports::default(),
@@ -193,12 +193,7 @@ impl Replica {
             PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
-            PaxosMessage::LogStart(other) if is_witness && self.learner.source() == Some(node) => {
-                witness::on_log_start(&other, &mut self.acceptor, &mut self.snapshots, effects);
-                if self.acceptor.log().chosen() >= other.start {
-                    self.go_on_catching_up(effects);
-                }
-            }
+            PaxosMessage::LogStart(other) => witness::on_log_start(self, node, other, effects),
             other => effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned()),
         }
     }

@@ -23,6 +23,7 @@ use crate::model::Members;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
 use crate::time::{Span, Time};
+use crate::wal::lineage::LogStart;
 use crate::wal::record::Record;
 
 use super::Replica;
@@ -45,6 +46,8 @@ const ROW_BYTES: u64 = 45;
 pub(super) struct OwnSnapshots {
     // The start of the log on disk. The snapshot of that slot has the state before it.
     start: Slot,
+    // The log of a full replica to which this witness has last skipped.
+    skipped: LogStart,
     // Bytes of entries applied since the last snapshot.
     applied: u64,
     // Those before the snapshot that is being written. The log has them until it is durable.
@@ -69,8 +72,12 @@ pub(super) struct OwnSnapshots {
 }
 
 impl OwnSnapshots {
-    pub(super) fn starting_at(start: Slot) -> OwnSnapshots {
-        OwnSnapshots { start, ..OwnSnapshots::default() }
+    pub(super) fn starting_at(start: Slot, skipped: LogStart) -> OwnSnapshots {
+        OwnSnapshots { start, skipped, ..OwnSnapshots::default() }
+    }
+
+    pub(super) fn skipped(&self) -> LogStart {
+        self.skipped
     }
 
     /// The start of the log on disk.
@@ -88,6 +95,14 @@ impl OwnSnapshots {
         assert!(slot >= self.start, "snapshots are taken in ascending order");
         self.start = slot;
         acceptor.persist(vec![Record::Snapshot(slot)], effects);
+    }
+
+    /// Records that a witness's log begins where that of a full replica does.
+    pub(super) fn skip_to(&mut self, other: LogStart, acceptor: &mut Acceptor, effects: &mut Effects) {
+        assert!(other.start > acceptor.log().chosen(), "entries that are known to be chosen are not skipped");
+        (self.start, self.skipped) = (other.start, other);
+        acceptor.skip_to(other.start);
+        acceptor.persist(vec![Record::Skip(other), Record::Snapshot(other.start)], effects);
     }
 
     /// Counts the bytes of an applied entry.

@@ -6,11 +6,16 @@
 //!
 //! It deletes an entry only when every full replica has it on disk, and knows that it is chosen. While one of them is away,
 //! the witness's log grows. If the other one is then lost, the one that returns fetches what it lacks from the witness.
+//!
+//! A witness that has fallen behind a snapshot skips entries. Both full replicas have accepted those, but one may not know yet
+//! that they are chosen, and it cannot lead until it does. So the witness keeps the [`LogStart`] that identifies them, and
+//! passes it on instead of the entries.
 
-use crate::ids::Slot;
-use crate::message::paxos::LogStart;
+use crate::ids::{Ballot, NodeId, Slot};
 use crate::role::{Effects, Event};
+use crate::wal::lineage::LogStart;
 
+use super::Replica;
 use super::acceptor::Acceptor;
 use super::snapshots::OwnSnapshots;
 
@@ -27,28 +32,39 @@ pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshot
     }
 }
 
-/// Continues from a full replica's log, which begins after the entries that this witness knows to be chosen.
+/// Handles the response to a request for entries that `node` does not have: a full replica's to a witness, or a witness's.
 ///
-/// The witness may have accepted the entries between, perhaps as the only one beside the sender. A ballot has only one
-/// sequence, so it recognises them by their leader, and keeps them. It skips them only if the others have chosen a later entry
-/// without it, and therefore have all earlier ones.
-pub(super) fn on_log_start(other: &LogStart, acceptor: &mut Acceptor, log: &mut OwnSnapshots, effects: &mut Effects) {
+/// This replica may have accepted them, perhaps as the only one that is left. A ballot has only one sequence, so it recognises
+/// them by their leader. A witness skips them only if the others have chosen a later entry without it, and therefore have all
+/// earlier ones.
+pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart, effects: &mut Effects) {
+    if replica.learner.source() != Some(node) || replica.is_restoring() {
+        return;
+    }
     if other.start > other.applied || other.applied > LONGEST_LOG {
         return effects.note(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
     }
-    let (common, accepted) = (other.applied.min(acceptor.log().length()), acceptor.accepted());
-    // Too low if the witness has skipped that leader's first entry.
-    let leader = acceptor.log().leader_before(common.max(acceptor.log().chosen()));
-    if accepted == other.leader || leader == other.leader {
+    let (acceptor, skipped) = (&mut replica.acceptor, replica.snapshots.skipped());
+    let (chosen, accepted) = (acceptor.log().chosen(), acceptor.accepted());
+    let common = other.applied.min(acceptor.log().length());
+    // The leader's first entry may be before the start of this log.
+    let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
+    let earlier = earlier.max(replica.executor.ledger.view().leader());
+    let leader = acceptor.log().leader_before(common.max(chosen)).max(earlier);
+    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's.
+    if accepted == other.leader || accepted > other.leader && leader == other.leader {
         acceptor.choose(common);
     }
     let is_left_out = common < other.applied || accepted < other.leader || leader > other.leader;
-    if is_left_out && acceptor.log().chosen() < other.start {
+    if replica.common.is_witness() && is_left_out && acceptor.log().chosen() < other.start {
         effects.note(
             Event::Snapshot,
             format!("the other replicas have continued without this witness: skipping to {}", other.start),
         );
-        acceptor.skip_to(other.start);
-        log.begin_log_at(other.start, acceptor, effects);
+        replica.snapshots.skip_to(other, acceptor, effects);
+    }
+    if acceptor.log().chosen() >= other.start {
+        replica.transfer.give_up_fetching();
+        replica.go_on_catching_up(effects);
     }
 }

@@ -56,6 +56,7 @@ impl Disk {
                 Record::Promise(ballot) => found.promise = found.promise.max(*ballot),
                 Record::Remember(rows) => found.remembered.clone_from(rows),
                 Record::Neighbours(rows) => found.neighbours.clone_from(rows),
+                Record::Skip(other) => found.skipped = *other,
                 Record::Accept(accept) => {
                     assert_eq!(accept.slot, Slot(log.len() as u64), "accepts are contiguous");
                     log.push(accept.entry.clone());

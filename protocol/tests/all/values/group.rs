@@ -316,7 +316,8 @@ prop_compose! {
 }
 
 fn replication() -> impl Strategy<Value = PaxosMessage> {
-    use paxos::{Accept, Accepted, Acknowledged, Commit, Heartbeat, HeartbeatAck, LogStart, StateDigest, Synchronise};
+    use drachma_protocol::wal::lineage::LogStart;
+    use paxos::{Accept, Accepted, Acknowledged, Commit, Heartbeat, HeartbeatAck, StateDigest, Synchronise};
     prop_oneof![
         (ballot(), slot(), slot(), entries(), any::<bool>(), slot(), u64s()).prop_map(
             |(ballot, from, start, entries, last, chosen, life)| {

@@ -66,7 +66,8 @@ impl Pair {
             | Record::Base(_)
             | Record::Snapshot(_)
             | Record::Remember(_)
-            | Record::Neighbours(_) => {}
+            | Record::Neighbours(_)
+            | Record::Skip(_) => {}
         }
         Ok(())
     }

@@ -276,7 +276,8 @@ impl Checker for Bounds {
                 | Record::Base(_)
                 | Record::Snapshot(_)
                 | Record::Remember(_)
-                | Record::Neighbours(_) => 0,
+                | Record::Neighbours(_)
+                | Record::Skip(_) => 0,
             };
         }
         Ok(())

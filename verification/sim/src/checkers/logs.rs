@@ -127,7 +127,8 @@ impl Logs {
                 | Record::Doubt(_)
                 | Record::Base(_)
                 | Record::Remember(_)
-                | Record::Neighbours(_) => {}
+                | Record::Neighbours(_)
+                | Record::Skip(_) => {}
             }
         }
         let log = self.logs.entry(node).or_default();

@@ -48,7 +48,12 @@ impl Log {
             Record::Synchronise(it) => (it.from.plus(it.entries.len()), it.chosen),
             Record::Learn(it) => (self.length, it.start.plus(it.entries.len())),
             Record::Chosen(slot) | Record::Snapshot(slot) => (self.length, *slot),
-            Record::Promise(_) | Record::Doubt(_) | Record::Base(_) | Record::Remember(_) | Record::Neighbours(_) => {
+            Record::Promise(_)
+            | Record::Doubt(_)
+            | Record::Base(_)
+            | Record::Remember(_)
+            | Record::Neighbours(_)
+            | Record::Skip(_) => {
                 return;
             }
         };
