@@ -38,7 +38,9 @@ pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshot
 /// them by their leader. A witness skips them only if the others have chosen a later entry without it, and therefore have all
 /// earlier ones.
 pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart, effects: &mut Effects) {
-    if replica.learner.source() != Some(node) || replica.is_restoring() {
+    // A new voter asks around for its admission, without catching up from anyone (hazard G34).
+    let is_asked = replica.learner.source().map_or(!replica.common.is_witness(), |source| source == node);
+    if !is_asked || replica.is_restoring() {
         return;
     }
     if other.start > other.applied || other.applied > LONGEST_LOG {
@@ -51,7 +53,8 @@ pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart,
     let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
     let earlier = earlier.max(replica.executor.ledger.view().leader());
     let leader = acceptor.log().leader_before(common.max(chosen)).max(earlier);
-    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's.
+    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A snapshot
+    // hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
     if accepted == other.leader || accepted > other.leader && leader == other.leader {
         acceptor.choose(common);
     }
