@@ -7,6 +7,8 @@
 # Valgrind counts the instructions of each part of `cargo bench --workspace --bench cost`: those of 2N rounds minus those of N,
 # per transfer. They may grow by 10 %. The system calls and context switches of one client's transfer are counted on three real
 # nodes, as the minimum of five runs; they may grow by 15 %. Times are not compared, because they differ between machines.
+# These two counts differ, too: the same code took 37 system calls on one occasion and 47 on another. The baseline is from the
+# costlier one. Before you change it, run the commit that wrote it beside yours.
 # The parts `sealed` are those of `--bench sealed`: what TLS adds to one hop.
 set -euo pipefail
 cd "$(dirname "$0")/.."
