@@ -56,12 +56,9 @@ pub(super) struct OwnSnapshots {
     size: u64,
     // Whether the node's log needs a new snapshot of this group.
     due: bool,
-    // The time of the last request for a piece. No newer snapshot is taken for a while.
-    asked: Option<Time>,
     // Whether it is unreadable, so that a new one must replace it as soon as possible.
     damaged: bool,
-    // The nodes for which pieces are being read, with the versions that they asked for.
-    readers: VecDeque<(NodeId, u64)>,
+    sending: Sending,
     // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
     rewrites: (u64, bool),
     // Whether it has files that a sweep has replaced. The next one is then due, even at the same slot.
@@ -69,6 +66,15 @@ pub(super) struct OwnSnapshots {
     // Whether one is due or being written that frees disk space after a move.
     is_freeing: bool,
     pub(super) cleaner: Cleaner,
+}
+
+/// Other replicas' requests for the snapshot.
+#[derive(Clone, Debug, Default)]
+struct Sending {
+    // The time of the last request for a piece. No newer snapshot is taken for a while.
+    asked: Option<Time>,
+    // The nodes for which pieces are being read, with the versions that they asked for.
+    readers: VecDeque<(NodeId, u64)>,
 }
 
 impl OwnSnapshots {
@@ -155,7 +161,7 @@ impl OwnSnapshots {
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
         let patience = self.patience(common);
-        let held = self.asked.is_some_and(|at| common.now < at + HOLD) && self.applied / 4 < patience;
+        let held = self.sending.asked.is_some_and(|at| common.now < at + HOLD) && self.applied / 4 < patience;
         self.damaged || !held && (self.is_swept || (self.applied >= patience || self.due) && applied > self.start)
     }
 
@@ -177,7 +183,7 @@ impl OwnSnapshots {
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, chosen: Slot) {
         assert!(self.start <= chosen, "a snapshot contains only chosen entries");
-        assert!(self.readers.len() <= READ_LIMIT, "the number of reads is limited");
+        assert!(self.sending.readers.len() <= READ_LIMIT, "the number of reads is limited");
     }
 
     /// The version of the snapshot. It differs between replicas, and between the processes of one.
@@ -187,7 +193,7 @@ impl OwnSnapshots {
 
     /// Offers the snapshot to a replica that requests entries from before it.
     pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
-        self.asked = Some(cx.common.now);
+        self.sending.asked = Some(cx.common.now);
         let size = ledger.view().used().disk_bytes().max(self.size) + ledger.history_bytes();
         let offer =
             SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size, version: self.version(cx.common) };
@@ -203,16 +209,16 @@ impl OwnSnapshots {
             cx.effects.trace(Event::SnapshotGone, || format!("{} for {node}", fetch.slot));
             return;
         }
-        self.asked = Some(cx.common.now);
-        if self.readers.len() < READ_LIMIT {
-            self.readers.push_back((node, fetch.version));
+        self.sending.asked = Some(cx.common.now);
+        if self.sending.readers.len() < READ_LIMIT {
+            self.sending.readers.push_back((node, fetch.version));
             cx.effects.push(Effect::ReadSnapshot { slot: fetch.slot, offset: fetch.offset });
         }
     }
 
     /// Sends a piece that was read from the disk to the replica that requested it.
     pub(super) fn on_read(&mut self, slot: Slot, offset: u64, piece: Option<Bytes>, cx: &mut Context<'_>) {
-        let (node, version) = self.readers.pop_front().expect("the shell only returns requested pieces");
+        let (node, version) = self.sending.readers.pop_front().expect("the shell only returns requested pieces");
         if let Some(piece) = piece {
             return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version }));
         }
