@@ -67,7 +67,7 @@ pub async fn move_to(context: &Context, group: GroupId, node: NodeId) -> Outcome
         Error::NoSuchNode(_) => Failure::usage(error),
         error => advice::of_repeated_order(error),
     })?;
-    if done.was_leader {
+    if done.from == node {
         output::remark(format!("{node} already leads {group}"));
     }
     let took = begun.elapsed();

@@ -16,12 +16,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// A completed leader transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct Transferred {
-    /// The previous leader.
+    /// The previous leader; the node itself if it was the leader already.
     pub from: NodeId,
     /// The new leader's ballot.
     pub ballot: Ballot,
-    /// Whether the node was the leader already.
-    pub was_leader: bool,
 }
 
 /// Makes `node` the leader of `group`, and waits until it serves requests. No request is lost.
@@ -38,7 +36,7 @@ pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<Tra
     loop {
         let answer = admin.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await;
         if matches!(answer, Ok(OperatorAnswer::LeaderStatus(status)) if status.phase == LeaderPhase::Serving) {
-            return Ok(Transferred { from, ballot, was_leader: end == LeaderTransferEnd::Already });
+            return Ok(Transferred { from, ballot });
         }
         if Instant::now() >= deadline {
             return Err(Error::LeaderNotServing { node, group });
@@ -61,19 +59,23 @@ fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
     })
 }
 
-/// Sends the order to the current leader, until one reports the result.
+/// Sends the order to the current leader, until one reports the result. Also returns the previous leader.
 async fn order(
     admin: &Admin,
     group: GroupId,
     node: NodeId,
     deadline: Instant,
 ) -> Result<(NodeId, LeaderTransferDone), Error> {
-    let mut last = Error::NoLeader(group);
+    let (mut from, mut last) = (node, Error::NoLeader(group));
     while Instant::now() < deadline {
         if let Some((leader, _)) = admin.leader(group).await {
+            // If the successor is slow, the leader steps down without a result, and the retry goes to the successor.
+            if leader != node {
+                from = leader;
+            }
             let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });
             match admin.ask(leader, group, call).await {
-                Ok(OperatorAnswer::LeaderTransfer(done)) => return Ok((leader, done)),
+                Ok(OperatorAnswer::LeaderTransfer(done)) => return Ok((from, done)),
                 Ok(other) => return Err(Error::unexpected(&other)),
                 Err(error) => last = Error::Client(error),
             }
