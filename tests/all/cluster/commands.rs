@@ -7,7 +7,7 @@ use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 use serde_json::Value;
 
-use crate::rig::{Scratch, drachma, text};
+use crate::rig::{Scratch, drachma, text, until};
 
 /// A cluster started by `up`; dropping it runs `down`.
 struct Up {
@@ -25,7 +25,10 @@ impl Up {
         let own = scratch.0.join("config");
         let ports = LocalCluster::create(Settings::by_range(), own.clone(), LocalOptions::embedded()).unwrap();
         std::fs::create_dir_all(&own).unwrap();
-        std::fs::write(own.join("cluster.toml"), ports.settings().to_toml()).unwrap();
+        // As in the other tests' clusters, so that a busy machine causes no election.
+        let (toml, timeout) = (ports.settings().to_toml(), "leader_timeout = \"250ms\"");
+        assert!(toml.contains(timeout), "{toml}");
+        std::fs::write(own.join("cluster.toml"), toml.replace(timeout, "leader_timeout = \"1s\"")).unwrap();
         let path = |path: std::path::PathBuf| path.display().to_string();
         let (config, data) = (path(own.join("cluster.toml")), path(scratch.0.join("data")));
         Up { config, data, _ports: ports, scratch }
@@ -392,12 +395,12 @@ fn moves_a_leader(up: &Up) {
 fn stops_and_starts_nodes(up: &Up) {
     let leader = up.rows(3, "leader")[1]["leader"].as_str().unwrap().to_owned();
     up.table(0, &format!("stop {leader}"));
-    let status = up.rows(9, "status");
-    let row = status.iter().find(|row| row["node"] == *leader).unwrap();
-    assert_eq!(row["state"], "down", "{row}");
-    assert_eq!(up.json(3, "ping").iter().filter(|row| row["state"] == "down").count(), 1);
     // The others elect another leader; the client waits for it.
     assert_eq!(up.rows(1, "transfer 3001 3002 1 --id b1")[0]["outcome"], "committed");
+    until("the others notice that it is down", || {
+        up.rows(9, "status").iter().any(|row| row["node"] == *leader && row["state"] == "down")
+    });
+    assert_eq!(up.json(3, "ping").iter().filter(|row| row["state"] == "down").count(), 1);
     assert_ne!(up.rows(3, "leader")[1]["leader"], *leader);
     let db = up.json(0, "db g2");
     assert!(db.iter().all(|row| row["replicas"][leader.as_str()] == "down"), "{db:?}");
@@ -407,7 +410,12 @@ fn stops_and_starts_nodes(up: &Up) {
     assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
     // A whole group.
     up.table(0, "fail g3");
-    assert_eq!(up.json(3, "transfer 1 6001 1 --id b2 --timeout 1s")[0]["outcome"], "unavailable");
+    until("the transfer is unavailable", || {
+        // It is unknown if g1 takes more than that second to say so.
+        let outcome = &up.json(3, "transfer 1 6001 1 --id b2 --timeout 1s")[0]["outcome"];
+        assert!(outcome == "unavailable" || outcome == "unknown", "{outcome}");
+        outcome == "unavailable"
+    });
     up.json(3, "leader");
     up.table(0, "start g3");
     up.rows(3, "leader");
@@ -463,7 +471,7 @@ fn an_audit_without_a_still_moment_is_not_clean() {
 
     let rig = crate::rig::Rig::small("not_still");
     // With no time to wait it has one round of totals, like an audit under load that never gets two equal ones.
-    crate::rig::until("only the sums are missing", || {
+    until("only the sums are missing", || {
         let report = rig.block_on(audit(&rig.client, None, std::iter::empty(), std::time::Duration::ZERO));
         assert_eq!(report.verdict, Verdict::Incomplete, "{report:?}");
         report.findings == ["the groups kept changing, so their sums were not compared"]
