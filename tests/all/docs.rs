@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// A longer page covers more than one topic: split it.
+/// A longer page repeats another one, or covers more than one topic.
 const MAX_PAGE_BYTES: usize = 25_000;
 
-/// Pages that readers search instead of reading through. They may be longer.
+/// Readers look things up in a reference page, which is easier if its subject is in one place.
+const MAX_REFERENCE_BYTES: usize = 40_000;
+
+/// Pages that readers only search. They have no limit.
 const LONG_PAGES: [&str; 3] =
     ["docs/internals/bugs.md", "docs/internals/hazards.md", "docs/reference/wire-protocol.md"];
 
@@ -129,8 +132,9 @@ impl Repository {
             if !listed.contains(page) {
                 problems.push(format!("{page}: add it to {SUMMARY}"));
             }
-            if text.len() > MAX_PAGE_BYTES && !LONG_PAGES.contains(&page.as_str()) {
-                problems.push(format!("{page}: {} bytes is more than {MAX_PAGE_BYTES}; split it", text.len()));
+            let limit = if page.starts_with("docs/reference/") { MAX_REFERENCE_BYTES } else { MAX_PAGE_BYTES };
+            if text.len() > limit && !LONG_PAGES.contains(&page.as_str()) {
+                problems.push(format!("{page}: {} bytes is more than {limit}; shorten it", text.len()));
             }
         }
         problems
@@ -239,9 +243,11 @@ fn the_checks_find_each_kind_of_mistake() {
         `[code](ignored)` `src/ledger/` `src/*.rs` `ledger/apply.rs` `data/n1.rs` `src/gone` `gone.rs`\n\
         ```\n# no heading\ncat src/gone.csv\n```\n[comment](#no-heading)";
     let files = [
-        (SUMMARY, "[A page](page.md)"),
+        (SUMMARY, "[A page](page.md) [Fits](reference/fits.md) [Long](reference/long.md)"),
         ("docs/page.md", page),
         ("docs/guides/long.md", &"x".repeat(MAX_PAGE_BYTES + 1)),
+        ("docs/reference/fits.md", &"x".repeat(MAX_REFERENCE_BYTES)),
+        ("docs/reference/long.md", &"x".repeat(MAX_REFERENCE_BYTES + 1)),
         ("src/ledger/apply.rs", "// See docs/page.md#a-page, ../../docs/gone.md and docs/page.md#gone."),
     ];
     let repository = Repository(files.map(|(path, text)| (path.to_owned(), text.to_owned())).into());
@@ -260,7 +266,8 @@ fn the_checks_find_each_kind_of_mistake() {
             "src/ledger/apply.rs: there is no docs/gone.md",
             "src/ledger/apply.rs: there is no docs/page.md#gone",
             "docs/guides/long.md: add it to docs/SUMMARY.md",
-            "docs/guides/long.md: 25001 bytes is more than 25000; split it",
+            "docs/guides/long.md: 25001 bytes is more than 25000; shorten it",
+            "docs/reference/long.md: 40001 bytes is more than 40000; shorten it",
         ]
     );
 }

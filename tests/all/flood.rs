@@ -1,4 +1,4 @@
-//! Floods: memory stays below the limit in `docs/reference/limits-of-connections.md`, and the cluster serves on.
+//! Floods: memory stays below the limit in `docs/reference/limits.md#memory`, and the cluster serves on.
 //!
 //! Small by default. `DRACHMA_FLOOD=full` uses 10,000 connections and 1 GiB of garbage.
 
