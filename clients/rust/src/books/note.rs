@@ -5,7 +5,7 @@
 //! that were debited and credited.
 //!
 //! The format, the request digest and the derived ids are stored for good, and every native client must agree on them. See
-//! `docs/internals/named-payments.md` and `docs/reference/named-vectors.json`.
+//! `docs/internals/names.md#notes` and `docs/reference/named-vectors.json`.
 
 use std::collections::BTreeMap;
 

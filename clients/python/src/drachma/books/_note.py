@@ -1,7 +1,7 @@
 """The note in the record of a payment, the operations that follow from it, and receipts.
 
 Any poster can write a note. So it only counts if the record's operations are exactly those that follow from it. The
-format is the same in every native client: see docs/internals/named-payments.md.
+format is the same in every native client: see docs/internals/names.md#notes.
 """
 
 from __future__ import annotations
