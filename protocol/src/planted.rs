@@ -162,10 +162,10 @@ bugs! {
     NeverRelayed = "never-relayed", Liveness: "Messages between two leaders only take the link between them.";
     AbortIsFinal = "abort-is-final", Safety: "The end of an attempt is answered as the end of its id (hazard S15).";
     UnknownBundleEnded = "unknown-bundle-ended", Safety:
-        "A target acknowledges the end of a bundle that it does not know (row E4).";
+        "A target acknowledges the end of a bundle that it does not know (row bundle-end-4).";
     BundleEndTooEarly = "bundle-end-too-early", Safety:
         "The target is told the end of a bundle before that is applied at home (hazard S36).";
-    BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id (row B4).";
+    BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id (row begin-4).";
     BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
     BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes (hazard S14).";
     BundledVotesAllYes = "bundled-votes-all-yes", Safety: "A participant lists a refusal among the yes votes of a bundle.";
@@ -177,7 +177,7 @@ bugs! {
         "No transaction is decided until all that began with it have their votes, so a lost group keeps others in doubt.";
     TxnBundleHasOneUser = "txn-bundle-has-one-user", Safety: "All transactions of a bundle get the grant of its first one.";
     VotesForgotten = "votes-forgotten", Safety:
-        "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy (row K3).";
+        "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy (row bundle-3).";
     VotedAfterEnd = "voted-after-end", Safety:
         "A target judges the transfers of a bundle anew, although it may have ended that bundle (hazard S37).";
     OutcomeLeavesHeld = "outcome-leaves-held", Safety:

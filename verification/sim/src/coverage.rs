@@ -360,23 +360,31 @@ impl Kind {
 pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Call, "Grant", "the gateway's, which is no role"),
     (Kind::Response, "Grant", "the gateway's, which is no role"),
-    (Kind::Row, "D4", "a coordinator proposes a commit on its own yes only, which nothing but a decision takes back"),
-    (Kind::Row, "B3", "a coordinator proposes each attempt once, and its leader once; late ones come once, too"),
     (
         Kind::Row,
-        "B5",
-        "each attempt is proposed once, and the next of its ballot after its end; of older ballots it is B1",
+        "decide-4",
+        "a coordinator proposes a commit on its own yes only, which nothing but a decision takes back",
     ),
-    (Kind::Row, "R4", "a commit needs this group's yes to that attempt, after which it does not wait"),
-    (Kind::Row, "R11", "a commit needs this group's yes to that attempt, which no other attempt replaces (row P10)"),
+    (Kind::Row, "begin-3", "a coordinator proposes each attempt once, and its leader once; late ones come once, too"),
     (
         Kind::Row,
-        "K1",
+        "begin-5",
+        "each attempt is proposed once, and the next of its ballot after its end; of older ballots it is begin-1",
+    ),
+    (Kind::Row, "resolve-4", "a commit needs this group's yes to that attempt, after which it does not wait"),
+    (
+        Kind::Row,
+        "resolve-11",
+        "a commit needs this group's yes to that attempt, which no other attempt replaces (row prepare-10)",
+    ),
+    (
+        Kind::Row,
+        "bundle-1",
         "a bundle begins only with a group heard a moment ago; a leader elected anew has told its coordinator by then",
     ),
-    (Kind::Row, "K4", "a coordinator proposes each bundle once, and its leader once"),
-    (Kind::Row, "E2", "a coordinator proposes each end once, and a new one only what has not ended"),
-    (Kind::Row, "E5", "an end follows from the votes of both groups, which never change"),
+    (Kind::Row, "bundle-4", "a coordinator proposes each bundle once, and its leader once"),
+    (Kind::Row, "bundle-end-2", "a coordinator proposes each end once, and a new one only what has not ended"),
+    (Kind::Row, "bundle-end-5", "an end follows from the votes of both groups, which never change"),
     (Kind::Event, "committed_without_record", "a participant never takes effect before its coordinator has decided"),
     (Kind::Event, "ignore_accepted", "a leader asks for a promise first, and nobody accepts more than it has sent"),
     (Kind::Event, "ignore_non_member", "no role sends to another group's replicas, or in the name of another node"),
@@ -477,15 +485,15 @@ mod tests {
     #[test]
     fn what_is_added_is_counted_and_what_is_not_is_a_zero() {
         let mut coverage = Coverage::default();
-        coverage.add(Kind::Row, "P1").unwrap();
+        coverage.add(Kind::Row, "prepare-1").unwrap();
         let mut other = Coverage::default();
-        other.add_many(Kind::Row, "P1", 2).unwrap();
+        other.add_many(Kind::Row, "prepare-1", 2).unwrap();
         coverage.merge(&other);
-        assert_eq!(coverage.count(Kind::Row, "P1"), 3);
-        assert!(!coverage.zeros().contains(&(Kind::Row, "P1")));
-        assert!(coverage.zeros().contains(&(Kind::Row, "P2")));
+        assert_eq!(coverage.count(Kind::Row, "prepare-1"), 3);
+        assert!(!coverage.zeros().contains(&(Kind::Row, "prepare-1")));
+        assert!(coverage.zeros().contains(&(Kind::Row, "prepare-2")));
         let table = coverage.to_string();
-        assert!(table.contains("             3  P1\n") && table.contains("P2   <- never"), "{table}");
+        assert!(table.contains("             3  prepare-1\n") && table.contains("prepare-2   <- never"), "{table}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Each function takes a short summary of what the group knows and returns one row; the ledger then carries it out. So
 //! votes, decisions and acknowledgements depend only on applied state (hazard S9). Cases that no input can cause are
-//! asserted; all others have a row.
+//! asserted; all others have a row, which is named after its table and its number there, such as `begin-4`.
 
 use crate::ledger::Known;
 use crate::message::command::Verdict;
@@ -51,25 +51,25 @@ pub enum Record {
 /// The reaction to a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum PrepareRow {
-    /// P1: the id has committed here before: vote `AlreadyCommitted` (hazard S8).
+    /// `prepare-1`: the id has committed here before: vote `AlreadyCommitted` (hazard S8).
     Committed,
-    /// P2: the id was rejected here before: repeat the rejection.
+    /// `prepare-2`: the id was rejected here before: repeat the rejection.
     Rejected(Reason),
-    /// P3: the id has an outcome with other content: vote no, because of the conflict.
+    /// `prepare-3`: the id has an outcome with other content: vote no, because of the conflict.
     Conflict,
-    /// P4: this group itself has an operation in progress under the id: vote `Die`.
+    /// `prepare-4`: this group itself has an operation in progress under the id: vote `Die`.
     Busy,
-    /// P5: the id is new: evaluate the prepare.
+    /// `prepare-5`: the id is new: evaluate the prepare.
     Fresh,
-    /// P6: prepared before: repeat the yes vote.
+    /// `prepare-6`: prepared before: repeat the yes vote.
     Repeat,
-    /// P7: it still waits: no response. The vote follows when it leaves the queue.
+    /// `prepare-7`: it still waits: no response. The vote follows when it leaves the queue.
     Quiet,
-    /// P8: an older attempt still waits and has not voted: discard it, and evaluate this one (hazard S7).
+    /// `prepare-8`: an older attempt still waits and has not voted: discard it, and evaluate this one (hazard S7).
     Replace,
-    /// P9: the attempt is older than the one held, so this is a late copy: no response.
+    /// `prepare-9`: the attempt is older than the one held, so this is a late copy: no response.
     Stale,
-    /// P10: an older attempt has voted yes, and its end is not known here: vote `Die`. A prepare is sent together with
+    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `Die`. A prepare is sent together with
     /// its `Begin`, so it does not prove that the `Begin` took effect and the older attempt was aborted. If the older
     /// one was committed and its resolve is late, discarding it would lose one side of the transaction.
     Unresolved,
@@ -78,82 +78,82 @@ pub enum PrepareRow {
 /// The reaction to a `Begin`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BeginRow {
-    /// B1: its ballot is not that of the last leader that started: no effect (hazard S35).
+    /// `begin-1`: its ballot is not that of the last leader that started: no effect (hazard S35).
     Stale,
-    /// B2: the id has an outcome: begin nothing.
+    /// `begin-2`: the id has an outcome: begin nothing.
     Known,
-    /// B3: a copy of a live `Begin`: no effect.
+    /// `begin-3`: a copy of a live `Begin`: no effect.
     Repeated,
-    /// B4: another attempt, or an operation within this group, is in progress under the id: no effect.
+    /// `begin-4`: another attempt, or an operation within this group, is in progress under the id: no effect.
     UnderWay,
-    /// B5: this attempt, or a newer one, has ended: no effect (hazard S7).
+    /// `begin-5`: this attempt, or a newer one, has ended: no effect (hazard S7).
     Ended,
-    /// B6: begin.
+    /// `begin-6`: the id is new: begin.
     Fresh,
-    /// B7: begin, and replace the record of the older attempt, which has ended.
+    /// `begin-7`: begin, and replace the record of the older attempt, which has ended.
     Again,
 }
 
 /// The reaction to a `Decide`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum DecideRow {
-    /// D1: there was no `Begin`: no effect (hazard S9).
+    /// `decide-1`: there was no `Begin`: no effect (hazard S9).
     NoBegin,
-    /// D2: the record is of another attempt: no effect.
+    /// `decide-2`: the record is of another attempt: no effect.
     OtherAttempt,
-    /// D3: already decided: the first decision counts.
+    /// `decide-3`: already decided: the first decision counts.
     Second,
-    /// D4: a commit without this group's own yes vote: no effect.
+    /// `decide-4`: a commit without this group's own yes vote: no effect.
     Unprepared,
-    /// D5: apply the transaction, and record the outcome.
+    /// `decide-5`: apply the transaction, and record the outcome.
     Commit,
-    /// D6: release everything; the id has no outcome.
+    /// `decide-6`: release everything; the id has no outcome.
     Abort,
-    /// D7: release everything, and record the rejection.
+    /// `decide-7`: release everything, and record the rejection.
     Reject(Reason),
 }
 
 /// The reaction to a `Resolve`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ResolveRow {
-    /// R1: a commit of a prepared attempt: apply it, record the outcome, acknowledge.
+    /// `resolve-1`: a commit of a prepared attempt: apply it, record the outcome, acknowledge.
     Apply,
-    /// R2: a prepared attempt was not committed: release it, record a rejection, acknowledge.
+    /// `resolve-2`: a prepared attempt was not committed: release it, record a rejection, acknowledge.
     Release,
-    /// R3: a waiting attempt was not committed: remove it from the queue, record a rejection, acknowledge (hazard L12).
+    /// `resolve-3`: a waiting attempt was not committed: remove it from the queue, record a rejection, acknowledge (hazard L12).
     TakeOut,
-    /// R4: a commit of an attempt that has not voted yet: do not acknowledge.
+    /// `resolve-4`: a commit of an attempt that has not voted yet: do not acknowledge.
     Premature,
-    /// R5: nothing is held, and nothing has to be done: acknowledge.
+    /// `resolve-5`: nothing is held, and nothing has to be done: acknowledge.
     Acknowledge,
-    /// R6: a rejection, and nothing is held: record it if it is a cancellation, which needs no content; acknowledge.
+    /// `resolve-6`: a rejection, and nothing is held: record it if it is a cancellation, which needs no content; acknowledge.
     Record,
-    /// R7: the commit was applied before: acknowledge, without applying it again (hazard S8).
+    /// `resolve-7`: the commit was applied before: acknowledge, without applying it again (hazard S8).
     Applied,
-    /// R8: a commit that this group does not know: never acknowledge it (hazard S11).
+    /// `resolve-8`: a commit that this group does not know: never acknowledge it (hazard S11).
     Unknown,
-    /// R9: the end of another attempt than the one held, which does not affect the one held: acknowledge, change
+    /// `resolve-9`: the end of another attempt than the one held, which does not affect the one held: acknowledge, change
     /// nothing (hazard S7). This can be an attempt that never began, even after an older one was committed.
     Other,
-    /// R10: the id was rejected under a newer attempt than the one held, so no attempt can ever commit: release the
-    /// held one, continue as in R6.
+    /// `resolve-10`: the id was rejected under a newer attempt than the one held, so no attempt can ever commit: release the
+    /// held one, continue as in `resolve-6`.
     ReleaseOlder,
-    /// R11: a commit of another attempt than the one held: do not acknowledge.
+    /// `resolve-11`: a commit of another attempt than the one held: do not acknowledge.
     OtherCommit,
-    /// R12: contradicts the outcome recorded here, or an operation that this group itself decides: do not acknowledge.
+    /// `resolve-12`: contradicts the outcome recorded here, or an operation that this group itself decides: do not acknowledge.
     Contradiction,
 }
 
 /// The reaction to a `Cancel`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CancelRow {
-    /// F1: the id has an outcome: return it.
+    /// `cancel-1`: the id has an outcome: return it.
     Settled,
-    /// F2: a transaction is in progress, undecided: reject it now as cancelled.
+    /// `cancel-2`: a transaction is in progress, undecided: reject it now as cancelled.
     Decide,
-    /// F3: an operation waits: remove it from the queue, and reject it as cancelled.
+    /// `cancel-3`: an operation waits: remove it from the queue, and reject it as cancelled.
     TakeOut,
-    /// F4: the id is unknown: record it as cancelled.
+    /// `cancel-4`: the id is unknown: record it as cancelled.
     Record,
 }
 
@@ -161,22 +161,22 @@ pub enum CancelRow {
 /// else they own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TransferRow {
-    /// V1: the id has an outcome with this content: that is the result.
+    /// `transfer-1`: the id has an outcome with this content: that is the result.
     Known(Outcome),
-    /// V2: the id has an outcome with other content: no.
+    /// `transfer-2`: the id has an outcome with other content: no.
     Conflict,
-    /// V3: an operation is in progress under the id: the request waits for its result (hazard S16).
+    /// `transfer-3`: an operation is in progress under the id: the request waits for its result (hazard S16).
     Busy,
-    /// V4: the account is in another group.
+    /// `transfer-4`: the account is in another group.
     Moved,
-    /// V5: no such account, another ledger, or no room whatever happens to the transactions in doubt: no.
+    /// `transfer-5`: no such account, another ledger, or no room whatever happens to the transactions in doubt: no.
     No(Reason),
-    /// V6: it depends on transactions in doubt, on a lock or on waiting operations, or its bundle may have ended before
+    /// `transfer-6`: it depends on transactions in doubt, on a lock or on waiting operations, or its bundle may have ended before
     /// (hazard S37): it continues separately.
     Later,
-    /// V7: yes. The group holds what the transfer needs.
+    /// `transfer-7`: yes. The group holds what the transfer needs.
     Yes,
-    /// V8: the user may not use the account. This comes before all other rows, and nothing is recorded.
+    /// `transfer-8`: the user may not use the account. This comes before all other rows, and nothing is recorded.
     Denied,
 }
 
@@ -199,33 +199,33 @@ impl TransferRow {
 /// The reaction to a `Bundle`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BundleRow {
-    /// K1: at home: its ballot is not that of the last leader that started: no effect (hazard S35).
+    /// `bundle-1`: at home: its ballot is not that of the last leader that started: no effect (hazard S35).
     Stale,
-    /// K2: the bundle is new: vote.
+    /// `bundle-2`: the bundle is new: vote.
     Fresh,
-    /// K3: prepared before: repeat the votes.
+    /// `bundle-3`: prepared before: repeat the votes.
     Repeated,
-    /// K4: at home: it has ended: no effect.
+    /// `bundle-4`: at home: it has ended: no effect.
     Over,
 }
 
 /// The reaction to a `BundleEnd`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BundleEndRow {
-    /// E1: the bundle is prepared here: post what commits, release the rest, record rejections.
+    /// `bundle-end-1`: the bundle is prepared here: post what commits, release the rest, record rejections.
     End,
-    /// E2: at home: it is not prepared, so an earlier end counts: no effect.
+    /// `bundle-end-2`: at home: it is not prepared, so an earlier end counts: no effect.
     Second,
-    /// E3: at the target: nothing is held, and everything that commits is posted: acknowledge.
+    /// `bundle-end-3`: at the target: nothing is held, and everything that commits is posted: acknowledge.
     Acknowledge,
-    /// E4: at the target: it commits what this group does not know: never acknowledge it (hazard S11).
+    /// `bundle-end-4`: at the target: it commits what this group does not know: never acknowledge it (hazard S11).
     Unknown,
-    /// E5: it commits what this group has refused: no effect.
+    /// `bundle-end-5`: it commits what this group has refused: no effect.
     Contradiction,
 }
 
 macro_rules! labels {
-    ($($row:ident { $($variant:ident $(($field:pat))? => $label:ident),+ $(,)? })+) => {
+    ($($row:ident { $($variant:ident $(($field:pat))? => $label:ident $name:literal),+ $(,)? })+) => {
         /// Identifies a row of these tables.
         #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
         #[allow(missing_docs)]
@@ -235,9 +235,9 @@ macro_rules! labels {
             /// Every row.
             pub const ALL: &'static [Row] = &[$($(Row::$label),+),+];
 
-            /// The row's name in the table.
+            /// The row's name, such as `prepare-10`.
             pub const fn name(self) -> &'static str {
-                match self { $($(Row::$label => stringify!($label)),+),+ }
+                match self { $($(Row::$label => $name),+),+ }
             }
         }
 
@@ -247,7 +247,7 @@ macro_rules! labels {
                 match self { $($row::$variant $(($field))? => Row::$label),+ }
             }
 
-            /// The row's name in the table.
+            /// The row's name, such as `prepare-10`.
             pub fn label(&self) -> &'static str {
                 self.row().name()
             }
@@ -255,18 +255,45 @@ macro_rules! labels {
     };
 }
 labels! {
-    PrepareRow { Committed => P1, Rejected(_) => P2, Conflict => P3, Busy => P4, Fresh => P5, Repeat => P6,
-        Quiet => P7, Replace => P8, Stale => P9, Unresolved => P10 }
-    BeginRow { Stale => B1, Known => B2, Repeated => B3, UnderWay => B4, Ended => B5, Fresh => B6, Again => B7 }
-    DecideRow { NoBegin => D1, OtherAttempt => D2, Second => D3, Unprepared => D4, Commit => D5, Abort => D6,
-        Reject(_) => D7 }
-    ResolveRow { Apply => R1, Release => R2, TakeOut => R3, Premature => R4, Acknowledge => R5, Record => R6,
-        Applied => R7, Unknown => R8, Other => R9, ReleaseOlder => R10, OtherCommit => R11, Contradiction => R12 }
-    CancelRow { Settled => F1, Decide => F2, TakeOut => F3, Record => F4 }
-    TransferRow { Known(_) => V1, Conflict => V2, Busy => V3, Moved => V4, No(_) => V5, Later => V6, Yes => V7,
-        Denied => V8 }
-    BundleRow { Stale => K1, Fresh => K2, Repeated => K3, Over => K4 }
-    BundleEndRow { End => E1, Second => E2, Acknowledge => E3, Unknown => E4, Contradiction => E5 }
+    PrepareRow {
+        Committed => Prepare1 "prepare-1", Rejected(_) => Prepare2 "prepare-2", Conflict => Prepare3 "prepare-3",
+        Busy => Prepare4 "prepare-4", Fresh => Prepare5 "prepare-5", Repeat => Prepare6 "prepare-6",
+        Quiet => Prepare7 "prepare-7", Replace => Prepare8 "prepare-8", Stale => Prepare9 "prepare-9",
+        Unresolved => Prepare10 "prepare-10",
+    }
+    BeginRow {
+        Stale => Begin1 "begin-1", Known => Begin2 "begin-2", Repeated => Begin3 "begin-3",
+        UnderWay => Begin4 "begin-4", Ended => Begin5 "begin-5", Fresh => Begin6 "begin-6", Again => Begin7 "begin-7",
+    }
+    DecideRow {
+        NoBegin => Decide1 "decide-1", OtherAttempt => Decide2 "decide-2", Second => Decide3 "decide-3",
+        Unprepared => Decide4 "decide-4", Commit => Decide5 "decide-5", Abort => Decide6 "decide-6",
+        Reject(_) => Decide7 "decide-7",
+    }
+    ResolveRow {
+        Apply => Resolve1 "resolve-1", Release => Resolve2 "resolve-2", TakeOut => Resolve3 "resolve-3",
+        Premature => Resolve4 "resolve-4", Acknowledge => Resolve5 "resolve-5", Record => Resolve6 "resolve-6",
+        Applied => Resolve7 "resolve-7", Unknown => Resolve8 "resolve-8", Other => Resolve9 "resolve-9",
+        ReleaseOlder => Resolve10 "resolve-10", OtherCommit => Resolve11 "resolve-11",
+        Contradiction => Resolve12 "resolve-12",
+    }
+    CancelRow {
+        Settled => Cancel1 "cancel-1", Decide => Cancel2 "cancel-2", TakeOut => Cancel3 "cancel-3",
+        Record => Cancel4 "cancel-4",
+    }
+    TransferRow {
+        Known(_) => Transfer1 "transfer-1", Conflict => Transfer2 "transfer-2", Busy => Transfer3 "transfer-3",
+        Moved => Transfer4 "transfer-4", No(_) => Transfer5 "transfer-5", Later => Transfer6 "transfer-6",
+        Yes => Transfer7 "transfer-7", Denied => Transfer8 "transfer-8",
+    }
+    BundleRow {
+        Stale => Bundle1 "bundle-1", Fresh => Bundle2 "bundle-2", Repeated => Bundle3 "bundle-3",
+        Over => Bundle4 "bundle-4",
+    }
+    BundleEndRow {
+        End => BundleEnd1 "bundle-end-1", Second => BundleEnd2 "bundle-end-2", Acknowledge => BundleEnd3 "bundle-end-3",
+        Unknown => BundleEnd4 "bundle-end-4", Contradiction => BundleEnd5 "bundle-end-5",
+    }
 }
 
 /// How often a replica has used each row since it started. For statistics; not part of the replicated state.
@@ -461,90 +488,112 @@ mod tests {
     }
 
     rows! {
-        p1_committed_before: prepare(Known::Committed, HeldAttempt::Nothing) => PrepareRow::Committed, "P1";
-        p2_rejected_before: prepare(Known::Rejected(REASON), HeldAttempt::Nothing) => PrepareRow::Rejected(REASON), "P2";
-        p3_other_content: prepare(Known::Conflict, HeldAttempt::Nothing) => PrepareRow::Conflict, "P3";
-        p4_own_operation_under_way: prepare(Known::Open, HeldAttempt::Own) => PrepareRow::Busy, "P4";
-        p5_first_heard: prepare(Known::Open, HeldAttempt::Nothing) => PrepareRow::Fresh, "P5";
-        p6_prepared_before: prepare(Known::Open, YES) => PrepareRow::Repeat, "P6";
-        p7_still_waits: prepare(Known::Open, WAITS) => PrepareRow::Quiet, "P7";
-        p8_newer_attempt: prepare(Known::Open, HeldAttempt::Older { waiting: true }) => PrepareRow::Replace, "P8";
-        p10_newer_attempt_of_a_yes: prepare(Known::Open, OLDER) => PrepareRow::Unresolved, "P10";
-        p9_older_attempt: prepare(Known::Open, HeldAttempt::Newer) => PrepareRow::Stale, "P9";
-        b1_older_ballot: begin(false, Known::Open, Record::Nothing, false) => BeginRow::Stale, "B1";
-        b2_outcome: begin(true, Known::Committed, Record::Nothing, false) => BeginRow::Known, "B2";
-        b2_outcome_of_an_ended_record: begin(true, Known::Conflict, Record::Ended, false) => BeginRow::Known, "B2";
-        b3_second_copy: begin(true, Known::Open, Record::Live, false) => BeginRow::Repeated, "B3";
-        b4_other_attempt_live: begin(true, Known::Open, Record::LiveOther, false) => BeginRow::UnderWay, "B4";
-        b4_one_group_operation: begin(true, Known::Open, Record::Nothing, true) => BeginRow::UnderWay, "B4";
-        b4_one_group_operation_after_an_end: begin(true, Known::Open, Record::EndedOlder, true)
-            => BeginRow::UnderWay, "B4";
-        b5_ended: begin(true, Known::Open, Record::Ended, false) => BeginRow::Ended, "B5";
-        b5_a_newer_one_ended: begin(true, Known::Open, Record::EndedNewer, false) => BeginRow::Ended, "B5";
-        b6_fresh: begin(true, Known::Open, Record::Nothing, false) => BeginRow::Fresh, "B6";
-        b7_after_an_older_one_ended: begin(true, Known::Open, Record::EndedOlder, false) => BeginRow::Again, "B7";
-        d1_no_begin: decide(Record::Nothing, false, Verdict::Commit) => DecideRow::NoBegin, "D1";
-        d2_other_attempt_live: decide(Record::LiveOther, false, Verdict::Abort) => DecideRow::OtherAttempt, "D2";
-        d2_other_attempt_ended: decide(Record::EndedNewer, false, Verdict::Commit) => DecideRow::OtherAttempt, "D2";
-        d3_second: decide(Record::Ended, false, Verdict::Commit) => DecideRow::Second, "D3";
-        d4_not_prepared: decide(Record::Live, false, Verdict::Commit) => DecideRow::Unprepared, "D4";
-        d5_commit: decide(Record::Live, true, Verdict::Commit) => DecideRow::Commit, "D5";
-        d6_abort: decide(Record::Live, true, Verdict::Abort) => DecideRow::Abort, "D6";
-        d6_abort_unprepared: decide(Record::Live, false, Verdict::Abort) => DecideRow::Abort, "D6";
-        d7_reject: decide(Record::Live, false, Verdict::Reject(REASON.into())) => DecideRow::Reject(REASON), "D7";
-        r1_commit: resolve(Known::Open, YES, Verdict::Commit) => ResolveRow::Apply, "R1";
-        r2_abort: resolve(Known::Open, YES, Verdict::Abort) => ResolveRow::Release, "R2";
-        r2_reject: resolve(Known::Open, YES, Verdict::Reject(REASON.into())) => ResolveRow::Release, "R2";
-        r3_abort_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Abort) => ResolveRow::TakeOut, "R3";
-        r4_commit_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Commit) => ResolveRow::Premature, "R4";
-        r5_unknown_abort: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Abort) => ResolveRow::Acknowledge, "R5";
-        r5_late_abort: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Abort) => ResolveRow::Acknowledge, "R5";
-        r5_repeated_reject: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
-            => ResolveRow::Acknowledge, "R5";
-        r6_unknown_reject: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Reject(REASON.into())) => ResolveRow::Record, "R6";
-        r7_repeated_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Commit) => ResolveRow::Applied, "R7";
-        r8_unknown_commit: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Commit) => ResolveRow::Unknown, "R8";
-        r9_end_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Abort) => ResolveRow::Other, "R9";
-        r9_rejection_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
-            => ResolveRow::Other, "R9";
-        r9_abort_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Abort) => ResolveRow::Other, "R9";
-        r9_conflict_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
-            => ResolveRow::Other, "R9";
-        r10_rejection_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(REASON.into()))
-            => ResolveRow::ReleaseOlder, "R10";
-        r11_commit_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Commit)
-            => ResolveRow::OtherCommit, "R11";
-        r11_commit_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Commit)
-            => ResolveRow::OtherCommit, "R11";
-        r12_commit_of_a_rejection: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Commit)
-            => ResolveRow::Contradiction, "R12";
-        r12_rejection_of_a_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
-            => ResolveRow::Contradiction, "R12";
-        r12_own: resolve(Known::Open, HeldAttempt::Own, Verdict::Abort) => ResolveRow::Contradiction, "R12";
-        f1_settled: cancel(true, false, false) => CancelRow::Settled, "F1";
-        f2_live: cancel(false, true, false) => CancelRow::Decide, "F2";
-        f3_waiting: cancel(false, false, true) => CancelRow::TakeOut, "F3";
-        f4_unknown: cancel(false, false, false) => CancelRow::Record, "F4";
-        v1_committed: transfer(Known::Committed, false, unasked) => TransferRow::Known(Outcome::Committed), "V1";
-        v1_rejected: transfer(Known::Rejected(REASON), false, unasked)
-            => TransferRow::Known(Outcome::Rejected(REASON)), "V1";
-        v2_other_content: transfer(Known::Conflict, false, unasked) => TransferRow::Conflict, "V2";
-        v3_under_way: transfer(Known::Open, true, unasked) => TransferRow::Busy, "V3";
-        v3_known_and_held: transfer(Known::Committed, true, unasked) => TransferRow::Busy, "V3";
-        v4_account_elsewhere: transfer(Known::Open, false, || TransferRow::Moved) => TransferRow::Moved, "V4";
-        v5_no_room: transfer(Known::Open, false, || TransferRow::No(REASON)) => TransferRow::No(REASON), "V5";
-        v6_may_have_room_later: transfer(Known::Open, false, || TransferRow::Later) => TransferRow::Later, "V6";
-        v7_room: transfer(Known::Open, false, || TransferRow::Yes) => TransferRow::Yes, "V7";
-        k1_older_ballot: bundle(true, false, false) => BundleRow::Stale, "K1";
-        k2_first_copy: bundle(false, false, false) => BundleRow::Fresh, "K2";
-        k3_second_copy: bundle(false, true, false) => BundleRow::Repeated, "K3";
-        k3_second_copy_for_a_new_leader: bundle(true, true, false) => BundleRow::Repeated, "K3";
-        k4_ended: bundle(false, false, true) => BundleRow::Over, "K4";
-        e1_end: bundle_end(true, Some(true), || false) => BundleEndRow::End, "E1";
-        e2_second_end: bundle_end(true, None, || true) => BundleEndRow::Second, "E2";
-        e3_ended_before: bundle_end(false, None, || true) => BundleEndRow::Acknowledge, "E3";
-        e4_unknown: bundle_end(false, None, || false) => BundleEndRow::Unknown, "E4";
-        e5_other_votes: bundle_end(false, Some(false), || true) => BundleEndRow::Contradiction, "E5";
+        prepare_1_committed_before: prepare(Known::Committed, HeldAttempt::Nothing)
+            => PrepareRow::Committed, "prepare-1";
+        prepare_2_rejected_before: prepare(Known::Rejected(REASON), HeldAttempt::Nothing)
+            => PrepareRow::Rejected(REASON), "prepare-2";
+        prepare_3_other_content: prepare(Known::Conflict, HeldAttempt::Nothing) => PrepareRow::Conflict, "prepare-3";
+        prepare_4_own_operation_under_way: prepare(Known::Open, HeldAttempt::Own) => PrepareRow::Busy, "prepare-4";
+        prepare_5_first_heard: prepare(Known::Open, HeldAttempt::Nothing) => PrepareRow::Fresh, "prepare-5";
+        prepare_6_prepared_before: prepare(Known::Open, YES) => PrepareRow::Repeat, "prepare-6";
+        prepare_7_still_waits: prepare(Known::Open, WAITS) => PrepareRow::Quiet, "prepare-7";
+        prepare_8_newer_attempt: prepare(Known::Open, HeldAttempt::Older { waiting: true })
+            => PrepareRow::Replace, "prepare-8";
+        prepare_10_newer_attempt_of_a_yes: prepare(Known::Open, OLDER) => PrepareRow::Unresolved, "prepare-10";
+        prepare_9_older_attempt: prepare(Known::Open, HeldAttempt::Newer) => PrepareRow::Stale, "prepare-9";
+        begin_1_older_ballot: begin(false, Known::Open, Record::Nothing, false) => BeginRow::Stale, "begin-1";
+        begin_2_outcome: begin(true, Known::Committed, Record::Nothing, false) => BeginRow::Known, "begin-2";
+        begin_2_outcome_of_an_ended_record: begin(true, Known::Conflict, Record::Ended, false)
+            => BeginRow::Known, "begin-2";
+        begin_3_second_copy: begin(true, Known::Open, Record::Live, false) => BeginRow::Repeated, "begin-3";
+        begin_4_other_attempt_live: begin(true, Known::Open, Record::LiveOther, false) => BeginRow::UnderWay, "begin-4";
+        begin_4_one_group_operation: begin(true, Known::Open, Record::Nothing, true) => BeginRow::UnderWay, "begin-4";
+        begin_4_one_group_operation_after_an_end: begin(true, Known::Open, Record::EndedOlder, true)
+            => BeginRow::UnderWay, "begin-4";
+        begin_5_ended: begin(true, Known::Open, Record::Ended, false) => BeginRow::Ended, "begin-5";
+        begin_5_a_newer_one_ended: begin(true, Known::Open, Record::EndedNewer, false) => BeginRow::Ended, "begin-5";
+        begin_6_fresh: begin(true, Known::Open, Record::Nothing, false) => BeginRow::Fresh, "begin-6";
+        begin_7_after_an_older_one_ended: begin(true, Known::Open, Record::EndedOlder, false)
+            => BeginRow::Again, "begin-7";
+        decide_1_no_begin: decide(Record::Nothing, false, Verdict::Commit) => DecideRow::NoBegin, "decide-1";
+        decide_2_other_attempt_live: decide(Record::LiveOther, false, Verdict::Abort)
+            => DecideRow::OtherAttempt, "decide-2";
+        decide_2_other_attempt_ended: decide(Record::EndedNewer, false, Verdict::Commit)
+            => DecideRow::OtherAttempt, "decide-2";
+        decide_3_second: decide(Record::Ended, false, Verdict::Commit) => DecideRow::Second, "decide-3";
+        decide_4_not_prepared: decide(Record::Live, false, Verdict::Commit) => DecideRow::Unprepared, "decide-4";
+        decide_5_commit: decide(Record::Live, true, Verdict::Commit) => DecideRow::Commit, "decide-5";
+        decide_6_abort: decide(Record::Live, true, Verdict::Abort) => DecideRow::Abort, "decide-6";
+        decide_6_abort_unprepared: decide(Record::Live, false, Verdict::Abort) => DecideRow::Abort, "decide-6";
+        decide_7_reject: decide(Record::Live, false, Verdict::Reject(REASON.into()))
+            => DecideRow::Reject(REASON), "decide-7";
+        resolve_1_commit: resolve(Known::Open, YES, Verdict::Commit) => ResolveRow::Apply, "resolve-1";
+        resolve_2_abort: resolve(Known::Open, YES, Verdict::Abort) => ResolveRow::Release, "resolve-2";
+        resolve_2_reject: resolve(Known::Open, YES, Verdict::Reject(REASON.into())) => ResolveRow::Release, "resolve-2";
+        resolve_3_abort_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Abort) => ResolveRow::TakeOut, "resolve-3";
+        resolve_4_commit_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Commit)
+            => ResolveRow::Premature, "resolve-4";
+        resolve_5_unknown_abort: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Abort)
+            => ResolveRow::Acknowledge, "resolve-5";
+        resolve_5_late_abort: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Abort)
+            => ResolveRow::Acknowledge, "resolve-5";
+        resolve_5_repeated_reject: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+            => ResolveRow::Acknowledge, "resolve-5";
+        resolve_6_unknown_reject: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+            => ResolveRow::Record, "resolve-6";
+        resolve_7_repeated_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Commit)
+            => ResolveRow::Applied, "resolve-7";
+        resolve_8_unknown_commit: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Commit)
+            => ResolveRow::Unknown, "resolve-8";
+        resolve_9_end_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Abort)
+            => ResolveRow::Other, "resolve-9";
+        resolve_9_rejection_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
+            => ResolveRow::Other, "resolve-9";
+        resolve_9_abort_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Abort)
+            => ResolveRow::Other, "resolve-9";
+        resolve_9_conflict_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
+            => ResolveRow::Other, "resolve-9";
+        resolve_10_rejection_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(REASON.into()))
+            => ResolveRow::ReleaseOlder, "resolve-10";
+        resolve_11_commit_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Commit)
+            => ResolveRow::OtherCommit, "resolve-11";
+        resolve_11_commit_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Commit)
+            => ResolveRow::OtherCommit, "resolve-11";
+        resolve_12_commit_of_a_rejection: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Commit)
+            => ResolveRow::Contradiction, "resolve-12";
+        resolve_12_rejection_of_a_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+            => ResolveRow::Contradiction, "resolve-12";
+        resolve_12_own: resolve(Known::Open, HeldAttempt::Own, Verdict::Abort)
+            => ResolveRow::Contradiction, "resolve-12";
+        cancel_1_settled: cancel(true, false, false) => CancelRow::Settled, "cancel-1";
+        cancel_2_live: cancel(false, true, false) => CancelRow::Decide, "cancel-2";
+        cancel_3_waiting: cancel(false, false, true) => CancelRow::TakeOut, "cancel-3";
+        cancel_4_unknown: cancel(false, false, false) => CancelRow::Record, "cancel-4";
+        transfer_1_committed: transfer(Known::Committed, false, unasked)
+            => TransferRow::Known(Outcome::Committed), "transfer-1";
+        transfer_1_rejected: transfer(Known::Rejected(REASON), false, unasked)
+            => TransferRow::Known(Outcome::Rejected(REASON)), "transfer-1";
+        transfer_2_other_content: transfer(Known::Conflict, false, unasked) => TransferRow::Conflict, "transfer-2";
+        transfer_3_under_way: transfer(Known::Open, true, unasked) => TransferRow::Busy, "transfer-3";
+        transfer_3_known_and_held: transfer(Known::Committed, true, unasked) => TransferRow::Busy, "transfer-3";
+        transfer_4_account_elsewhere: transfer(Known::Open, false, || TransferRow::Moved)
+            => TransferRow::Moved, "transfer-4";
+        transfer_5_no_room: transfer(Known::Open, false, || TransferRow::No(REASON))
+            => TransferRow::No(REASON), "transfer-5";
+        transfer_6_may_have_room_later: transfer(Known::Open, false, || TransferRow::Later)
+            => TransferRow::Later, "transfer-6";
+        transfer_7_room: transfer(Known::Open, false, || TransferRow::Yes) => TransferRow::Yes, "transfer-7";
+        bundle_1_older_ballot: bundle(true, false, false) => BundleRow::Stale, "bundle-1";
+        bundle_2_first_copy: bundle(false, false, false) => BundleRow::Fresh, "bundle-2";
+        bundle_3_second_copy: bundle(false, true, false) => BundleRow::Repeated, "bundle-3";
+        bundle_3_second_copy_for_a_new_leader: bundle(true, true, false) => BundleRow::Repeated, "bundle-3";
+        bundle_4_ended: bundle(false, false, true) => BundleRow::Over, "bundle-4";
+        bundle_end_1_end: bundle_end(true, Some(true), || false) => BundleEndRow::End, "bundle-end-1";
+        bundle_end_2_second_end: bundle_end(true, None, || true) => BundleEndRow::Second, "bundle-end-2";
+        bundle_end_3_ended_before: bundle_end(false, None, || true) => BundleEndRow::Acknowledge, "bundle-end-3";
+        bundle_end_4_unknown: bundle_end(false, None, || false) => BundleEndRow::Unknown, "bundle-end-4";
+        bundle_end_5_other_votes: bundle_end(false, Some(false), || true)
+            => BundleEndRow::Contradiction, "bundle-end-5";
     }
 
     #[test]
