@@ -54,7 +54,8 @@
 //!   induction, because a log is accepted under *a* only after a synchronisation that contained it whole.
 //!
 //! There are no gaps to fill, no entry of an old ballot can surface behind a newer one, and the highest contiguous
-//! position cannot mix ballots. This rules out hazards S19, S20, S21 and S35 of the obvious designs by construction.
+//! position cannot mix ballots. So neither an old ballot nor a lagging candidate can change what is chosen
+//! (hazards S19, S20, S21, S35).
 //! The argument depends on two more rules:
 //!
 //! - **Persist before sending.** A promise or an acceptance leaves a replica only when it is on disk. The type

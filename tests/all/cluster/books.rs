@@ -216,7 +216,7 @@ fn ledgers_and_accounts(desk @ Desk { rig, books }: &Desk<'_>) {
     assert!(!close(false).unwrap().is_closed());
 }
 
-/// Hazards H4 to H7, and H24.
+/// Reused, raced, rejected and cancelled names (hazards H4 to H7, and H24).
 fn a_name_has_one_outcome(desk @ Desk { rig, books }: &Desk<'_>) {
     desk.open("alice bob fees");
     assert!(!desk.pay("order", &pay("alice bob 20.00, bob fees 0.20")).unwrap().replayed);
@@ -272,7 +272,7 @@ fn a_name_has_one_outcome(desk @ Desk { rig, books }: &Desk<'_>) {
     assert_eq!(desk.race([0, 1].map(|_| ("twice".to_owned(), pay("bank fees 0.05")))), ["0.05", "0.05"]);
 }
 
-/// Hazards H10 and H22.
+/// A repeated sweep is a replay, and only an account with a balance rule can be swept (hazards H10 and H22).
 fn sweeps(desk: &Desk<'_>) {
     desk.open("seller till");
     desk.expect("reserve", &hold("seller till 30.00", 600), "30.00");
@@ -286,7 +286,7 @@ fn sweeps(desk: &Desk<'_>) {
     desk.expect("unknown", &pay("sellr till all"), "no_such_account /transfers/0 sellr");
 }
 
-/// Hazards H11 and H23.
+/// A capture covers all legs of a hold, and only posted transfers can be reversed (hazards H11 and H23).
 fn holds(desk @ Desk { rig, books }: &Desk<'_>) {
     desk.open("guest hotel tax");
     desk.expect("brief", &hold("guest hotel 1.00", 1), "1.00");
@@ -316,7 +316,7 @@ fn holds(desk @ Desk { rig, books }: &Desk<'_>) {
     assert_eq!(desk.available("guest hotel tax"), "75.00 25.00 0.00");
 }
 
-/// Hazards H8, H9 and H26.
+/// Racing or repeated refunds never exceed their payment (hazards H8, H9 and H26).
 fn reversals(desk @ Desk { rig, books }: &Desk<'_>) {
     desk.open("buyer escrow vendor");
     desk.expect("through", &pay("buyer escrow 10.00, escrow vendor 10.00"), "10.00 10.00");
@@ -362,7 +362,7 @@ fn forgeries(desk @ Desk { rig, books }: &Desk<'_>) {
     assert_eq!(told(&rig.block_on(books.get(&parse("forged"), None)).map(|it| it.receipt)), "0.01");
 }
 
-/// Hazard H29, and records of other ledgers.
+/// A user who is limited to some ledgers is denied missing accounts (hazard H29), and records of other ledgers.
 fn rights(Desk { rig, .. }: &Desk<'_>) {
     let [shop, yen] = ["shop", "yen"].map(|user| Desk { rig, books: Books::new(rig.client_as(user)) });
     shop.expect("order", &pay("alice bob 20.00, bob fees 0.20"), "20.00 0.20");

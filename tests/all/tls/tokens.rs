@@ -37,7 +37,7 @@ fn bearer(token: &str) -> String {
 
 #[test]
 fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
-    // Hazard H13.
+    // The HTTP API must not act with the rights of its node's certificate (hazard H13).
     let rig = Rig::with_http("tokens", &configuration(1, &[&[1], &[1]]));
     let [shop, reports] = rig.tokens(["shop --role poster --ledgers 1", "reports --role reader"]);
     let connect = |identity: &str, token: &str| {
@@ -67,7 +67,7 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
 
 #[test]
 fn slow_headers_lose_their_connection_and_delay_no_other_request() {
-    // Hazard H18.
+    // Slow headers must not hold all connections (hazard H18).
     let rig = Rig::with_http("slow-headers", &configuration(1, &[&[1], &[1]]));
     let connect = || TcpStream::connect(rig.http(NodeId(1)).trim_start_matches("http://")).unwrap();
     let mut slow: Vec<TcpStream> = (0..100).map(|_| connect()).collect();

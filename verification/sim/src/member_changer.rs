@@ -112,7 +112,8 @@ impl MemberChanger {
         nodes.retain(|node| view.members.voter(*node).is_none());
         shuffle(&mut self.rng, &mut nodes);
         if self.rng.chance(40) {
-            nodes.sort_by_key(|node| !view.founders.contains(node)); // Hazard G35.
+            // A founder that returns must neither vote as its old replica nor found the group again (hazard G35).
+            nodes.sort_by_key(|node| !view.founders.contains(node));
         }
         if self.rng.chance(85) {
             nodes.sort_by_key(|node| view.troubled.contains(node));

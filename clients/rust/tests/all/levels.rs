@@ -86,7 +86,7 @@ async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
     assert_eq!((found.replies, found.slots[&GroupId(1)]), (vec![number(7)], Slot(50)));
 }
 
-/// Hazard S18.
+/// Otherwise a session could miss its own transfer in another group (hazard S18).
 #[tokio::test]
 async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
     let fake = Fake::start(&[&[1], &[2]], &[], |question| match &question.request.call {
@@ -143,7 +143,7 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
     assert_eq!(session.query(&two, Level::Any, None).await.unwrap().age, None, "unknown");
 }
 
-/// Hazard A2.
+/// Level `all` must define which replicas count, and what happens at the deadline (hazard A2).
 #[tokio::test]
 async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
     let start = async |bad: Option<u16>, down: Option<u16>| {

@@ -53,7 +53,7 @@ fn found(query: &QueryCall, version: u64) -> Reply {
     Reply::Answer(Response::Queried(QueryDone { slot: Slot(version), found }))
 }
 
-/// Hazard A9.
+/// All attempts of a transaction must agree on the group that coordinates it (hazard A9).
 #[tokio::test]
 async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     let seen: Seen = Arc::default();

@@ -287,5 +287,5 @@ fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, left: Term) {
         Bug::RaisedToFreeze => super::planted::newest_posting(state),
         else at.timestamp
     );
-    state.clock.raise(timestamp); // Rule C5.
+    state.clock.raise(timestamp); // Changes after the arrival must sort after the move (rule C5).
 }

@@ -360,7 +360,8 @@ impl LedgerState {
         by: UserNumber,
         outputs: &mut Vec<Output>,
     ) {
-        let at = self.clock.fresh().latest(voted); // Rule C3.
+        // A decision must not sort before any of its votes (rule C3).
+        let at = self.clock.fresh().latest(voted);
         let swapped = swapped_of(&replies);
         let record = self.commits.record(txn).expect("only a live record can be decided");
         let action = record.action.clone();

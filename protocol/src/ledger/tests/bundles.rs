@@ -180,7 +180,7 @@ fn what_is_held_under_an_id_that_commits_is_let_go() {
     assert_eq!(g2.balance(11), 14);
 }
 
-/// Hazard L14.
+/// That attempt may have committed at its home, and releasing it would lose the credit.
 #[test]
 fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
     let (mut g1, mut g2) = (World::new(G1), World::new(G2));

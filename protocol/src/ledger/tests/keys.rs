@@ -270,7 +270,7 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
     }
 }
 
-/// Hazard A10.
+/// A retry must get the results of the first request (hazard A10).
 #[test]
 fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
     let mut world = World::new(G1);

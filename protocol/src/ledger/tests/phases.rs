@@ -543,7 +543,7 @@ fn hazard_s4_an_account_is_not_closed_under_what_is_in_doubt() {
     assert_eq!(g1.ledger.view().outcome(TxnId { id: TransferId(5), first: AccountId(1) }), Some(Outcome::Committed));
 }
 
-/// Hazard S4.
+/// Otherwise a prepared transfer could not be applied when it commits (hazard S4).
 #[test]
 fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
     let (mut g1, mut g2) = pair();

@@ -165,7 +165,7 @@ fn the_queue_is_first_in_first_out() {
     assert_eq!(late(&outputs), [(2, 0, COMMITTED), (3, 0, rejected(Reason::ExceedsCredits)), (4, 0, COMMITTED)]);
 }
 
-/// Hazard L10.
+/// A request that has waited too long must not block its id (hazard L10).
 #[test]
 fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
     let mut world = World::new(G1);
@@ -263,7 +263,7 @@ fn a_read_that_waits_too_long_expires() {
     assert_eq!(world.run([]), [Output::ReadExpired(AccountId(1))]);
 }
 
-/// Hazard L10.
+/// A request that has found a full queue must not block its id (hazard L10).
 #[test]
 fn a_full_queue_says_retry_and_records_nothing() {
     let mut world = World::with(G1, Limits { waiting: 2, ..Limits::default() });

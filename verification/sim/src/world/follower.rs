@@ -356,7 +356,7 @@ fn on_window(world: &mut World<'_>, rng: &mut Rng, life: &mut Life, window: Wind
     world.history.windows.push(WindowRecord { filter: life.filter.clone(), window });
 }
 
-/// Hazard B26.
+/// Whether a tenant may get this row. The stream must not show other tenants' names (hazard B26).
 fn may_see(rights: &Rights, row: &Change) -> bool {
     let is_own = |ledger| rights.ledger == Some(ledger);
     row.by.is_none()

@@ -64,7 +64,7 @@ impl Truth<'_> {
         Ok(())
     }
 
-    /// Hazards B11 and B24.
+    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key (hazards B11 and B24).
     fn has_keys(&mut self, books: &Books, cut: Timestamp) -> Verdict {
         let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));
         self.rest = rest;
