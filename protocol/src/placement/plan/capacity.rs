@@ -14,7 +14,7 @@ pub const COST_OF_SINGLES: f64 = 2.8;
 const COST_OF_NAMED: f64 = 4.1;
 
 /// The kinds of payments, single transfers first. The costs are the column "cost across" of `drachma-bench scale`; see
-/// docs/reference/performance-of-several-groups.md.
+/// docs/reference/performance.md#several-groups.
 pub const KINDS: [Kind; 6] = [
     Kind { name: "single transfers", cost: COST_OF_SINGLES, has_hashed_home: false },
     Kind { name: "large batches", cost: 3.6, has_hashed_home: false },
