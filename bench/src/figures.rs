@@ -1,5 +1,5 @@
-//! The rows of [performance.md](../../docs/reference/performance.md): workloads, options and targets. Run them to get
-//! the figures of your machine.
+//! `drachma-bench figures`: throughput and latency of many kinds of raw transfers. `docs/reference/performance.md` shows
+//! some of its rows.
 //!
 //! Each measurement is a separate run of this program with the options that the row shows. The rows take turns, round by
 //! round, so that a temporary load on the machine affects all of them.
@@ -40,7 +40,6 @@ struct Row {
     name: &'static str,
     what: &'static str,
     options: &'static str,
-    aim: &'static str,
 }
 
 impl Row {
@@ -51,128 +50,91 @@ impl Row {
     }
 }
 
-const fn row(name: &'static str, what: &'static str, options: &'static str, aim: &'static str) -> Row {
-    Row { name, what, options, aim }
+const fn row(name: &'static str, what: &'static str, options: &'static str) -> Row {
+    Row { name, what, options }
 }
 
 const ROWS: [Row; 32] = [
-    row("batches", "batches of 8,189, one client", "--batch 8189 --clients 1", "500,000/s"),
-    row("batches-4", "the same, four in flight", "--batch 8189 --clients 1 --in-flight 4", "700,000/s"),
+    row("batches", "batches of 8,189, one client", "--batch 8189 --clients 1"),
+    row("batches-4", "the same, four in flight", "--batch 8189 --clients 1 --in-flight 4"),
     row(
         "large",
         "the same, 1,000,000 accounts, 20,000,000 ids stored",
         "--batch 8189 --clients 1 --in-flight 4 --accounts 1000000 --preload 20000000",
-        "450,000/s",
     ),
-    row("singles", "single transfers, 1,000 clients", "--batch 1 --clients 1000 --connections 16", "300,000/s, 4 ms"),
-    row(
-        "singles-1000",
-        "single transfers, 1,000 connections",
-        "--batch 1 --clients 1000 --connections 1000",
-        "40,000/s",
-    ),
-    row("singles-128", "single transfers, 128 connections", "--batch 1 --clients 128 --connections 128", "45,000/s"),
-    row("single", "one client", "--batch 1 --clients 1", ""),
-    row("reads", "reads, 1,000 clients", "--batch 1 --clients 1000 --connections 16 --reads 100", "800,000/s"),
-    row("reads-128", "reads, 128 connections", "--batch 1 --clients 128 --connections 128 --reads 100", "80,000/s"),
-    row(
-        "hot",
-        "half from one account",
-        "--batch 1 --clients 1000 --connections 16 --hot 1 --hot-share 50",
-        "same rate",
-    ),
+    row("singles", "single transfers, 1,000 clients", "--batch 1 --clients 1000 --connections 16"),
+    row("singles-1000", "single transfers, 1,000 connections", "--batch 1 --clients 1000 --connections 1000"),
+    row("singles-128", "single transfers, 128 connections", "--batch 1 --clients 128 --connections 128"),
+    row("single", "one client", "--batch 1 --clients 1"),
+    row("reads", "reads, 1,000 clients", "--batch 1 --clients 1000 --connections 16 --reads 100"),
+    row("reads-128", "reads, 128 connections", "--batch 1 --clients 128 --connections 128 --reads 100"),
+    row("hot", "half from one account", "--batch 1 --clients 1000 --connections 16 --hot 1 --hot-share 50"),
     row(
         "hot-reads",
         "the same, 1 % reads",
         "--batch 1 --clients 1000 --connections 16 --hot 1 --hot-share 50 --reads 1",
-        "",
     ),
-    row(
-        "hot-all",
-        "nearly all from one account",
-        "--batch 1 --clients 1000 --connections 16 --hot 1 --hot-share 99",
-        "same rate",
-    ),
+    row("hot-all", "nearly all from one account", "--batch 1 --clients 1000 --connections 16 --hot 1 --hot-share 99"),
     row(
         "local",
         "two groups, all transfers within one",
         "--groups 2 --batch 1 --clients 1000 --connections 16 --across 0",
-        "",
     ),
     row(
         "across",
         "two groups, all transfers across",
         "--groups 2 --batch 1 --clients 1000 --connections 16 --across 100",
-        "",
     ),
-    row("half", "two groups, half across", "--groups 2 --batch 1 --clients 1000 --connections 16 --across 50", ""),
+    row("half", "two groups, half across", "--groups 2 --batch 1 --clients 1000 --connections 16 --across 50"),
     row(
         "half-hot",
         "the same, half from one account",
         "--groups 2 --batch 1 --clients 1000 --connections 16 --across 50 --hot 1 --hot-share 50",
-        "",
     ),
-    row("single-local", "two groups, one client, within a group", "--groups 2 --batch 1 --clients 1 --across 0", ""),
-    row("single-across", "two groups, one client, across", "--groups 2 --batch 1 --clients 1 --across 100", ""),
+    row("single-local", "two groups, one client, within a group", "--groups 2 --batch 1 --clients 1 --across 0"),
+    row("single-across", "two groups, one client, across", "--groups 2 --batch 1 --clients 1 --across 100"),
     row(
         "batches-local",
         "two groups of one replica, batches within a group",
         "--groups 2 --replicas 1 --batch 8189 --clients 2 --in-flight 2 --accounts 100000 --across 0",
-        "",
     ),
     row(
         "batches-across",
         "the same, across",
         "--groups 2 --replicas 1 --batch 8189 --clients 2 --in-flight 2 --accounts 100000 --across 100",
-        "",
     ),
     row(
         "loaded-local",
         "two groups of one replica, 4,000 clients, within a group",
         "--groups 2 --replicas 1 --batch 1 --clients 4000 --connections 2 --accounts 100000 --across 0",
-        "",
     ),
     row(
         "loaded-across",
         "the same, across",
         "--groups 2 --replicas 1 --batch 1 --clients 4000 --connections 2 --accounts 100000 --across 100",
-        "",
     ),
     row(
         "holds-local",
         "two groups of one replica, one hold a transaction, within a group",
         "--groups 2 --replicas 1 --batch 1 --clients 4000 --connections 2 --accounts 100000 --pending 100 --across 0",
-        "",
     ),
     row(
         "holds-across",
         "the same, across",
         "--groups 2 --replicas 1 --batch 1 --clients 4000 --connections 2 --accounts 100000 --pending 100 --across 100",
-        "",
     ),
     row(
         "alone-local",
         "two groups of one replica, one client, within a group",
         "--groups 2 --replicas 1 --batch 1 --clients 1 --across 0",
-        "",
     ),
-    row("alone-across", "the same, across", "--groups 2 --replicas 1 --batch 1 --clients 1 --across 100", ""),
-    row("three", "three groups", "--groups 3 --batch 1 --clients 3000 --connections 16 --across 0", ""),
-    row(
-        "keys",
-        "three keys a transaction, and three reads",
-        "cycle --clients 1000 --connections 16 --records 100000",
-        "",
-    ),
-    row("keys-across", "the same, two groups", "cycle --groups 2 --clients 1000 --connections 16 --records 100000", ""),
-    row("batches-tls", "batches of 8,189, one client, with TLS", "--batch 8189 --clients 1 --tls", ""),
-    row(
-        "singles-tls",
-        "single transfers, 1,000 clients, with TLS",
-        "--batch 1 --clients 1000 --connections 16 --tls",
-        "",
-    ),
-    row("single-tls", "one client, with TLS", "--batch 1 --clients 1 --tls", ""),
+    row("alone-across", "the same, across", "--groups 2 --replicas 1 --batch 1 --clients 1 --across 100"),
+    row("three", "three groups", "--groups 3 --batch 1 --clients 3000 --connections 16 --across 0"),
+    row("keys", "three keys a transaction, and three reads", "cycle --clients 1000 --connections 16 --records 100000"),
+    row("keys-across", "the same, two groups", "cycle --groups 2 --clients 1000 --connections 16 --records 100000"),
+    row("batches-tls", "batches of 8,189, one client, with TLS", "--batch 8189 --clients 1 --tls"),
+    row("singles-tls", "single transfers, 1,000 clients, with TLS", "--batch 1 --clients 1000 --connections 16 --tls"),
+    row("single-tls", "one client, with TLS", "--batch 1 --clients 1 --tls"),
 ];
 
 /// A reported result of a run.
@@ -220,7 +182,6 @@ struct Ratio {
     figure: Figure,
     of: &'static str,
     to: Option<&'static str>,
-    aim: &'static str,
 }
 
 const RATIOS: [Ratio; 22] = [
@@ -229,148 +190,117 @@ const RATIOS: [Ratio; 22] = [
         figure: Figure::Rate,
         of: "hot",
         to: Some("singles"),
-        aim: "1",
     },
     Ratio {
         what: "rate, the same with 1 % reads, relative to none",
         figure: Figure::Rate,
         of: "hot-reads",
         to: Some("hot"),
-        aim: "0.7",
     },
-    Ratio { what: "p99 of these reads, ms", figure: Figure::ReadP99, of: "hot-reads", to: None, aim: "50" },
+    Ratio { what: "p99 of these reads, ms", figure: Figure::ReadP99, of: "hot-reads", to: None },
     Ratio {
         what: "rate, half across, half from one account, relative to uniform accounts",
         figure: Figure::Rate,
         of: "half-hot",
         to: Some("half"),
-        aim: "0.8",
     },
     Ratio {
         what: "rate, across groups, relative to within one",
         figure: Figure::Rate,
         of: "across",
         to: Some("local"),
-        aim: "0.45",
     },
-    Ratio {
-        what: "CPU, across groups, relative to within one",
-        figure: Figure::Cpu,
-        of: "across",
-        to: Some("local"),
-        aim: "2",
-    },
+    Ratio { what: "CPU, across groups, relative to within one", figure: Figure::Cpu, of: "across", to: Some("local") },
     Ratio {
         what: "rate in batches, across groups, relative to within one",
         figure: Figure::Rate,
         of: "batches-across",
         to: Some("batches-local"),
-        aim: "0.45",
     },
     Ratio {
         what: "CPU in batches, across groups, relative to within one",
         figure: Figure::Cpu,
         of: "batches-across",
         to: Some("batches-local"),
-        aim: "2",
     },
     Ratio {
         what: "nodes' CPU in batches, across groups, relative to within one",
         figure: Figure::NodesCpu,
         of: "batches-across",
         to: Some("batches-local"),
-        aim: "2.5",
     },
     Ratio {
         what: "nodes' CPU for single transfers, across groups, relative to within one",
         figure: Figure::NodesCpu,
         of: "loaded-across",
         to: Some("loaded-local"),
-        aim: "",
     },
     Ratio {
         what: "nodes' CPU for holds, across groups, relative to within one",
         figure: Figure::NodesCpu,
         of: "holds-across",
         to: Some("holds-local"),
-        aim: "2.5",
     },
     Ratio {
         what: "p50 of one client with one replica a group, across groups, relative to within one",
         figure: Figure::P50,
         of: "alone-across",
         to: Some("alone-local"),
-        aim: "1.4",
     },
     Ratio {
         what: "p50 of one client, across groups, relative to within one",
         figure: Figure::P50,
         of: "single-across",
         to: Some("single-local"),
-        aim: "2.5",
     },
     Ratio {
         what: "CPU of one client, across groups, relative to within one",
         figure: Figure::Cpu,
         of: "single-across",
         to: Some("single-local"),
-        aim: "3.2",
     },
-    Ratio {
-        what: "CPU, three groups, relative to one",
-        figure: Figure::Cpu,
-        of: "three",
-        to: Some("singles"),
-        aim: "1.3",
-    },
+    Ratio { what: "CPU, three groups, relative to one", figure: Figure::Cpu, of: "three", to: Some("singles") },
     Ratio {
         what: "CPU over keys, two groups, relative to one",
         figure: Figure::Cpu,
         of: "keys-across",
         to: Some("keys"),
-        aim: "",
     },
     Ratio {
         what: "CPU, a single transfer, relative to one in a batch",
         figure: Figure::Cpu,
         of: "singles",
         to: Some("batches"),
-        aim: "3",
     },
     Ratio {
         what: "rate in batches, with TLS, relative to plain",
         figure: Figure::Rate,
         of: "batches-tls",
         to: Some("batches"),
-        aim: "0.95",
     },
     Ratio {
         what: "CPU in batches, with TLS, relative to plain",
         figure: Figure::Cpu,
         of: "batches-tls",
         to: Some("batches"),
-        aim: "1.05",
     },
     Ratio {
         what: "rate of single transfers, with TLS, relative to plain",
         figure: Figure::Rate,
         of: "singles-tls",
         to: Some("singles"),
-        aim: "0.95",
     },
     Ratio {
         what: "CPU of single transfers, with TLS, relative to plain",
         figure: Figure::Cpu,
         of: "singles-tls",
         to: Some("singles"),
-        aim: "1.05",
     },
     Ratio {
         what: "p50 of one client, with TLS, relative to plain",
         figure: Figure::P50,
         of: "single-tls",
         to: Some("single"),
-        aim: "1.05",
     },
 ];
 
@@ -445,14 +375,12 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Row>, String> {
 }
 
 fn tables(rows: &[&Row], results: &Results) -> String {
-    let mut text =
-        "| | options | operations/s | p50, ms | p99, ms | CPU, us | target |\n|---|---|---|---|---|---|---|\n"
-            .to_owned();
+    let mut text = "| | options | operations/s | p50, ms | p99, ms | CPU, us |\n|---|---|---|---|---|---|\n".to_owned();
     for row in rows {
         let runs = &results[row.name];
         let figures = [Figure::Rate, Figure::P50, Figure::P99, Figure::Cpu];
         let told = figures.map(|figure| spread(runs.iter().filter_map(|run| figure.of(run)).collect()));
-        text += &format!("| {} | `{}` | {} | {} |\n", row.what, row.options, told.join(" | "), row.aim);
+        text += &format!("| {} | `{}` | {} |\n", row.what, row.options, told.join(" | "));
     }
     let mut ratios = String::new();
     for ratio in &RATIOS {
@@ -463,11 +391,11 @@ fn tables(rows: &[&Row], results: &Results) -> String {
         };
         let values: Vec<f64> = of.iter().enumerate().filter_map(one).collect();
         if !values.is_empty() {
-            ratios += &format!("| {} | {} | {} |\n", ratio.what, spread(values), ratio.aim);
+            ratios += &format!("| {} | {} |\n", ratio.what, spread(values));
         }
     }
     if !ratios.is_empty() {
-        text += &format!("\n| | measured | target |\n|---|---|---|\n{ratios}");
+        text += &format!("\n| | measured |\n|---|---|\n{ratios}");
     }
     text
 }
@@ -522,7 +450,7 @@ mod tests {
         let rows = chosen(&["singles".to_owned(), "hot".to_owned()]).expect("they exist");
         let text = tables(&rows, &results);
         assert!(text.contains("| **161,000** (100,000 to 200,000) | **5.21** (5.21 to 5.21) | **9.00**"), "{text}");
-        assert!(text.contains("uniform accounts | **1.00** (0.50 to 1.00) | 1 |"), "{text}");
+        assert!(text.contains("uniform accounts | **1.00** (0.50 to 1.00) |\n"), "{text}");
         let other = BTreeMap::from([("singles", results["hot"].clone())]);
         let text = comparison(&rows[..1], &results, &other);
         assert!(text.contains("| singles | **1.00** (1.00 to 2.00) | **1.00** (1.00 to 1.00) |"), "{text}");

@@ -24,7 +24,7 @@ pub(crate) enum Command {
     Run(Box<Options>),
     /// Compare results on a web page
     Page(PageOptions),
-    /// Repeat the measurements of docs/reference/performance.md, and print its tables
+    /// Measure throughput and latency of many kinds of raw transfers, and print them as tables
     Figures(crate::figures::FiguresOptions),
     /// Cap each node at a share of a core, and measure capacity against groups
     Scale(crate::scale::ScaleOptions),
