@@ -10,12 +10,12 @@ use drachma_admin::Admin;
 use drachma_backup::{Backup, moment};
 use drachma_formats::date;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_protocol::ledger::Restore;
+use drachma_protocol::ledger::{Copies, Obstacle, ShardMessage, Restore};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
 use drachma_protocol::model::{Change, TxnName};
-use drachma_protocol::stream::{Books, ChangeCursor, Copies, Obstacle, ShardMessage};
+use drachma_protocol::stream::{Books, ChangeCursor};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
 

@@ -169,6 +169,10 @@ fn crates_depend_only_on_what_is_below_them() {
         let package = format!("drachma-{}", library.file_name().unwrap().display());
         assert!(!uses(&package, "drachma"), "{package} depends on the root crate");
     }
+    // An application compiles no engine, and an edit of the engine rebuilds none of these.
+    for package in ["client", "framing", "tls", "formats", "workload", "trace", "backup"] {
+        assert!(!uses(&format!("drachma-{package}"), "drachma-protocol"), "{package} depends on the engine");
+    }
     for (package, forbidden) in [
         ("drachma-actors", &["drachma-client"][..]),
         // They need no async runtime.

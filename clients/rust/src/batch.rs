@@ -12,11 +12,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_protocol::message::client::{Call, Response, TransactionDone, TransfersDone, Why};
-use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
-use drachma_protocol::wire::frame::LIMIT_CLIENT;
+use drachma_types::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_types::message::client::{Call, Response, TransactionDone, TransfersDone, Why};
+use drachma_types::message::command::{ClientCommand, CommandKind};
+use drachma_types::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
+use drachma_types::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
 use crate::batcher::{Batchable, Batcher, Lane, together};

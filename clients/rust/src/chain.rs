@@ -4,7 +4,7 @@
 //! whole or not at all. A chain is sent as one transaction, whatever groups it involves. Members outside chains are
 //! sent separately, plain transfers together as a batch.
 
-use drachma_protocol::model::{OPERATIONS_LIMIT, Operation, Outcome, Reason, Transaction, Transfer};
+use drachma_types::model::{OPERATIONS_LIMIT, Operation, Outcome, Reason, Transaction, Transfer};
 use tokio::time::Instant;
 
 use crate::batch::join_all;
@@ -145,7 +145,7 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{AccountId, TransferId};
+    use drachma_types::ids::{AccountId, TransferId};
 
     use super::*;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_protocol::ids::GroupId;
-use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, ShardKeys, StreamOrigin};
-use drachma_protocol::message::client::{Call, Response, Why};
-use drachma_protocol::model::ChangeFilter;
-use drachma_protocol::stream::{ChangeCursor, CursorError, Opening, Question, Reader, Step, StreamError, Window};
-use drachma_protocol::time::Timestamp;
-use drachma_protocol::wire::codec::Nothing;
+use drachma_types::ids::GroupId;
+use drachma_types::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, ShardKeys, StreamOrigin};
+use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::model::ChangeFilter;
+use drachma_types::stream::{ChangeCursor, CursorError, Opening, Question, Reader, Step, StreamError, Window};
+use drachma_types::time::Timestamp;
+use drachma_types::wire::codec::Nothing;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::backoff::{Backoff, random};

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::message::client::{Call, Response, Why};
-use drachma_protocol::message::cut::{
+use drachma_types::ids::{AccountId, GroupId};
+use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::message::cut::{
     Check, CheckQuestion, CompleteQuestion, CutAnswer, CutCall, CutQuestion, SumsQuestion, TrialBalance, cut_after,
 };
-use drachma_protocol::model::Cursor;
-use drachma_protocol::time::{Date, Moment, Timestamp};
-use drachma_protocol::wire::codec::Nothing;
+use drachma_types::model::Cursor;
+use drachma_types::time::{Date, Moment, Timestamp};
+use drachma_types::wire::codec::Nothing;
 use tokio::time::Instant;
 
 use crate::all_groups::learn_all;

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use drachma_framing::{ReadError, greet};
-use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::Hello;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
+use drachma_types::ids::NodeId;
+use drachma_types::message::hello::Hello;
+use drachma_types::wire::frame::{self, Kind, LIMIT_PEER};
 use drachma_tls::{Credentials, Purpose};
 use futures_util::StreamExt;
 use tokio::io::{AsyncWriteExt, BufReader, Join, join};
@@ -185,8 +185,8 @@ fn of_handshake(error: ReadError) -> ConnectionError {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::ClusterId;
-    use drachma_protocol::message::hello::Welcome;
+    use drachma_types::ids::ClusterId;
+    use drachma_types::message::hello::Welcome;
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;

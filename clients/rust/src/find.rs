@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
-use drachma_protocol::model::{LIST_LIMIT, List, ListOf, ListedRows, Outcome, Recorded};
+use drachma_types::ids::{AccountId, GroupId, TransferId, TxnId};
+use drachma_types::model::{LIST_LIMIT, List, ListOf, ListedRows, Outcome, Recorded};
 use tokio::time::Instant;
 
 use crate::all_groups::between_moves;
@@ -190,8 +190,8 @@ fn merged(found: Vec<Recorded>) -> Vec<Recorded> {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::{PendingState, Transfer};
-    use drachma_protocol::time::Date;
+    use drachma_types::model::{PendingState, Transfer};
+    use drachma_types::time::Date;
 
     use super::*;
 

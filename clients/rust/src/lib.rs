@@ -131,9 +131,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
-use drachma_protocol::message::hello::Hello;
-use drachma_protocol::placement::guests::LOCATE_LIMIT;
+use drachma_types::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
+use drachma_types::message::hello::Hello;
+use drachma_types::placement::guests::LOCATE_LIMIT;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -155,22 +155,22 @@ use crate::transaction::Small;
 use crate::window::Windows;
 
 // All types that the functions here take and return.
-pub use drachma_protocol::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
-pub use drachma_protocol::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
-pub use drachma_protocol::message::client::MapDone;
-pub use drachma_protocol::message::cut::{Check, CodeTotals, TrialBalance};
-pub use drachma_protocol::message::level::Level;
-pub use drachma_protocol::message::operator;
-pub use drachma_protocol::message::token::{NoToken, SessionToken};
-pub use drachma_protocol::model::{
+pub use drachma_types::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
+pub use drachma_types::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
+pub use drachma_types::message::client::MapDone;
+pub use drachma_types::message::cut::{Check, CodeTotals, TrialBalance};
+pub use drachma_types::message::level::Level;
+pub use drachma_types::message::operator;
+pub use drachma_types::message::token::{NoToken, SessionToken};
+pub use drachma_types::model::{
     Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Cursor, Entry, Filter, Flags, Grant, Key,
     KeyIs, List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer,
     PostPending, Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer,
     UserName, UserRole, Value, VoidPending,
 };
-pub use drachma_protocol::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Transition};
-pub use drachma_protocol::stream::{ChangeCursor, CursorError, StreamError, Window};
-pub use drachma_protocol::time::{Date, Dated, LogTime, Span, Timestamp};
+pub use drachma_types::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Transition};
+pub use drachma_types::stream::{ChangeCursor, CursorError, StreamError, Window};
+pub use drachma_types::time::{Date, Dated, LogTime, Span, Timestamp};
 
 pub use crate::find::LookupError;
 pub use crate::history::{Begun, Recorder, Recording};
@@ -380,7 +380,7 @@ pub struct TransactionAnswer {
     /// longer stored.
     pub replies: Option<Vec<Reply>>,
     /// For a named transaction with an outcome: the decision, the same in every repeat. `None` after an `id_conflict`.
-    pub decision: Option<drachma_protocol::model::Decision>,
+    pub decision: Option<drachma_types::model::Decision>,
     /// How often the request was put on a connection.
     pub attempts: u32,
 }

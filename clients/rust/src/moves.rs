@@ -3,7 +3,7 @@
 //! A group that no longer has them answers `Moved`, and its nodes know the new owner. For a few milliseconds the new
 //! owner answers `Moved`, too. A group that is down says nothing, so the [retry loop](crate::request) looks for moves itself.
 
-use drachma_protocol::ids::NodeId;
+use drachma_types::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, ShardId};
-use drachma_protocol::message::client::MapDone;
-use drachma_protocol::model::Subject;
-use drachma_protocol::placement::guests::{Hosts, LOCATE_LIMIT};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_types::ids::{AccountId, Epoch, GroupId, ShardId};
+use drachma_types::message::client::MapDone;
+use drachma_types::model::Subject;
+use drachma_types::placement::guests::{Hosts, LOCATE_LIMIT};
+use drachma_types::placement::map::ShardMap;
 
 /// How much the client knew when it routed a request.
 #[derive(Clone, Copy, Debug)]

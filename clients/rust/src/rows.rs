@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use drachma_protocol::ids::{AccountId, GroupId, TxnId};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, GroupId, TxnId};
+use drachma_types::model::{
     BalancesAt, Label, List, ListOf, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer, RecordReply, Recorded,
     Reply,
 };
-use drachma_protocol::time::{Date, Dated};
+use drachma_types::time::{Date, Dated};
 use tokio::time::Instant;
 
 use crate::batch::join_all;

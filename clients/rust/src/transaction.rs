@@ -14,17 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{AccountId, GroupId, TransferId};
-use drachma_protocol::message::client::{
+use drachma_types::ids::{AccountId, GroupId, TransferId};
+use drachma_types::message::client::{
     Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, Why,
 };
-use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::model::{
+use drachma_types::message::command::{ClientCommand, CommandKind};
+use drachma_types::model::{
     List, Listed, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Subject, Transaction,
     TransferResult,
 };
-use drachma_protocol::wire::codec::{Encode, Nothing, to_vec};
-use drachma_protocol::wire::frame::LIMIT_CLIENT;
+use drachma_types::wire::codec::{Encode, Nothing, to_vec};
+use drachma_types::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
 use crate::backoff::random;
@@ -200,7 +200,7 @@ pub(crate) fn plain(transaction: &Transaction, status: Status) -> Option<Vec<Rep
 async fn settle(
     retries: &mut RetryLoop<'_>,
     group: GroupId,
-    call: &(impl Fn(drachma_protocol::time::Span) -> Call + Sync),
+    call: &(impl Fn(drachma_types::time::Span) -> Call + Sync),
 ) -> Option<TransactionAnswer> {
     let mut unavailable = false;
     loop {

@@ -2,9 +2,9 @@
 
 use drachma_client::ChangesError;
 use drachma_formats::date;
-use drachma_protocol::ids::ClusterId;
-use drachma_protocol::stream::chain::{FIRST, Flaw};
-use drachma_protocol::time::Timestamp;
+use drachma_types::ids::ClusterId;
+use drachma_types::stream::chain::{FIRST, Flaw};
+use drachma_types::time::Timestamp;
 
 /// Why a backup cannot be written, read or restored.
 #[derive(Debug, thiserror::Error)]

@@ -4,10 +4,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use drachma_client::{ChangeCursor, ChangeFilter, Client};
-use drachma_protocol::ids::TxnId;
-use drachma_protocol::model::{Change, Changed};
-use drachma_protocol::stream::chain::Part;
-use drachma_protocol::time::Timestamp;
+use drachma_types::ids::TxnId;
+use drachma_types::model::{Change, Changed};
+use drachma_types::stream::chain::Part;
+use drachma_types::time::Timestamp;
 
 use crate::write::{TIMEOUT, WINDOW_BYTES};
 use crate::{Backup, Error};

@@ -1,6 +1,6 @@
 //! Backups: the change stream of a cluster from its founding on, in a directory or an S3 bucket.
 //!
-//! [`Backup`] writes, reads and verifies one. The format is in [`drachma_protocol::stream::chain`].
+//! [`Backup`] writes, reads and verifies one. The format is in [`drachma_types::stream::chain`].
 
 mod error;
 mod fork;

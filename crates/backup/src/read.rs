@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use drachma_protocol::ids::ClusterId;
-use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::Change;
-use drachma_protocol::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, hash_of};
-use drachma_protocol::stream::{Books, Window};
-use drachma_protocol::time::{Date, Timestamp};
+use drachma_types::ids::ClusterId;
+use drachma_types::message::changes::StreamOrigin;
+use drachma_types::model::Change;
+use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, hash_of};
+use drachma_types::stream::{Books, Window};
+use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use crate::Error;

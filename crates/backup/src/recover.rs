@@ -1,9 +1,9 @@
 //! A recovery's use of backups: it reads one as a further source, and its result is one.
 
 use bytes::Bytes;
-use drachma_protocol::ids::ClusterId;
-use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::stream::chain::{Part, Tip};
+use drachma_types::ids::ClusterId;
+use drachma_types::message::changes::StreamOrigin;
+use drachma_types::stream::chain::{Part, Tip};
 
 use crate::store::{Store, random};
 use crate::{Backup, Error};

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
-use drachma_protocol::format::STREAM;
-use drachma_protocol::stream::chain::{Envelope, Flaw, OBJECT_LIMIT};
-use drachma_protocol::time::Timestamp;
-use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
-use drachma_protocol::wire::hex::from_hex;
+use drachma_types::format::STREAM;
+use drachma_types::stream::chain::{Envelope, Flaw, OBJECT_LIMIT};
+use drachma_types::time::Timestamp;
+use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
+use drachma_types::wire::hex::from_hex;
 use futures_util::StreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;

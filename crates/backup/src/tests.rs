@@ -3,18 +3,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use drachma_protocol::ids::{AccountId, ClusterId, TransferId, TxnId};
-use drachma_protocol::message::changes::{ShardKeys, StreamOrigin};
-use drachma_protocol::message::command::FORMAT;
-use drachma_protocol::message::cut::Check;
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, ClusterId, TransferId, TxnId};
+use drachma_types::message::changes::{ShardKeys, StreamOrigin};
+use drachma_types::message::command::FORMAT;
+use drachma_types::message::cut::Check;
+use drachma_types::model::{
     Change, Changed, Decided, Decision, Key, Operation, Outcome, Posting, PostingKind, Record, Sides, Transfer,
     TxnName, Value,
 };
-use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
-use drachma_protocol::time::{Date, Moment, Timestamp};
-use drachma_protocol::wire::codec::to_vec;
+use drachma_types::placement::layout::Layout;
+use drachma_types::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
+use drachma_types::time::{Date, Moment, Timestamp};
+use drachma_types::wire::codec::to_vec;
 use tempfile::TempDir;
 
 use crate::store::Store;

@@ -7,9 +7,9 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use drachma_protocol::ids::{AccountId, TransferId, TxnId};
-use drachma_protocol::stream::{LedgerSums, Verifier};
-use drachma_protocol::time::Timestamp;
+use drachma_types::ids::{AccountId, TransferId, TxnId};
+use drachma_types::stream::{LedgerSums, Verifier};
+use drachma_types::time::Timestamp;
 
 use crate::read::fits_memory;
 use crate::{Backup, Error};

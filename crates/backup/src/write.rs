@@ -7,12 +7,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, Status};
-use drachma_protocol::ids::{ClusterId, ShardId};
-use drachma_protocol::message::changes::{KeysQuestion, StreamOrigin};
-use drachma_protocol::message::cut::Check;
-use drachma_protocol::model::Change;
-use drachma_protocol::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, Tip, hash_of};
-use drachma_protocol::time::{Date, Timestamp};
+use drachma_types::ids::{ClusterId, ShardId};
+use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
+use drachma_types::message::cut::Check;
+use drachma_types::model::Change;
+use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, Tip, hash_of};
+use drachma_types::time::{Date, Timestamp};
 
 use crate::fork::is_kept;
 use crate::read::After;

@@ -1,6 +1,6 @@
 //! Keys and values as text or hexadecimal digits.
 
-use drachma_protocol::model::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
+use drachma_types::model::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
 
 /// Hexadecimal digits, two for each byte.
 pub fn to_hex(bytes: &[u8]) -> String {

@@ -5,9 +5,9 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::str::FromStr;
 
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{Balance, LedgerName, TxnName};
-use drachma_protocol::time::{Date, Span};
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{Balance, LedgerName, TxnName};
+use drachma_types::time::{Date, Span};
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
 use crate::{date, units};

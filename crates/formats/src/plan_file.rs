@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::str::FromStr;
 
-use drachma_protocol::ids::{AccountId, GroupId, ShardId};
-use drachma_protocol::placement::plan::reshard::{PLAN_LIMIT, PlannedMove, Present};
+use drachma_types::ids::{AccountId, GroupId, ShardId};
+use drachma_types::placement::plan::reshard::{PLAN_LIMIT, PlannedMove, Present};
 
 use crate::literals::Literal;
 use crate::text_file::{TextError, excerpt, position};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use drachma_protocol::time::Span;
+use drachma_types::time::Span;
 
 const UNITS: [(&str, u64); 6] =
     [("us", 1), ("ms", 1_000), ("s", 1_000_000), ("m", 60_000_000), ("h", 3_600_000_000), ("d", 86_400_000_000)];

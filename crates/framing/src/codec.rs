@@ -3,9 +3,9 @@
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes, BytesMut};
-use drachma_protocol::message::hello::Goodbye;
-use drachma_protocol::wire::codec::{Decode, Encode, from_slice};
-use drachma_protocol::wire::frame::{self, FrameError, HEADER, Kind};
+use drachma_types::message::hello::Goodbye;
+use drachma_types::wire::codec::{Decode, Encode, from_slice};
+use drachma_types::wire::frame::{self, FrameError, HEADER, Kind};
 use tokio_util::codec::{Decoder, Encoder};
 
 /// Maximum number of bytes per read from the socket.
@@ -162,7 +162,7 @@ pub fn read_blocking(
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-    use drachma_protocol::wire::frame::{LIMIT_CLIENT, LIMIT_HELLO};
+    use drachma_types::wire::frame::{LIMIT_CLIENT, LIMIT_HELLO};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The handshake: the caller sends Hello, and the node responds.
 
-use drachma_protocol::message::hello::{Hello, Welcome};
-use drachma_protocol::wire::frame::{Kind, LIMIT_HELLO, VERSIONS};
+use drachma_types::message::hello::{Hello, Welcome};
+use drachma_types::wire::frame::{Kind, LIMIT_HELLO, VERSIONS};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Encoder, FramedRead};

@@ -10,7 +10,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use drachma_protocol::wire::frame::{self, Frame, FrameError};
+use drachma_types::wire::frame::{self, Frame, FrameError};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 
@@ -105,7 +105,7 @@ impl Assembler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drachma_protocol::wire::frame::{Kind, LIMIT_HELLO};
+    use drachma_types::wire::frame::{Kind, LIMIT_HELLO};
 
     struct Collected {
         limit: usize,
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn no_stream_of_garbage_is_taken_for_long_or_panics() {
         for seed in 0..2000 {
-            let mut rng = drachma_protocol::rng::Rng::new(seed);
+            let mut rng = drachma_types::rng::Rng::new(seed);
             let (mut assembler, mut sink) = (Assembler::default(), collected());
             let refused = (0..40).any(|_| {
                 let piece: Vec<u8> = (0..rng.below(400)).map(|_| rng.next_u64() as u8).collect();

@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::time::Instant;
 
-use drachma_protocol::ids::NodeId;
+use drachma_types::ids::NodeId;
 use drachma_tls::{Authority, Credentials, Domain, Incoming, Purpose, Records, connect};
 
 #[tokio::main(flavor = "current_thread")]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::{Grant, UserName, UserRole};
+use drachma_types::ids::NodeId;
+use drachma_types::model::{Grant, UserName, UserRole};
 use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::{Spanned, Value};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use drachma_protocol::ids::NodeId;
+use drachma_types::ids::NodeId;
 use rcgen::ExtendedKeyUsagePurpose::{self as Usage, ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,

@@ -5,8 +5,8 @@ use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::UserName;
+use drachma_types::ids::NodeId;
+use drachma_types::model::UserName;
 
 use crate::access::{Access, NewUser};
 use crate::authority::Authority;

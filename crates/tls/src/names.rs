@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::UserName;
+use drachma_types::ids::NodeId;
+use drachma_types::model::UserName;
 
 /// The suffix of all names of a cluster: `drachma` in `n1.node.drachma` and `payments.user.drachma`.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use drachma_protocol::ids::NodeId;
+use drachma_types::ids::NodeId;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::{Key, UserRole};
+use drachma_types::ids::NodeId;
+use drachma_types::model::{Key, UserRole};
 use tokio::io::AsyncReadExt;
 
 use crate::files::{Protection, check};

@@ -1,10 +1,10 @@
 //! Readable descriptions of the commands and messages that move shards and accounts.
 
-use drachma_protocol::message::moves::{
+use drachma_types::message::moves::{
     AccountOrder, CopyProgress, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, MoveOutput, Piece,
 };
-use drachma_protocol::placement::guests::GuestList;
-use drachma_protocol::placement::map::Ownership;
+use drachma_types::placement::guests::GuestList;
+use drachma_types::placement::map::Ownership;
 
 pub(crate) fn command(command: &MoveCommand) -> String {
     match command {

@@ -1,6 +1,6 @@
 //! One event, and its format in the page.
 
-use drachma_protocol::ids::TransferId;
+use drachma_types::ids::TransferId;
 use serde_json::{Value, json};
 
 use crate::words::Words;

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::{Ballot, Slot, TransferId, TxnId};
-use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{BundleEnd, ClientCommand, Command, CommandKind, Content, Entry};
-use drachma_protocol::message::output::TxnOutput;
-use drachma_protocol::message::txn::BundleVote;
-use drachma_protocol::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
-use drachma_protocol::model::{Action, EncodedAction, Transaction, Transfer};
-use drachma_protocol::wal::record::Record;
-use drachma_protocol::wire::codec::from_slice;
+use drachma_types::ids::{Ballot, Slot, TransferId, TxnId};
+use drachma_types::message::client::{Call, Request, Response};
+use drachma_types::message::command::{BundleEnd, ClientCommand, Command, CommandKind, Content, Entry};
+use drachma_types::message::output::TxnOutput;
+use drachma_types::message::txn::BundleVote;
+use drachma_types::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
+use drachma_types::model::{Action, EncodedAction, Transaction, Transfer};
+use drachma_types::wal::record::Record;
+use drachma_types::wire::codec::from_slice;
 
 use crate::moves;
 

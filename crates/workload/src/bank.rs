@@ -2,9 +2,9 @@
 //!
 //! The accounts are created and funded first, once for all clients of one bank: later clients find that done.
 
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{Account, CreateResult, Flags, NewAccount, Outcome, Transfer};
-use drachma_protocol::rng::Rng;
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{Account, CreateResult, Flags, NewAccount, Outcome, Transfer};
+use drachma_types::rng::Rng;
 
 use crate::{Answer, Observed, Operation, Workload};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::rng::Rng;
+use drachma_types::ids::AccountId;
+use drachma_types::rng::Rng;
 
 use crate::draw::Zipfian;
 

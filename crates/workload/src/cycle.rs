@@ -4,8 +4,8 @@
 //! that none of them has changed. Under any interleaving the ring stays one ring of full length. A write that is lost,
 //! partly visible, or based on a stale read breaks it.
 
-use drachma_protocol::model::{Condition, Key, KeyIs, Operation, Reply, Value};
-use drachma_protocol::rng::Rng;
+use drachma_types::model::{Condition, Key, KeyIs, Operation, Reply, Value};
+use drachma_types::rng::Rng;
 
 use crate::jobs::{Ended, Job, Jobs, key, put, transaction};
 
@@ -123,7 +123,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use drachma_protocol::model::Reason;
+    use drachma_types::model::Reason;
 
     fn settings() -> Settings {
         Settings { length: 8, prefix: "ring".to_owned() }

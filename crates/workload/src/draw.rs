@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use drachma_protocol::rng::Rng;
+use drachma_types::rng::Rng;
 
 /// The exponent of the usual zipfian distributions.
 const THETA: f64 = 0.99;

@@ -1,8 +1,8 @@
 //! Client operations on keys, and transactions.
 
-use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::{Condition, Key, Operation, Put, Reason, Reply, Transaction, Value};
-use drachma_protocol::rng::Rng;
+use drachma_types::ids::TransferId;
+use drachma_types::model::{Condition, Key, Operation, Put, Reason, Reply, Transaction, Value};
+use drachma_types::rng::Rng;
 
 /// An operation on keys and accounts.
 #[derive(Clone, Debug, Eq, PartialEq)]

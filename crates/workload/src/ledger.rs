@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{CreateResult, Flags, NewAccount, Outcome, Transfer};
-use drachma_protocol::rng::Rng;
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{CreateResult, Flags, NewAccount, Outcome, Transfer};
+use drachma_types::rng::Rng;
 
 use crate::{Answer, Observed, Operation, Workload};
 
@@ -187,7 +187,7 @@ pub fn check<'a>(
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::Reason;
+    use drachma_types::model::Reason;
 
     use super::*;
 

@@ -32,8 +32,8 @@ pub mod tpcb;
 pub mod transfer;
 pub mod ycsb;
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Account, CreateResult, NewAccount, Outcome, Transfer};
+use drachma_types::ids::AccountId;
+use drachma_types::model::{Account, CreateResult, NewAccount, Outcome, Transfer};
 
 /// An operation of a client.
 #[derive(Clone, Debug, Eq, PartialEq)]

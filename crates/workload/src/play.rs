@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Account, Key, NewAccount, Operation, Outcome, Reply, Transfer, Value};
-use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::rng::Rng;
+use drachma_types::ids::AccountId;
+use drachma_types::model::{Account, Key, NewAccount, Operation, Outcome, Reply, Transfer, Value};
+use drachma_types::placement::map::ShardMap;
+use drachma_types::rng::Rng;
 
 use crate::jobs::Jobs;
 use crate::{Workload, bank, cycle, ledger, smallbank, tpcb, transfer, ycsb};

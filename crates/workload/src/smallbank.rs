@@ -6,11 +6,11 @@
 //! through checks. A transaction that depends on a balance reads it first and makes it a condition; if the condition
 //! fails, it starts again.
 
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{
     Account, Balance, BalanceIs, Condition, Flags, NewAccount, Operation, Reason, Reply, Transfer,
 };
-use drachma_protocol::rng::Rng;
+use drachma_types::rng::Rng;
 
 use crate::jobs::{Ended, Job, Jobs, transaction, weighted};
 

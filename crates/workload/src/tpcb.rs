@@ -4,8 +4,8 @@
 //! The keys of a branch have the same part, so they are in the same shard. Only an account of another branch can be in
 //! another shard.
 
-use drachma_protocol::model::{Add, Key, Operation, Value};
-use drachma_protocol::rng::Rng;
+use drachma_types::model::{Add, Key, Operation, Value};
+use drachma_types::rng::Rng;
 
 use crate::jobs::{Ended, Job, Jobs, key, put, transaction};
 

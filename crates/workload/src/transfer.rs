@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, GroupId, TransferId};
-use drachma_protocol::model::{Account, Outcome, Transfer};
-use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::rng::Rng;
+use drachma_types::ids::{AccountId, GroupId, TransferId};
+use drachma_types::model::{Account, Outcome, Transfer};
+use drachma_types::placement::map::ShardMap;
+use drachma_types::rng::Rng;
 
 use crate::draw::{Zipfian, exponential, scrambled_zipfian};
 use crate::{Observed, Operation, Workload};
@@ -327,7 +327,7 @@ pub fn check<'a>(
 mod tests {
     use std::collections::BTreeSet;
 
-    use drachma_protocol::placement::layout::{AccountRange, Layout};
+    use drachma_types::placement::layout::{AccountRange, Layout};
 
     use super::*;
 
@@ -464,7 +464,7 @@ mod tests {
     #[test]
     fn what_was_answered_explains_every_account() {
         let transfer = |amount| Transfer { debit: AccountId(1), credit: AccountId(2), amount, ..Transfer::default() };
-        let rejected = Some(Outcome::Rejected(drachma_protocol::model::Reason::ExceedsCredits));
+        let rejected = Some(Outcome::Rejected(drachma_types::model::Reason::ExceedsCredits));
         let asked = [(transfer(5), Some(Outcome::Committed)), (transfer(3), None), (transfer(50), rejected)];
         let ends = |debits, credits| {
             let opening = [account(1, 0, 10), account(2, 0, 10)];

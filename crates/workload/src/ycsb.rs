@@ -5,8 +5,8 @@
 //! the groups. "Zipfian" means YCSB's scrambled distribution: the hottest record has 3.78 % of the draws for any number
 //! of records. Workload D uses an unscrambled zipfian over the latest records: mention this with every result.
 
-use drachma_protocol::model::{Key, Operation, Reply, Rows, Scan, Value};
-use drachma_protocol::rng::Rng;
+use drachma_types::model::{Key, Operation, Reply, Rows, Scan, Value};
+use drachma_types::rng::Rng;
 
 use crate::draw::{Zipfian, scrambled_zipfian};
 use crate::jobs::{Ended, Job, Jobs, key, put, transaction, weighted};

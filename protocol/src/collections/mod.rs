@@ -3,9 +3,11 @@
 pub(crate) mod arena;
 pub(crate) mod chunk;
 pub(crate) mod fifo;
+pub mod index;
 pub(crate) mod small_map;
-pub mod table;
 pub(crate) mod turns;
+
+pub use drachma_types::table;
 
 /// A hash table for the volatile state of roles. Its order only depends on the insertions and removals, never on the hashes.
 pub(crate) type DenseMap<K, V> = indexmap::IndexMap<K, V, foldhash::fast::FixedState>;

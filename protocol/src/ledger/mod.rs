@@ -28,6 +28,7 @@ mod access;
 mod admission;
 mod apply;
 pub mod commit;
+mod copies;
 mod digest;
 mod genesis;
 mod history;
@@ -72,6 +73,7 @@ use shards::accounts::Lookup;
 use snapshot::Snapshot;
 
 pub use commit::bundles::Bundles;
+pub use copies::{Copies, Obstacle, ShardMessage};
 pub use genesis::{Genesis, Limits};
 pub use history::outcomes::Known;
 pub(crate) use query::check::Checking;
@@ -84,7 +86,6 @@ pub(crate) use query::sums::{Summing, since_bookmark};
 pub use query::timeline::Timeline;
 pub use query::totals::TotalsScan;
 pub use restore::{Restore, RestoreError, ShardTables};
-pub(crate) use shards::accounts::OPENING;
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
 pub use state::{LedgerState, View};
 

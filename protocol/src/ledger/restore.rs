@@ -31,6 +31,7 @@ use crate::model::{
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
+use crate::stream::Books;
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::Encode;
 
@@ -112,6 +113,17 @@ impl Restore {
     /// The pieces that were finished since the last call, in order for each shard.
     pub fn pieces(&mut self) -> Vec<Piece> {
         std::mem::take(&mut self.ready)
+    }
+
+    /// Adds the history of a transaction. `books` are those right after it.
+    pub fn add(&mut self, transaction: &[Change], books: &Books) {
+        self.add_history(transaction, |id| books.account(id));
+    }
+
+    /// Divides the books at the cut among the shards. Pass each part to [`seal`](Restore::seal).
+    pub fn tables<'a>(&self, books: &'a Books) -> Vec<ShardTables<'a>> {
+        let accounts = books.accounts().map(|account| (account, books.has_posted(account.id)));
+        self.divide(accounts, books.holds(), &books.keys, books.outcome_sum())
     }
 
     /// Adds the history of a transaction. `after` returns an account as it is right after it.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::collections::table::Line;
+use crate::collections::index::Line;
 
 /// Bits per block: a cache line.
 const BLOCK: usize = 8 * size_of::<Line>();

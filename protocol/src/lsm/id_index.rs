@@ -20,7 +20,7 @@ use super::bloom::Filter;
 use super::file::{PageWriter, Pages, RowDevice, RowFile};
 use super::sweep::{Positions, is_worth_rewriting};
 use super::{Job, PageRef, Runnable, StorageTask, Work};
-use crate::collections::table::Index;
+use crate::collections::index::Index;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;

@@ -50,14 +50,11 @@
 //! [`store`] combines them over a [`device`], and alone decides what is written and synced when.
 
 pub mod device;
-pub mod entry;
 pub mod index;
-pub mod lineage;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 pub mod promise;
 mod reader;
-pub mod record;
 pub mod recover;
 pub mod segment;
 pub mod state;
@@ -66,3 +63,5 @@ pub mod writer;
 
 #[cfg(test)]
 mod properties;
+
+pub use drachma_types::wal::{entry, lineage, record};

@@ -31,6 +31,7 @@ fn check(title: &str) -> usize {
         "crates/backup/src",
         "crates/http/src",
         "crates/trace/src",
+        "crates/types/src",
         "actors/src",
         "clients/rust/tests",
         "verification/sim/src",

@@ -1,4 +1,4 @@
-//! Checks the layers of this crate: a file may only use its own folder and lower layers.
+//! Checks the layers of this crate and of `drachma-types`: a file may only use its own folder and lower layers.
 //!
 //! Reads paths that begin with `crate::` from the sources, without comments and unit tests. Within a folder, `super::`
 //! may only refer to the folder itself.
@@ -7,15 +7,24 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of each layer, lowest first. Modules in one row may not use each other, except in the first two rows.
-const LAYERS: &[&[&str]] = &[
+/// The modules of each layer of `drachma-types`, lowest first. Modules in one row may not use each other, except in the first two rows.
+const TYPES: &[&[&str]] = &[
+    &["wire", "table", "rng", "planted"],
+    &["ids", "time", "quorum", "durable", "format"],
+    &["model", "wal"],
+    &["placement"],
+    &["message"],
+    &["stream"],
+];
+
+/// The same for this crate. It has both its own modules and those that it re-exports.
+const ENGINE: &[&[&str]] = &[
     &["wire", "collections", "rng", "planted", "golden"],
     &["ids", "time", "quorum", "durable", "format"],
     &["model", "lsm", "wal"],
-    &["placement"],
-    &["message"],
+    &["placement", "message", "stream"],
     &["ledger", "balancer"],
-    &["role", "stream"],
+    &["role"],
     &["paxos", "txn", "placer"],
     &["recover"],
 ];
@@ -32,14 +41,11 @@ const LEDGER: &[&[&str]] = &[
     &["state"],
     &["access"],
     &["apply", "query", "restore", "snapshot"],
-    &["salvage"],
+    &["salvage", "copies"],
 ];
 
 /// Files of tests that have the names of modules.
 const TESTS: &[&str] = &["golden.rs", "paxos/testing.rs", "paxos/hangs.rs", "paxos/limits.rs", "wal/properties.rs"];
-
-/// Known violations, as `file -> module`. May only shrink.
-const EXCEPTIONS: &[&str] = &[];
 
 /// Removes comments, string contents and unit tests.
 pub(super) fn code(text: &str) -> String {
@@ -99,12 +105,12 @@ fn may_use(layers: &[&[&str]], user: &str, used: &str) -> bool {
     user == used || used_at < user_at || used_at == user_at && used_at < 2
 }
 
-#[test]
-fn no_module_uses_a_higher_one() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+/// The imports in the sources at `folder` that break the `layers`, as `file -> module`.
+fn violations(folder: &str, layers: &[&[&str]]) -> BTreeSet<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut files = Vec::new();
     sources(&root, &mut files);
-    assert!(files.len() > 100, "the sources are read");
+    assert!(files.len() > 50, "the sources are read");
     let mut found = BTreeSet::new();
     for path in &files {
         let file = path.strip_prefix(&root).unwrap().to_str().unwrap();
@@ -115,7 +121,7 @@ fn no_module_uses_a_higher_one() {
         let code = code(&fs::read_to_string(path).unwrap());
         for used in names_after(&code, "crate::") {
             // Macros and constants of the crate itself belong to no module.
-            if used.chars().all(|c| c.is_lowercase() || c == '_') && !may_use(LAYERS, module, &used) {
+            if used.chars().all(|c| c.is_lowercase() || c == '_') && !may_use(layers, module, &used) {
                 found.insert(format!("{file} -> {used}"));
             }
         }
@@ -123,7 +129,7 @@ fn no_module_uses_a_higher_one() {
             found.insert(format!("{file} -> super::super"));
         }
         let part = file.strip_prefix("ledger/").and_then(|rest| rest.split(['/', '.']).next());
-        if let Some(part) = part.filter(|part| *part != "mod" && !LEDGER.is_empty()) {
+        if let Some(part) = part.filter(|part| *part != "mod") {
             for used in names_after(&code, "crate::ledger::") {
                 if used.chars().all(|c| c.is_lowercase() || c == '_') && !may_use(LEDGER, part, &used) {
                     found.insert(format!("{file} -> ledger::{used}"));
@@ -131,8 +137,13 @@ fn no_module_uses_a_higher_one() {
             }
         }
     }
-    let known: BTreeSet<String> = EXCEPTIONS.iter().map(|line| (*line).to_owned()).collect();
-    let (new, gone): (Vec<_>, Vec<_>) = (found.difference(&known).collect(), known.difference(&found).collect());
-    assert!(new.is_empty(), "use what lies below, or move what is used: {new:#?}");
-    assert!(gone.is_empty(), "these exceptions are not needed any more: {gone:#?}");
+    found
+}
+
+#[test]
+fn no_module_uses_a_higher_one() {
+    for (folder, layers) in [("../crates/types/src", TYPES), ("src", ENGINE)] {
+        let found = violations(folder, layers);
+        assert!(found.is_empty(), "{folder}: use what lies below, or move what is used: {found:#?}");
+    }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{
+use drachma_types::ids::AccountId;
+use drachma_types::model::{
     self, Balance, BalanceIs, BalancesAt, Condition, Operation, Reason, Reply, SCAN_LIMIT, Transaction,
 };
-use drachma_protocol::time::{Date, Dated};
-use drachma_protocol::wire::codec::Nothing;
+use drachma_types::time::{Date, Dated};
+use drachma_types::wire::codec::Nothing;
 
 use super::error::{Code, Error};
 use super::request::{AccountRef, Create, LedgerRef, PAGE_LIMIT, Read};

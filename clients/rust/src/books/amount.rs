@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_protocol::model::Balance;
+use drachma_types::model::Balance;
 
 /// Maximum number of digits after the point: 10^38 still fits 128 bits.
 const PLACES_LIMIT: u8 = 38;

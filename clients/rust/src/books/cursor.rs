@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
-use drachma_protocol::wire::hex::from_hex;
+use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
+use drachma_types::wire::hex::from_hex;
 use sha2::{Digest, Sha256};
 
 /// Maximum length in bytes. The largest has a reference and a node's cursor.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use drachma_protocol::model::{Outcome, Reason};
+use drachma_types::model::{Outcome, Reason};
 
 use super::view::Receipt;
 use crate::Status;

@@ -3,8 +3,8 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Balance, Label, LedgerDefinition, Reason, SCALE_LIMIT, Transaction};
+use drachma_types::ids::AccountId;
+use drachma_types::model::{Balance, Label, LedgerDefinition, Reason, SCALE_LIMIT, Transaction};
 use tokio::time::Instant;
 
 use super::amount::Amount;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
+use drachma_types::model::{
     self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, Operation, RecordReply, Sides,
 };
-use drachma_protocol::time::{Date, Dated};
-use drachma_protocol::wire::codec::{Decode, Encode, Nothing};
+use drachma_types::time::{Date, Dated};
+use drachma_types::wire::codec::{Decode, Encode, Nothing};
 
 use super::amount::Amount;
 use super::cursor::{Cursor, Of};

@@ -65,8 +65,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-pub use drachma_protocol::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
-pub use drachma_protocol::time::Date;
+pub use drachma_types::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
+pub use drachma_types::time::Date;
 
 pub use self::amount::Amount;
 pub use self::cursor::Cursor;

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, TransferId, TxnId};
-use drachma_protocol::model::{Operation, Pend, PostPending, Transfer, TxnName, VoidPending};
-use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
+use drachma_types::ids::{AccountId, TransferId, TxnId};
+use drachma_types::model::{Operation, Pend, PostPending, Transfer, TxnName, VoidPending};
+use drachma_types::time::{Date, Span};
+use drachma_types::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
 use sha2::{Digest, Sha256};
 
 use super::request::{AccountRef, Hold, LEGS_LIMIT};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
-use drachma_protocol::ids::{AccountId, Epoch, TxnId};
-use drachma_protocol::message::client::{Call, CancelCall, Response};
-use drachma_protocol::message::level::Level;
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, Epoch, TxnId};
+use drachma_types::message::client::{Call, CancelCall, Response};
+use drachma_types::message::level::Level;
+use drachma_types::model::{
     Decision, Outcome, PendingState, Reason, Record, RecordReply, Transaction, TxnName, UserName,
 };
-use drachma_protocol::time::Date;
+use drachma_types::time::Date;
 
 use super::error::{Code, Error};
 use super::note::Step;

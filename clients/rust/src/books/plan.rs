@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use drachma_protocol::ids::{AccountId, TxnId};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::model::{
     Account, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, Operation, Outcome, Reason, Recorded,
     Transaction, TxnName,
 };
-use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
+use drachma_types::time::Date;
+use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
 
 use super::amount::Amount;
 use super::error::{Code, Error};

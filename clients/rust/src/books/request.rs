@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{
+use drachma_types::ids::AccountId;
+use drachma_types::model::{
     AccountName, Add, Flags, Key, KeyIs, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
 };
-use drachma_protocol::time::Date;
+use drachma_types::time::Date;
 
 use super::amount::Amount;
 use super::cursor::Cursor;

@@ -1,8 +1,8 @@
 //! Verifies stored records, and renders them as receipts.
 
-use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Blame, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record};
-use drachma_protocol::wire::codec::from_slice;
+use drachma_types::ids::AccountId;
+use drachma_types::model::{Blame, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record};
+use drachma_types::wire::codec::from_slice;
 
 use super::note::{Note, Step};
 use super::request::{AccountRef, Create, Rule};

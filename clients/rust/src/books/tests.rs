@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, ShardId, TransferId, TxnId};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, ShardId, TransferId, TxnId};
+use drachma_types::model::{
     self, Add, Blame, Condition, Decision, Key, KeyIs, Operation, Outcome, PendingState, Reason, Record, Recorded,
     Transaction, Transfer,
 };
-use drachma_protocol::wire::codec::{from_slice, to_vec};
-use drachma_protocol::wire::hex::to_hex;
+use drachma_types::wire::codec::{from_slice, to_vec};
+use drachma_types::wire::hex::to_hex;
 use serde_json::json;
 
 use super::cursor::Of;

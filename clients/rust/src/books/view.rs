@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use drachma_protocol::ids::{GroupId, TransferId};
-use drachma_protocol::model::{self, Flags, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{GroupId, TransferId};
+use drachma_types::model::{self, Flags, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value};
+use drachma_types::time::Date;
 
 use super::amount::Amount;
 use super::cursor::Cursor;

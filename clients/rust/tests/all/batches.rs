@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 use crate::fake::{Fake, Reply, SHORT, Seen, committed, done, item, refused, transfer};
 use drachma_client::{Answer, Status};
-use drachma_protocol::ids::{AccountId, Epoch, GroupId};
-use drachma_protocol::message::client::{CreatedDone, Response, TransactionItem, Why};
-use drachma_protocol::message::command::CommandKind;
-use drachma_protocol::model::{ItemResult, Outcome, Reason, Transfer, TransferResult};
-use drachma_protocol::placement::layout::{AccountRange, Layout};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_types::ids::{AccountId, Epoch, GroupId};
+use drachma_types::message::client::{CreatedDone, Response, TransactionItem, Why};
+use drachma_types::message::command::CommandKind;
+use drachma_types::model::{ItemResult, Outcome, Reason, Transfer, TransferResult};
+use drachma_types::placement::layout::{AccountRange, Layout};
+use drachma_types::placement::map::ShardMap;
 use tokio::sync::Notify;
 
 #[tokio::test]

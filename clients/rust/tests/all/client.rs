@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use crate::fake::{Fake, Reply, SHORT, Seen, committed, done, item, refused, transfer};
 use drachma_client::{Client, ClientError, LookupError, Options, Status};
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
-use drachma_protocol::ids::{Ballot, ClusterId, SessionId};
-use drachma_protocol::message::client::{Call, CreatedDone, Found, OutcomeDone, QueryDone, ReadDone, Response, Why};
-use drachma_protocol::message::command::CommandKind;
-use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
+use drachma_types::ids::{Ballot, ClusterId, SessionId};
+use drachma_types::message::client::{Call, CreatedDone, Found, OutcomeDone, QueryDone, ReadDone, Response, Why};
+use drachma_types::message::command::CommandKind;
+use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_types::model::{
     self, Account, CreateResult, ItemResult, List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Reason,
     Recorded, TransferResult,
 };
-use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::from_slice;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
+use drachma_types::time::Date;
+use drachma_types::wire::codec::from_slice;
+use drachma_types::wire::frame::{self, Kind, LIMIT_PEER};
 
 #[tokio::test]
 async fn hello_passes_and_the_map_is_learnt_from_any_endpoint() {

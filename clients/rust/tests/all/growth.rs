@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, MapDone, Options, Outcome, Recorded};
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
-use drachma_protocol::message::client::{Call, Found, GroupNodes, QueryDone, ReadDone, Response, Why};
-use drachma_protocol::model;
+use drachma_types::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
+use drachma_types::message::client::{Call, Found, GroupNodes, QueryDone, ReadDone, Response, Why};
+use drachma_types::model;
 
 use crate::fake::{Fake, Question, Reply, group, refused, transfer};
 use crate::moves::{KINDS, serve, succeeds};

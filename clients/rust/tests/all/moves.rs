@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
 use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, NewAccount, Operation, Status};
-use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
-use drachma_protocol::message::client::{Call, CreatedDone, Found, QueryDone, ReadDone, Response, TransfersDone, Why};
-use drachma_protocol::message::command::CommandKind;
-use drachma_protocol::message::level::{PositionDone, ReplicaReadDone};
-use drachma_protocol::model::{self, CreateResult, TransferResult};
-use drachma_protocol::wire::codec::{Nothing, from_slice};
+use drachma_types::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
+use drachma_types::message::client::{Call, CreatedDone, Found, QueryDone, ReadDone, Response, TransfersDone, Why};
+use drachma_types::message::command::CommandKind;
+use drachma_types::message::level::{PositionDone, ReplicaReadDone};
+use drachma_types::model::{self, CreateResult, TransferResult};
+use drachma_types::wire::codec::{Nothing, from_slice};
 
 use crate::fake::{Fake, Question, Reply, SHORT, committed, item, refused, transfer};
 

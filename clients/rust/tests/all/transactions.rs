@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex};
 
 use crate::fake::{Fake, Question, Reply, SHORT, Seen, refused, transfer};
 use drachma_client::Status;
-use drachma_protocol::ids::{AccountId, GroupId, Slot, TransferId};
-use drachma_protocol::message::client::{
+use drachma_types::ids::{AccountId, GroupId, Slot, TransferId};
+use drachma_types::message::client::{
     Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, TransactionsDone, Why,
 };
-use drachma_protocol::message::command::CommandKind;
-use drachma_protocol::model::{
+use drachma_types::message::command::CommandKind;
+use drachma_types::model::{
     Add, Key, Operation, Outcome, Put, Reason, Reply as Yielded, Transaction, TransferResult, VALUE_LIMIT, Value,
 };
-use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::wire::codec::{Nothing, from_slice};
+use drachma_types::placement::layout::Layout;
+use drachma_types::placement::map::ShardMap;
+use drachma_types::wire::codec::{Nothing, from_slice};
 
 /// A key of one of two groups; if there is only one group, any key.
 fn key(group: u16, number: usize) -> Key {

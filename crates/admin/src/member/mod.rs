@@ -9,6 +9,7 @@ mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::placer::check_members_zones;
 use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT};
 use drachma_protocol::placement::event::MembersGoal;
 
@@ -124,7 +125,7 @@ impl Plan {
                 };
                 let keeps_zones = |node| {
                     let roles = [&goal.roles[..], &[(node, Some(role))]].concat();
-                    MembersGoal { roles, ..goal.clone() }.check_zones(&led.members, &map).is_ok()
+                    check_members_zones(&MembersGoal { roles, ..goal.clone() }, &led.members, &map).is_ok()
                 };
                 let new = choose(&mut loads, |node| is_free(node) && keeps_zones(node))
                     .or_else(|| choose(&mut loads, is_free));

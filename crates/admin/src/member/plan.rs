@@ -8,7 +8,7 @@ use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::event::MembersGoal;
-use drachma_protocol::placer::GoalRefusal;
+use drachma_protocol::placer::{GoalRefusal, check_members_zones, members_order};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::ELECTION;
@@ -83,12 +83,12 @@ impl Plan {
                 continue;
             }
             // New nodes are checked below, with a better message.
-            let call = goal.order(&members, |node| up.contains(&node) || !old.contains(&node));
+            let call = members_order(&goal, &members, |node| up.contains(&node) || !old.contains(&node));
             let call = call.map_err(|why| refusal(group, &members, why))?;
             let added = call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten();
             new.extend(added.map(|node| (*node, members.level)));
             roles.sort_by_key(|(node, _)| *node);
-            let crowding = goal.check_zones(&members, map).err();
+            let crowding = check_members_zones(&goal, &members, map).err();
             steps.push(Step { goal: MembersGoal { roles, ..goal }, crowding, leader });
         }
         checks::can_host(admin, map, &new).await?;

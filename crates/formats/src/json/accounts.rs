@@ -1,8 +1,8 @@
 //! Accounts and their balances.
 
-use drachma_protocol::ids::{AccountId, Slot, TransferId};
-use drachma_protocol::model::{self, Balance, BalancesAt, CreateResult, Flags, Posted};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, Slot, TransferId};
+use drachma_types::model::{self, Balance, BalancesAt, CreateResult, Flags, Posted};
+use drachma_types::time::Date;
 
 use super::row::row;
 use super::{Freshness, Optional, UserData};

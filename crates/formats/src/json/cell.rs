@@ -3,9 +3,9 @@
 use std::borrow::Borrow;
 use std::fmt::Display;
 
-use drachma_protocol::ids::{AccountId, Slot};
-use drachma_protocol::model::Balance;
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, Slot};
+use drachma_types::model::Balance;
+use drachma_types::time::Date;
 use serde::ser::{Error, SerializeMap};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;

@@ -1,6 +1,6 @@
 //! Keys and their values.
 
-use drachma_protocol::model::{Key, Value};
+use drachma_types::model::{Key, Value};
 
 use super::row::row;
 use super::{Cell, Field};

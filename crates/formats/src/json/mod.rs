@@ -5,8 +5,8 @@
 //!
 //! ```
 //! use drachma_formats::json::{Creation, Table};
-//! use drachma_protocol::ids::AccountId;
-//! use drachma_protocol::model::CreateResult;
+//! use drachma_types::ids::AccountId;
+//! use drachma_types::model::CreateResult;
 //!
 //! let row = Creation::new(AccountId(7), CreateResult::Created);
 //! assert_eq!(serde_json::to_string(&row).unwrap(), r#"{"account":"7","result":"created"}"#);

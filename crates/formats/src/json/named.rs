@@ -2,9 +2,9 @@
 //!
 //! An account is its name, or `~` and its number. The rows are filled from the results of the client's named API.
 
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{TxnName, UserName};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{TxnName, UserName};
+use drachma_types::time::Date;
 
 use super::row::row;
 use super::{Blame, Cell, Decimal, Field, Optional, Verdict};

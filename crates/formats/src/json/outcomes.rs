@@ -1,9 +1,9 @@
 //! The outcomes of writes, and the replies of their operations.
 
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{self, Balance, Key, Operation, Reason, Recorded};
-use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{self, Balance, Key, Operation, Reason, Recorded};
+use drachma_types::placement::map::ShardMap;
+use drachma_types::time::Date;
 
 use super::row::row;
 use super::{Cell, Data, Field, Optional};

@@ -1,8 +1,8 @@
 //! Derives an object's JSON and its table columns from one list of fields.
 
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot, TransferId};
-use drachma_protocol::model::{Balance, PendingState, Reason, TxnName, UserName};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, GroupId, NodeId, Slot, TransferId};
+use drachma_types::model::{Balance, PendingState, Reason, TxnName, UserName};
+use drachma_types::time::Date;
 use serde::Serialize;
 
 use super::{Cell, Object};

@@ -1,8 +1,8 @@
 //! Tests the JSON objects and their tables.
 
-use drachma_protocol::ids::{AccountId, GroupId, TransferId};
-use drachma_protocol::model::{self, Posted, Sides, Transfer, Value};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, GroupId, TransferId};
+use drachma_types::model::{self, Posted, Sides, Transfer, Value};
+use drachma_types::time::Date;
 
 use super::{Age, Cell, Conflict, Entry, Freshness, Optional, Outcome, PostedTransfer, Table, Verdict};
 

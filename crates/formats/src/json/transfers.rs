@@ -1,8 +1,8 @@
 //! Posted and pending transfers, as lists show them.
 
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_protocol::model::{self, PendingState, Posted, Sides, Transfer, UserName};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_types::model::{self, PendingState, Posted, Sides, Transfer, UserName};
+use drachma_types::time::Date;
 
 use super::row::row;
 use super::{Optional, Wide};

@@ -1,7 +1,7 @@
 //! Parses the text of one transaction.
 
-use drachma_protocol::ids::{NodeId, TransferId};
-use drachma_protocol::model::{LedgerName, Operation, Pend, PostPending, Transfer, VoidPending};
+use drachma_types::ids::{NodeId, TransferId};
+use drachma_types::model::{LedgerName, Operation, Pend, PostPending, Transfer, VoidPending};
 
 use super::columns::{Column, Layout};
 use super::csv::{Wrong, record, trim};

@@ -20,10 +20,10 @@ use std::ops::Range;
 
 use columns::Layout;
 pub use columns::Mapping;
-use drachma_protocol::ids::{AccountId, NodeId, TransferId};
-pub use drachma_protocol::message::level::Level;
-use drachma_protocol::model::{LedgerName, Operation, Subject, Transfer, TxnName};
-use drachma_protocol::time::Date;
+use drachma_types::ids::{AccountId, NodeId, TransferId};
+pub use drachma_types::message::level::Level;
+use drachma_types::model::{LedgerName, Operation, Subject, Transfer, TxnName};
+use drachma_types::time::Date;
 
 use crate::literals::{LedgerWord, Word};
 use crate::text_file::position;

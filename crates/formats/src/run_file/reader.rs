@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use drachma_protocol::ids::NodeId;
+use drachma_types::ids::NodeId;
 
 use super::columns::{Column, Layout, Mapping, separator};
 use super::csv::{Wrong, line, record, trim};

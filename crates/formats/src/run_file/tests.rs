@@ -1,8 +1,8 @@
 //! Tests run file parsing.
 
-use drachma_protocol::ids::{AccountId, NodeId, TransferId};
-use drachma_protocol::model::{Operation, Pend, PostPending, Transfer, VoidPending};
-use drachma_protocol::time::{Date, Span};
+use drachma_types::ids::{AccountId, NodeId, TransferId};
+use drachma_types::model::{Operation, Pend, PostPending, Transfer, VoidPending};
+use drachma_types::time::{Date, Span};
 
 use super::{Action, Level, Mapping, Payment, Scenario, ScenarioError};
 use crate::literals::{self, Word};

@@ -1,9 +1,9 @@
 //! A transaction as it is written, before its words have a meaning.
 
 use clap::Args;
-use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::{Condition, KeyIs, Operation, SCAN_LIMIT, Scan, Transaction, TxnName};
-use drachma_protocol::time::Date;
+use drachma_types::ids::TransferId;
+use drachma_types::model::{Condition, KeyIs, Operation, SCAN_LIMIT, Scan, Transaction, TxnName};
+use drachma_types::time::Date;
 
 use super::fields::{
     AccountBalance, CreateFields, EarlierFields, NO_ID, OneKey, TransferFields, WrittenCondition, WrittenOperation, or,

@@ -7,12 +7,12 @@ use std::fmt;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand, ValueEnum};
-use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::{
     Add, Balance, BalanceIs, Condition, Flags, HeldIs, Key, KeyIs, NewAccount, Operation, Pend, PostPending, Put, Swap,
     Transfer, TxnName, Value, VoidPending,
 };
-use drachma_protocol::time::{Date, Span};
+use drachma_types::time::{Date, Span};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 

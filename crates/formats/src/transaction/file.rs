@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::TxnName;
-use drachma_protocol::time::Date;
+use drachma_types::ids::TransferId;
+use drachma_types::model::TxnName;
+use drachma_types::time::Date;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 
@@ -112,7 +112,7 @@ impl Raw {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::OPERATIONS_LIMIT;
+    use drachma_types::model::OPERATIONS_LIMIT;
 
     use super::*;
 

@@ -4,7 +4,7 @@ mod draft;
 pub mod fields;
 pub mod file;
 
-use drachma_protocol::model::{OPERATIONS_LIMIT, Transaction};
+use drachma_types::model::{OPERATIONS_LIMIT, Transaction};
 
 pub use draft::{Draft, NameFields, Step};
 

@@ -2,7 +2,7 @@
 
 use drachma_client::books::{AccountRef, Books, LedgerRef};
 use drachma_client::{AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, CursorError};
-use drachma_protocol::message::changes::PAGE_BYTES;
+use drachma_types::message::changes::PAGE_BYTES;
 use serde::Deserialize;
 use utoipa::IntoParams;
 

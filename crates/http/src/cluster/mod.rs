@@ -15,12 +15,12 @@ use drachma_admin::{Admin, node};
 use drachma_client::Client;
 use drachma_client::books::Books;
 use drachma_formats::date;
-use drachma_protocol::ids::{GroupId, NodeId, ShardId};
-use drachma_protocol::message::activity::{PERIOD, Period};
-use drachma_protocol::message::operator::{MoveStatus, NodeStatus};
-use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::placement::event::Author;
-use drachma_protocol::time::Date;
+use drachma_types::ids::{GroupId, NodeId, ShardId};
+use drachma_types::message::activity::{PERIOD, Period};
+use drachma_types::message::operator::{MoveStatus, NodeStatus};
+use drachma_types::placement::cluster::ClusterMap;
+use drachma_types::placement::event::Author;
+use drachma_types::time::Date;
 
 pub(crate) use report::ClusterReport;
 use report::{

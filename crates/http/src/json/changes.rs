@@ -6,7 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use drachma_client::{
     AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
 };
-use drachma_protocol::model::{self, Label, Transition};
+use drachma_types::model::{self, Label, Transition};
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -15,7 +15,7 @@ use crate::ledger::history::records;
 use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::query::cursor::cursor;
 use crate::ledger::shards::key_changes::{self, KeyChange};
-use crate::ledger::shards::{accounts, keys};
+use crate::ledger::shards::keys;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::ledger::{Genesis, Ledger};
@@ -27,7 +27,7 @@ use crate::message::changes::{
 };
 use crate::message::client::Why;
 use crate::message::moves::HistoryCursor;
-use crate::model::{Change, Changed, Grant, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition, UserRole};
+use crate::model::{OPENING, Change, Changed, Grant, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition, UserRole};
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
 use crate::wire::codec::{Decode, Encode, from_slice, wire_struct};
@@ -183,7 +183,7 @@ impl Ledger {
         let (map, timeline) = (self.state.shards.map(), self.timeline());
         Ok(match call {
             ChangesCall::Origin(_) => {
-                let is_visible = by.has_in_ledger(UserRole::Reader, accounts::OPENING.0);
+                let is_visible = by.has_in_ledger(UserRole::Reader, OPENING.0);
                 let (accounts, initial_balance) =
                     if is_visible { (genesis.accounts, genesis.initial_balance) } else { (0, 0) };
                 let (layout, ancestors) = (map.layout.clone(), genesis.ancestors.clone());

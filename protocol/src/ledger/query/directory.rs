@@ -6,10 +6,10 @@ use super::cursor::{ForeignCursor, Page, content, cursor, readable, wanted};
 use crate::ids::AccountId;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::transitions::TransitionRow;
-use crate::ledger::shards::accounts::{self, Lookup, OPENING};
+use crate::ledger::shards::accounts::{self, Lookup};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::{Found, Wanted, look};
-use crate::model::{Account, Grant, LIST_LIMIT, Label, List, ListedRows, NewAccount, Transition};
+use crate::model::{OPENING, Account, Grant, LIST_LIMIT, Label, List, ListedRows, NewAccount, Transition};
 use crate::wire::codec::wire_enum;
 
 /// Where a list of accounts continues.

@@ -9,7 +9,7 @@ use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::Genesis;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::Fault;
-use crate::model::{Account, Flags};
+use crate::model::{OPENING, Account, Flags};
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
@@ -440,8 +440,7 @@ impl Shards {
     }
 }
 
-/// The ledger and the code of the opening accounts.
-pub(crate) const OPENING: (u32, u16) = (1, 1);
+
 
 /// The greatest id of an opening account. They have no creation in the history.
 pub(crate) fn opening(shards: &Shards) -> u64 {

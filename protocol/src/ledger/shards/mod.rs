@@ -26,7 +26,7 @@ pub(crate) mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::arena::Arena;
-use crate::collections::table::Index;
+use crate::collections::index::Index;
 use crate::ids::{GroupId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Genesis;

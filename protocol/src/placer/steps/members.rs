@@ -21,68 +21,44 @@ pub enum GoalRefusal {
     OtherRole(NodeId, MemberRole, MemberRole),
 }
 
-impl MembersGoal {
-    /// The nodes that have not reached their roles yet.
-    pub fn open<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<MemberRole>)> + 'a {
-        self.roles.iter().copied().filter(|(node, role)| Standing::of(members, *node) != role.map(Standing::Member))
+/// The order that a goal still needs, if any. The leader judges it again; it is judged here so that a dry run tells the truth,
+/// and a plan for several groups is refused before it has changed the first.
+///
+/// # Errors
+/// Why the group cannot have these members, or not now.
+pub fn members_order(goal: &MembersGoal, members: &Members, is_up: impl Fn(NodeId) -> bool) -> Result<Option<MembersCall>, GoalRefusal> {
+    if goal.is_ordered(members) {
+        return Ok(None);
     }
-
-    /// The nodes that will not reach their roles without a further order.
-    fn unordered<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<MemberRole>)> + 'a {
-        self.open(members).filter(|(node, role)| Standing::of(members, *node).and_then(Standing::future) != *role)
+    if !members.change.is_empty() {
+        return Err(GoalRefusal::Members(MembersResult::Busy));
     }
-
-    /// Whether the goal is reached, or will be by the change in progress.
-    fn is_ordered(&self, members: &Members) -> bool {
-        self.unordered(members).next().is_none()
-    }
-
-    /// The order that is still needed, if any. The leader judges it again; it is judged here so that a dry run tells the truth,
-    /// and a plan for several groups is refused before it has changed the first.
-    ///
-    /// # Errors
-    /// Why the group cannot have these members, or not now.
-    pub fn order(&self, members: &Members, is_up: impl Fn(NodeId) -> bool) -> Result<Option<MembersCall>, GoalRefusal> {
-        if self.is_ordered(members) {
-            return Ok(None);
+    let mut call = MembersCall { after: members.last, ..MembersCall::default() };
+    for (node, role) in goal.unordered(members) {
+        match (Standing::of(members, node).and_then(Standing::future), role) {
+            (_, None) => call.remove.push(node),
+            (None | Some(MemberRole::ReadOnly), Some(MemberRole::Voter)) => call.add.push(node),
+            (None, Some(MemberRole::Witness)) => call.add_witnesses.push(node),
+            (None, Some(MemberRole::ReadOnly)) => call.add_read_only.push(node),
+            (Some(role), Some(wanted)) => return Err(GoalRefusal::OtherRole(node, role, wanted)),
         }
-        if !members.change.is_empty() {
-            return Err(GoalRefusal::Members(MembersResult::Busy));
-        }
-        let mut call = MembersCall { after: members.last, ..MembersCall::default() };
-        for (node, role) in self.unordered(members) {
-            match (Standing::of(members, node).and_then(Standing::future), role) {
-                (_, None) => call.remove.push(node),
-                (None | Some(MemberRole::ReadOnly), Some(MemberRole::Voter)) => call.add.push(node),
-                (None, Some(MemberRole::Witness)) => call.add_witnesses.push(node),
-                (None, Some(MemberRole::ReadOnly)) => call.add_read_only.push(node),
-                (Some(role), Some(wanted)) => return Err(GoalRefusal::OtherRole(node, role, wanted)),
-            }
-        }
-        let roles = self.result(members);
-        let voters = roles.values().filter(|role| **role != MemberRole::ReadOnly).count();
-        // A group that has an even number of voters needs no permission to keep it.
-        call.even = self.even || voters == members.voters.len();
-        judge_members(&roles, call.even, is_up).map_err(GoalRefusal::Members)?;
-        Ok(Some(call))
     }
+    let roles = goal.result(members);
+    let voters = roles.values().filter(|role| **role != MemberRole::ReadOnly).count();
+    // A group that has an even number of voters needs no permission to keep it.
+    call.even = goal.even || voters == members.voters.len();
+    judge_members(&roles, call.even, is_up).map_err(GoalRefusal::Members)?;
+    Ok(Some(call))
+}
 
-    /// Checks the voters once the goal is reached.
-    ///
-    /// # Errors
-    /// Those of [`check_zones`].
-    pub fn check_zones(&self, members: &Members, map: &ClusterMap) -> Result<(), String> {
-        let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
-        let after = self.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
-        check_zones(map, self.group, &before, &Vec::from_iter(after.map(|(node, _)| node)))
-    }
-
-    /// The members once the goal is reached.
-    pub fn result(&self, members: &Members) -> BTreeMap<NodeId, MemberRole> {
-        let present = members.nodes().map(|node| (node, Standing::of(members, node).and_then(Standing::future)));
-        let all: BTreeMap<NodeId, Option<MemberRole>> = present.chain(self.roles.iter().copied()).collect();
-        all.into_iter().filter_map(|(node, role)| Some((node, role?))).collect()
-    }
+/// Checks the voters once the goal is reached.
+///
+/// # Errors
+/// Those of [`check_zones`].
+pub fn check_members_zones(goal: &MembersGoal, members: &Members, map: &ClusterMap) -> Result<(), String> {
+    let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
+    let after = goal.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
+    check_zones(map, goal.group, &before, &Vec::from_iter(after.map(|(node, _)| node)))
 }
 
 /// Whether a group can work with these members.
@@ -184,9 +160,9 @@ impl Change<'_> {
         let is_heard = |node: NodeId| self.lag(node).is_some();
         let is_up = |node| self.members.voter(node).is_none() || is_heard(node);
         let order = Order { verb: Verb::Start, group: self.goal.group, version: self.members.last.0.into() };
-        Ok(match self.goal.order(self.members, is_up) {
+        Ok(match members_order(self.goal, self.members, is_up) {
             Ok(Some(_)) => {
-                cx.unless_forced(self.goal.check_zones(self.members, cx.around.map))?;
+                cx.unless_forced(check_members_zones(self.goal, self.members, cx.around.map))?;
                 Progress::To(Stage::Sending(order))
             }
             // These members have the order already.
@@ -201,7 +177,7 @@ impl Change<'_> {
 
     /// The members are those of the order, so this is the call that every placer sends for it.
     fn send(&self, order: Order, cx: &mut Context<'_>) -> Decision {
-        let Ok(Some(call)) = self.goal.order(self.members, |_| true) else { return Ok(Progress::To(Stage::PLANNED)) };
+        let Ok(Some(call)) = members_order(self.goal, self.members, |_| true) else { return Ok(Progress::To(Stage::PLANNED)) };
         let OperatorAnswer::ChangeMembers(done) = cx.ask_leader(order.group, OperatorCall::ChangeMembers(call))? else {
             return Err(no_leader(order.group));
         };
@@ -294,7 +270,7 @@ mod tests {
     /// With n3 down.
     fn order(members: &Members, roles: &[(u16, Option<MemberRole>)]) -> Result<Option<MembersCall>, String> {
         let explain = |refusal| members_refusal(GroupId(1), refusal, members.in_progress().as_deref());
-        goal(roles).order(members, |node| node != NodeId(3)).map_err(explain)
+        members_order(&goal(roles), members, |node| node != NodeId(3)).map_err(explain)
     }
 
     #[test]

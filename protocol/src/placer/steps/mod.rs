@@ -8,7 +8,7 @@ mod moves;
 use std::collections::BTreeMap;
 
 pub use accounts::skip_reason;
-pub use members::{GoalRefusal, judge_members, members_refusal};
+pub use members::{GoalRefusal, check_members_zones, judge_members, members_order, members_refusal};
 pub use moves::cancel_reason;
 
 use super::reports::{Ask, Report, Reports};

@@ -4,22 +4,10 @@ use super::{Context, Decision, Progress};
 use crate::ids::{GroupId, Term};
 use crate::message::moves::{CancelReason, Destination, MoveAction, MoveOrder, OrderResult};
 use crate::message::operator::{MoveCall, MovePhase, MoveStatus, MovesPage, NoArguments, OperatorAnswer, OperatorCall};
-use crate::placement::event::{Figures, MoveGoal, Order, Pace, Skip, SkipCause, Stage, Verb};
+use crate::placement::event::{Figures, MoveGoal, Order, Skip, SkipCause, Stage, Verb};
 use crate::placement::map::Ownership;
 use crate::time::Span;
 use crate::wire::codec::Nothing;
-
-impl Destination {
-    /// A target at an event's pace.
-    pub fn at(target: GroupId, pace: Pace) -> Destination {
-        let usual = Destination::new(target);
-        Destination {
-            target,
-            bytes_per_second: pace.bytes_per_second.unwrap_or(usual.bytes_per_second),
-            longest_pause: pace.longest_pause.unwrap_or(usual.longest_pause),
-        }
-    }
-}
 
 /// Explains why a cancelled move was cancelled.
 pub fn cancel_reason(reason: Option<CancelReason>, target: GroupId) -> String {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{ClusterId, GroupId, ShardId, TxnId};
-use drachma_protocol::ledger::{Limits, Restore};
+use drachma_protocol::ledger::{Copies, Obstacle, ShardMessage, Limits, Restore};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -16,7 +16,7 @@ use drachma_protocol::model::{Changed, Operation, Outcome as Decided, Reason, Tr
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::chain::{BackupFounding, FIRST, Part};
-use drachma_protocol::stream::{ChangeCursor, Copies, CursorError, Obstacle, ShardMessage};
+use drachma_protocol::stream::{ChangeCursor, CursorError};
 use drachma_protocol::time::{Span, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 

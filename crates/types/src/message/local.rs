@@ -1,0 +1,285 @@
+//! Messages between the roles of one group on one node. They are passed in memory, in order, and never cross the
+//! network. Their content is volatile or already chosen, so they need no durability.
+
+use std::sync::Arc;
+
+use super::command::{BundleEnd, Command};
+use super::cut::CutCall;
+use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
+use crate::message::moves::{Departure, Pull, Pulled};
+use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
+use crate::model::{Grant, Members, Operation, Subject};
+use crate::placement::catalog::{Catalog, CatalogResult};
+use crate::placement::guests::GuestList;
+use crate::placement::map::{Ownership, ShardMap};
+use crate::time::{Date, LogTime, Span};
+use crate::wal::lineage::Lineage;
+use crate::wal::record::Remembered;
+
+/// A message between the roles of one group on one node.
+#[derive(Clone, Debug)]
+pub enum LocalMessage {
+    /// Replica to leader: a heartbeat of this leader has arrived.
+    HeartbeatSeen(HeartbeatSeen),
+    /// Replica to all other roles: the first entry of this node's own ballot is applied; start
+    /// serving.
+    Serve(Serve),
+    /// Replica to leader: this replica has promised another candidate's ballot.
+    Promised(Ballot),
+    /// Replica to leader: the members of the group, once they are known and whenever they change.
+    Members(MembersApplied),
+    /// Leader to all other roles: this node does not lead.
+    Follow(Follow),
+    /// Any other role to leader: append these commands to the log. Never refused by a serving
+    /// leader, dropped by all others.
+    Propose(Vec<Command>),
+    /// Leader to replica: these reads are confirmed.
+    Read(ConfirmedReads),
+    /// Replica to leader: results of clients' commands.
+    Answers(Vec<ClientOutput>),
+    /// Replica to leader: progress of applying entries.
+    Applied(AppliedTo),
+    /// Replica to coordinator, participant and mover: results of their commands.
+    Events(Vec<TxnOutput>),
+    /// Replica to leader: the other replicas' acknowledged lengths.
+    Remembered(Vec<Remembered>),
+    /// Replica to leader: the last leaders among the applied entries, before any other report of these entries.
+    Lineage(Lineage),
+    /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
+    Owners(Vec<Ownership>),
+    /// Replica to coordinator: the guests of the group's own shards, before the owners with their terms.
+    Guests(Vec<GuestList>),
+    /// Replica to coordinator, participant and mover: all groups that have gone back in time.
+    WentBack(Vec<GroupId>),
+    /// Mover to leader: the shards that take every write from now on, sorted.
+    OpenShards(Vec<ShardId>),
+    /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
+    Room(u64),
+    /// Mover to replica: make the next piece of a stream.
+    Pull(Pull),
+    /// Replica to mover: the piece.
+    Pulled(Pulled),
+    /// Mover to replica: no more pieces of this move are needed.
+    Release(MoveId),
+    /// Replica to placer: the catalog, just before `Serve` and after each change.
+    Catalog(CatalogApplied),
+}
+
+macro_rules! kinds {
+    ($($variant:ident),+) => {
+        impl LocalMessage {
+            /// Every variant's name.
+            pub const KINDS: &'static [&'static str] = &[$(stringify!($variant)),+];
+
+            /// The variant's name.
+            pub fn kind(&self) -> &'static str {
+                match self { $(LocalMessage::$variant(_) => stringify!($variant)),+ }
+            }
+        }
+    };
+}
+kinds!(
+    HeartbeatSeen,
+    Serve,
+    Promised,
+    Members,
+    Follow,
+    Propose,
+    Read,
+    Answers,
+    Applied,
+    Events,
+    Remembered,
+    Lineage,
+    Owners,
+    Guests,
+    WentBack,
+    OpenShards,
+    Room,
+    Pull,
+    Pulled,
+    Release,
+    Catalog
+);
+
+/// A heartbeat has arrived.
+#[derive(Clone, Debug)]
+pub struct HeartbeatSeen {
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The leader's node.
+    pub node: NodeId,
+    /// The order in which replicas should stand for election if the leader fails.
+    pub succession: Vec<ReplicaId>,
+}
+
+/// The members of the group.
+#[derive(Clone, Debug)]
+pub struct MembersApplied {
+    /// The members, according to the applied entries.
+    pub members: Members,
+    /// The ballot of the last leader whose first entry is applied.
+    pub leader: Ballot,
+    /// The applied length.
+    pub applied: Slot,
+}
+
+/// The first entry of this node's own ballot is applied.
+#[derive(Clone, Debug)]
+pub struct Serve {
+    /// The ballot.
+    pub ballot: Ballot,
+    /// The group's log time.
+    pub time: LogTime,
+    /// The group's date.
+    pub date: Date,
+    /// The group's format level.
+    pub level: u8,
+    /// The group's age counter.
+    pub counter: u64,
+    /// The shard map according to the log: exact for the shards of this group.
+    pub map: ShardMap,
+    /// For the coordinator: transactions that the group coordinates.
+    pub coordinated: Vec<Coordinated>,
+    /// For the participant: transactions in doubt here that other groups decide.
+    pub in_doubt: Vec<InDoubt>,
+    /// Bundles that are prepared here: for the coordinator those of this group, for the participant those of others.
+    pub bundles: Vec<PreparedBundle>,
+    /// For the coordinator: bundles of this group that have ended here, and whose targets may not know it.
+    pub bundle_ends: Vec<BundleEnd>,
+    /// For the mover: the moves of which this group is the source.
+    pub departures: Vec<Departure>,
+}
+
+/// The placement group's state.
+#[derive(Clone, Debug)]
+pub struct CatalogApplied {
+    /// The catalog, according to the applied entries.
+    pub catalog: Arc<Catalog>,
+    /// The group's date.
+    pub date: Date,
+    /// The results of the commands applied since the last such message, by their numbers.
+    pub results: Vec<(u64, CatalogResult)>,
+}
+
+/// This node does not lead.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Follow {
+    /// The node that may lead.
+    pub leader: Option<NodeId>,
+    /// Whether this node looked for a quorum and found none.
+    pub no_quorum: bool,
+}
+
+/// A read of one account that waits for its response.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ReadTicket {
+    /// The destination of the response.
+    pub origin: Origin,
+    /// The account.
+    pub account: AccountId,
+    /// How long it may wait.
+    pub deadline: Span,
+    /// The user, and its rights.
+    pub by: Grant,
+}
+
+/// A read of several keys and accounts that waits for its response.
+#[derive(Clone, Debug, PartialEq)]
+pub struct QueryTicket {
+    /// The destination of the response.
+    pub origin: Origin,
+    /// The reads.
+    pub operations: Arc<[Operation]>,
+    /// How long it may wait.
+    pub deadline: Span,
+    /// The user, and its rights.
+    pub by: Grant,
+}
+
+/// A question about a cut that waits for its answer.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CutTicket {
+    /// The destination of the response.
+    pub origin: Origin,
+    /// The question, and how long it may wait.
+    pub call: CutCall,
+    /// The date of the leader's next entry when the question arrived. An idle group's own date is older.
+    pub today: Date,
+    /// The user, and its rights.
+    pub by: Grant,
+}
+
+/// A read that waits until a position of the log is applied.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Read {
+    /// One account: then also waits until nothing there is in doubt.
+    Account(ReadTicket),
+    /// Several keys and accounts: answered at once, possibly with "in doubt".
+    Query(QueryTicket),
+    /// A question about a cut: then also waits for the group's mark.
+    Cut(Box<CutTicket>),
+}
+
+impl Read {
+    /// The user, and its rights.
+    pub fn by(&self) -> &Grant {
+        match self {
+            Read::Account(ticket) => &ticket.by,
+            Read::Query(ticket) => &ticket.by,
+            Read::Cut(ticket) => &ticket.by,
+        }
+    }
+
+    /// The first account or key that it reads.
+    pub fn subject(&self) -> Option<Subject<'_>> {
+        match self {
+            Read::Account(ticket) => Some(Subject::Account(ticket.account)),
+            Read::Query(ticket) => ticket.operations.first()?.subjects()[0],
+            Read::Cut(_) => None,
+        }
+    }
+
+    /// The destination of the response.
+    pub fn origin(&self) -> Origin {
+        match self {
+            Read::Account(ticket) => ticket.origin,
+            Read::Query(ticket) => ticket.origin,
+            Read::Cut(ticket) => ticket.origin,
+        }
+    }
+}
+
+/// Reads that arrived before the leader was confirmed.
+#[derive(Clone, Debug)]
+pub struct ConfirmedReads {
+    /// The chosen length when the last of them arrived: they must wait until it is applied (hazard S23).
+    pub at: Slot,
+    /// The reads.
+    pub reads: Vec<Read>,
+}
+
+/// The size in bytes from which a serving replica tells its leader when it has applied an entry.
+pub const LARGE_ENTRY: usize = 16 * 1024;
+
+/// The progress of a replica.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct AppliedTo {
+    /// The applied length.
+    pub applied: Slot,
+    /// The chosen length.
+    pub chosen: Slot,
+    /// The ballot of the last leader whose first entry is applied.
+    pub leader: Ballot,
+    /// The group's log time.
+    pub time: LogTime,
+    /// The log time at which the next waiting operation expires. Log time only advances with entries, so the leader
+    /// must propose one then.
+    pub expiry: Option<LogTime>,
+    /// The date at which the next pending transfer expires. This requires an entry, too.
+    pub due: Option<Date>,
+    /// Whether the replica lags so far behind in applying chosen entries that new ones would only wait.
+    pub lags: bool,
+    /// Set while an entry waits for pages of the history: the number of storage tasks finished so far.
+    pub awaits: Option<u64>,
+}

@@ -1,0 +1,287 @@
+//! The arguments and responses of operator requests about shards, moves and restores.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{AccountId, Epoch, GroupId, ShardId, Slot, Term};
+use crate::message::moves::{
+    AccountOrder, CancelReason, CopyProgress, DeparturePhase, MoveMessage, MoveOrder, OrderResult, Skip,
+};
+use crate::placement::guests::GuestList;
+use crate::placement::map::{Ownership, ShardMap};
+use crate::wire::codec::{DecodeError, from_slice, to_vec, wire_tags};
+use crate::wire::tolerant::strict;
+
+/// The shards of a group.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ShardsPage {
+    /// The shard map according to the group's log: exact for its own shards, with the epoch of [`Totals`](super::Totals).
+    #[serde(with = "strict")]
+    pub map: ShardMap,
+    /// Its own shards, sorted.
+    pub shards: Vec<ShardStatus>,
+    /// The replica's applied length.
+    pub applied: Slot,
+}
+
+/// The size of a shard.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ShardStatus {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its term.
+    pub term: Term,
+    /// The number of accounts, without the reserved one.
+    pub accounts: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of all keys and values in bytes.
+    pub key_bytes: u64,
+    /// An estimate of its rows in the history. Those of accounts that have left it still count, and a record counts by its size.
+    #[serde(default)]
+    pub rows: u64,
+    /// An estimate of the bytes that it takes on the disk of each replica.
+    #[serde(default)]
+    pub disk_bytes: u64,
+}
+
+/// Starts, pauses or cancels the move of a shard. May be repeated.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveCall {
+    /// The order.
+    pub order: MoveOrder,
+}
+
+/// The response to [`MoveCall`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveDone {
+    /// The result.
+    pub result: OrderResult,
+}
+
+/// A step in the copy of a shard from a backup. May be repeated.
+#[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RestoreCall {
+    /// An encoded [`MoveMessage`] of [`GroupId::NONE`]: an offer, a piece, or a commit.
+    #[serde(with = "strict")]
+    pub message: Bytes,
+}
+
+impl RestoreCall {
+    /// The call with this message.
+    pub fn new(message: &MoveMessage) -> RestoreCall {
+        RestoreCall { message: to_vec(message).into() }
+    }
+
+    /// Whether it has rows. They only take effect between an offer and a commit.
+    pub fn is_piece(&self) -> bool {
+        matches!(from_slice(&self.message), Ok(MoveMessage::Piece(_)))
+    }
+}
+
+/// Without the rows, because the audit log shows every call that changes the cluster.
+impl std::fmt::Debug for RestoreCall {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RestoreCall").field("bytes", &self.message.len()).finish()
+    }
+}
+
+/// The response to [`RestoreCall`], once the message has taken effect.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RestoreDone {
+    /// The encoded [`CopyProgress`]; empty if the group does not wait for the shard, or no longer.
+    #[serde(with = "strict")]
+    pub progress: Bytes,
+}
+
+impl RestoreDone {
+    /// The response with this progress.
+    pub fn new(progress: Option<CopyProgress>) -> RestoreDone {
+        RestoreDone { progress: progress.map(|it| to_vec(&it).into()).unwrap_or_default() }
+    }
+
+    /// The progress; `None` if the group does not wait for the shard.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn decoded(&self) -> Result<Option<CopyProgress>, DecodeError> {
+        (!self.progress.is_empty()).then(|| from_slice(&self.progress)).transpose()
+    }
+}
+
+/// The moves of which a group is the source.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MovesPage {
+    /// Those in progress, and for each other shard the last one that has ended under this leader. Sorted by shard.
+    pub moves: Vec<MoveStatus>,
+    /// The moves of accounts that are in progress. [`AccountOrderCall`] also knows those that have ended.
+    #[serde(default)]
+    pub accounts: Vec<AccountMoveStatus>,
+    /// The owners of the shards that have left their first term, according to the group's log at the same moment.
+    #[serde(default, with = "strict")]
+    pub owners: Vec<Ownership>,
+}
+
+/// The progress of a move of accounts.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountMoveStatus {
+    /// The number of its order.
+    pub order: u64,
+    /// The number of its accounts, without those that were skipped.
+    pub accounts: u64,
+    /// Its progress. The shard is [`ShardId::NONE`].
+    pub progress: MoveStatus,
+}
+
+/// Starts, pauses or cancels a move of accounts. May be repeated.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveAccountsCall {
+    /// The order.
+    #[serde(with = "strict")]
+    pub order: AccountOrder,
+}
+
+/// Selects an order for accounts.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountOrderCall {
+    /// See [`AccountOrder::number`].
+    pub number: u64,
+}
+
+/// The response to [`AccountOrderCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountOrderPage {
+    /// `None` if the replica has not applied the order, or [many others](crate::message::moves::REMEMBERED_ORDERS) have finished since.
+    pub order: Option<AccountOrderStatus>,
+}
+
+/// The state of an order for accounts. It is replicated, so it survives a failover.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountOrderStatus {
+    /// The group that gets the accounts.
+    pub target: GroupId,
+    /// The phase of its move; never `Waiting` or `DatesDiffer`, which only the leader knows.
+    pub phase: MovePhase,
+    /// In phase `Cancelled`: why.
+    pub cancelled: Option<CancelReason>,
+    /// The number of accounts that were not skipped. In phase `Done` they have moved.
+    pub accounts: u64,
+    /// The accounts that stay, each with the reason.
+    #[serde(with = "strict")]
+    pub skipped: Vec<(AccountId, Skip)>,
+}
+
+/// Selects a page of guests.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct GuestsCall {
+    /// The first shard.
+    pub from: ShardId,
+}
+
+/// A page of the guests of a group's shards.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct GuestsPage {
+    /// The lists of the shards that have guests, sorted by shard.
+    #[serde(with = "strict")]
+    pub lists: Vec<GuestList>,
+    /// The start of the next page; `None` at the end.
+    pub next: Option<ShardId>,
+    /// The epoch of the group's own map. Pages with different epochs do not belong together.
+    pub epoch: Epoch,
+}
+
+/// Selects accounts.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct WhereaboutsCall {
+    /// At most [`MOVED_ACCOUNTS_LIMIT`](crate::message::moves::MOVED_ACCOUNTS_LIMIT).
+    pub accounts: Vec<AccountId>,
+}
+
+/// The response to [`WhereaboutsCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct WhereaboutsPage {
+    /// One for each account, in the order of the request.
+    pub accounts: Vec<Whereabouts>,
+}
+
+/// An account, as one group knows it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Whereabouts {
+    /// Its present shard, if it exists in this group.
+    pub shard: Option<ShardId>,
+    /// Its open pending transfers; counted up to one more than a move takes.
+    pub holds: u32,
+    /// Why an order would skip it now; `None` if this group would let it go.
+    #[serde(with = "strict")]
+    pub obstacle: Option<Skip>,
+}
+
+/// The progress of a move. The counts begin anew with each leader of the source.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveStatus {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its term before the move.
+    pub term: Term,
+    /// The group that gets it.
+    pub target: GroupId,
+    /// What the move does now.
+    pub phase: MovePhase,
+    /// The bytes that the target has acknowledged.
+    pub bytes: u64,
+    /// The rate of copying in the current or last round.
+    pub bytes_per_second: u64,
+    /// The number of completed rounds of copying.
+    pub rounds: u64,
+    /// The number of rows that the current round has yet to examine.
+    pub rows_left: u64,
+    /// The number of attempts to hand the shard over.
+    pub attempts: u64,
+    /// How long the last attempt has kept writes out at the source, in microseconds.
+    pub pause: u64,
+    /// In phase `Waiting`: the group that does not respond, or whose decision something in the shard awaits.
+    pub waits_for: Option<GroupId>,
+    /// In phase `Cancelled`: why.
+    pub cancelled: Option<CancelReason>,
+}
+
+/// What a move does.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub enum MovePhase {
+    /// It copies the shard.
+    Copying,
+    /// An operator has paused it.
+    Paused,
+    /// It waits for another group.
+    Waiting,
+    /// It waits until the source's date is no longer ahead of the target's.
+    DatesDiffer,
+    /// It waits until nothing in the shard is in doubt.
+    Draining,
+    /// It copies the last changes, while writes wait.
+    Frozen,
+    /// The source has given the shard away, and the target has not acknowledged it.
+    Committed,
+    /// The target serves the shard.
+    Done,
+    /// The shard stays.
+    Cancelled,
+}
+wire_tags!(MovePhase {
+    1 => Copying, 2 => Paused, 3 => Waiting, 4 => DatesDiffer, 5 => Draining, 6 => Frozen, 7 => Committed, 8 => Done,
+    9 => Cancelled,
+});
+
+impl MovePhase {
+    /// The phase of a move with this record, and why it is cancelled if it is.
+    pub fn of(record: DeparturePhase) -> (MovePhase, Option<CancelReason>) {
+        match record {
+            DeparturePhase::Copying(_) => (MovePhase::Copying, None),
+            DeparturePhase::Paused(_) => (MovePhase::Paused, None),
+            DeparturePhase::Draining(_) => (MovePhase::Draining, None),
+            DeparturePhase::Frozen(_) => (MovePhase::Frozen, None),
+            DeparturePhase::Committed(_) => (MovePhase::Committed, None),
+            DeparturePhase::Cancelled(reason) => (MovePhase::Cancelled, Some(reason)),
+        }
+    }
+}

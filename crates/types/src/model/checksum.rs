@@ -1,0 +1,126 @@
+//! The digests that compare a replayed change stream with a cluster's live state (hazards B12, B22).
+//!
+//! They are sums modulo 2^128, and linear in the totals of accounts. So each row has an effect that a replica can take back without
+//! knowing the state before it, and the digests of all groups add up, wherever the data is. Backups store them, so they never change.
+
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use super::{Account, Change, Changed, Decided, Flags, Key, PendingState, PendingTransfer, Sides, Transition, Value};
+use crate::ids::{AccountId, TxnId};
+use crate::time::Moment;
+use crate::wire::codec::{Encode, to_vec, wire_struct};
+
+/// The digests of everything but keys.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Checksums {
+    /// Of all accounts, with their rules and totals.
+    pub accounts: u128,
+    /// Of the open holds.
+    pub holds: u128,
+    /// Of all outcomes and records so far.
+    pub outcomes: u128,
+}
+wire_struct!(Checksums { accounts, holds, outcomes });
+
+/// The parts of an account that change.
+#[derive(Clone, Copy)]
+enum Part {
+    DebitsPosted,
+    CreditsPosted,
+    DebitsPending,
+    CreditsPending,
+    Closed,
+}
+
+fn hash(value: &impl Encode) -> u128 {
+    xxh3_128(&to_vec(value))
+}
+
+/// The weight is odd, so no amount vanishes.
+fn weighted(account: AccountId, part: Part, amount: u128) -> u128 {
+    let weight = || xxhash_rust::xxh3::xxh3_128_with_seed(&account.0.to_be_bytes(), part as u64) | 1;
+    if amount == 0 { 0 } else { weight().wrapping_mul(amount) }
+}
+
+impl Checksums {
+    /// Adds other digests.
+    pub(crate) fn add(&mut self, other: Checksums) {
+        self.accounts = self.accounts.wrapping_add(other.accounts);
+        self.holds = self.holds.wrapping_add(other.holds);
+        self.outcomes = self.outcomes.wrapping_add(other.outcomes);
+    }
+
+    /// Adds an account.
+    pub fn add_account(&mut self, account: &Account) {
+        let Account { id, ledger, code, flags, user_data_128, user_data_64, user_data_32, .. } = *account;
+        let fixed = ((id, ledger, code), flags.without(Flags::CLOSED), (user_data_128, user_data_64, user_data_32));
+        let parts = [
+            (Part::DebitsPosted, account.debits_posted),
+            (Part::CreditsPosted, account.credits_posted),
+            (Part::DebitsPending, account.debits_pending),
+            (Part::CreditsPending, account.credits_pending),
+            (Part::Closed, flags.has(Flags::CLOSED).into()),
+        ];
+        let sum = self.accounts.wrapping_add(hash(&fixed));
+        self.accounts = parts.into_iter().fold(sum, |sum, (part, amount)| sum.wrapping_add(weighted(id, part, amount)));
+    }
+
+    /// Adds the sides of a hold, as it was while it was open.
+    pub fn add_hold(&mut self, hold: &PendingTransfer) {
+        let open = PendingTransfer { state: PendingState::Open, ended_at: None, ended_by: None, posted: 0, ..*hold };
+        for side in [Sides::Debit, Sides::Credit].into_iter().filter(|side| [*side, Sides::Both].contains(&hold.sides))
+        {
+            self.holds = self.holds.wrapping_add(hash(&open.with_sides(side)));
+        }
+    }
+
+    /// Makes these the digests of the state without a row.
+    pub fn take_back(&mut self, row: &Change) {
+        let (mut effect, mut is_undone) = (Checksums::default(), false);
+        let mut parts = [Part::DebitsPosted, Part::CreditsPosted];
+        match &row.what {
+            Changed::Posted(_) | Changed::Key(_) => {}
+            Changed::Outcome(decided) => effect.outcomes = of_outcome(row.at, row.txn, decided),
+            Changed::Transition(transition) => match &**transition {
+                Transition::Created((new, _)) => effect.add_account(&(*new).into()),
+                Transition::Switched(it) => {
+                    (effect.accounts, is_undone) = (weighted(it.account, Part::Closed, 1), !it.is_closed);
+                }
+                Transition::Hold(hold) => {
+                    effect.add_hold(hold);
+                    (parts, is_undone) =
+                        ([Part::DebitsPending, Part::CreditsPending], hold.state != PendingState::Open);
+                }
+            },
+        }
+        if let Some((transfer, sides)) = row.what.sided() {
+            let amount = |other| if sides == other { 0 } else { transfer.amount };
+            let debit = weighted(transfer.debit, parts[0], amount(Sides::Credit));
+            effect.accounts = debit.wrapping_add(weighted(transfer.credit, parts[1], amount(Sides::Debit)));
+        }
+        let [accounts, holds, outcomes] =
+            [effect.accounts, effect.holds, effect.outcomes].map(|it| if is_undone { it } else { it.wrapping_neg() });
+        self.add(Checksums { accounts, holds, outcomes });
+    }
+}
+
+/// The digest of an outcome in the transaction `txn`, with its record.
+pub fn of_outcome(at: Moment, txn: TxnId, Decided { id, outcome, digest, blame, record }: &Decided) -> u128 {
+    let record = record.as_ref().map_or(0, |record| of_record(record));
+    hash(&((at, txn, id), (outcome, digest, blame))).wrapping_add(record)
+}
+
+/// The digest of an encoded record.
+pub fn of_record(record: &[u8]) -> u128 {
+    xxh3_128(record)
+}
+
+/// The digest of a key with its value.
+pub fn of_key(key: &Key, value: &Value) -> u128 {
+    let mut hash = Xxh3::new();
+    hash.update(b"k");
+    hash.update(&(key.as_bytes().len() as u64).to_be_bytes());
+    hash.update(key.as_bytes());
+    hash.update(value.as_bytes());
+    hash.digest128()
+}

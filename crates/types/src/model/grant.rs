@@ -1,0 +1,309 @@
+//! Users and their rights.
+//!
+//! The node that admits a request looks up its user, and sends the rights along with it: into the log, and to other groups. So
+//! all replicas decide alike, whatever their own `access.toml` says.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use crate::planted::{Bug, planted};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
+
+use super::key::Key;
+use super::name::TxnName;
+
+/// Maximum length in bytes of a user's name, and of a part of keys or a prefix of names in a user's rights.
+pub const NAME_LIMIT: usize = 63;
+
+/// Maximum number of ledgers in a user's rights, of parts of keys, and of prefixes of names. Each command in the log carries them.
+pub const BOUNDS_LIMIT: usize = 64;
+
+/// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct UserName(Arc<str>);
+
+impl UserName {
+    /// The name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for UserName {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<UserName, &'static str> {
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        if !(1..=NAME_LIMIT).contains(&name.len()) || !name.bytes().all(is_allowed) || name.trim_matches('-') != name {
+            return Err("a name of 1 to 63 lower-case letters, digits and hyphens, without a hyphen at either end");
+        }
+        Ok(UserName(name.into()))
+    }
+}
+
+impl fmt::Display for UserName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Encode for UserName {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.as_str().encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.as_str().encoded_len()
+    }
+}
+
+impl Decode for UserName {
+    fn decode(reader: &mut Reader<'_>) -> Result<UserName, DecodeError> {
+        reader.text()?.parse().map_err(DecodeError::Expected)
+    }
+}
+
+/// A kind of work that a user may do.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum UserRole {
+    /// Reads accounts, transfers and keys.
+    Reader,
+    /// Also moves money, cancels ids and writes keys.
+    Poster,
+    /// Also creates, closes and opens accounts.
+    Manager,
+    /// Runs the cluster, and reads everything for audits. Changes no account and no key.
+    Operator,
+    /// A poster who may also set the effective date of a transfer. No other role includes it.
+    Importer,
+}
+
+impl UserRole {
+    /// All roles.
+    pub const ALL: [UserRole; 5] =
+        [UserRole::Reader, UserRole::Poster, UserRole::Manager, UserRole::Operator, UserRole::Importer];
+
+    /// The role's name in `access.toml`.
+    pub fn word(self) -> &'static str {
+        match self {
+            UserRole::Reader => "reader",
+            UserRole::Poster => "poster",
+            UserRole::Manager => "manager",
+            UserRole::Operator => "operator",
+            UserRole::Importer => "importer",
+        }
+    }
+
+    /// The bits of this role and of those that it includes.
+    fn bits(self) -> u8 {
+        match self {
+            UserRole::Reader => 0b0001,
+            UserRole::Poster => 0b0011,
+            UserRole::Manager => 0b0111,
+            UserRole::Operator => 0b1001,
+            UserRole::Importer => 0b1_0011,
+        }
+    }
+}
+
+impl FromStr for UserRole {
+    type Err = &'static str;
+
+    fn from_str(word: &str) -> Result<UserRole, &'static str> {
+        UserRole::ALL
+            .into_iter()
+            .find(|role| role.word() == word)
+            .ok_or("reader, poster, manager, operator or importer")
+    }
+}
+
+impl fmt::Display for UserRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+/// The rights of an authenticated user.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Rights {
+    user: UserName,
+    roles: u8,
+    /// `None` for all.
+    ledgers: Option<Vec<u32>>,
+    /// Parts of keys; `None` for all.
+    keys: Option<Vec<String>>,
+    /// Prefixes of the names of transactions, without the colon that follows them; `None` for all.
+    names: Option<Vec<String>>,
+}
+wire_struct!(Rights { user, roles, ledgers, keys; names });
+
+impl Rights {
+    fn checked(self) -> Result<Rights, &'static str> {
+        let keys = self.keys.as_deref().unwrap_or_default();
+        if self.ledgers.as_ref().is_some_and(|ledgers| ledgers.len() > BOUNDS_LIMIT) || keys.len() > BOUNDS_LIMIT {
+            return Err("at most 64 ledgers and 64 parts of keys");
+        }
+        if keys.iter().any(|part| part.len() > NAME_LIMIT || part.contains('/')) {
+            return Err("parts of keys: the text before the first `/`, of at most 63 bytes");
+        }
+        let names = self.names.as_deref().unwrap_or_default();
+        let is_prefix = |it: &String| it.len() <= NAME_LIMIT && !it.ends_with(':') && TxnName::is_valid(it);
+        if names.len() > BOUNDS_LIMIT || !names.iter().all(is_prefix) {
+            return Err(
+                "at most 64 prefixes of names, each a name of at most 63 bytes, without the `:` that follows it",
+            );
+        }
+        Ok(self)
+    }
+}
+
+/// The user behind a request, with the rights that the user had when it was admitted. Cheap to clone.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Grant(Option<Arc<Rights>>);
+
+impl Encode for Grant {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
+    }
+}
+
+impl Decode for Grant {
+    fn decode(reader: &mut Reader<'_>) -> Result<Grant, DecodeError> {
+        let rights = Option::<Rights>::decode(reader)?.map(Rights::checked).transpose();
+        Ok(Grant(rights.map_err(DecodeError::Expected)?.map(Arc::new)))
+    }
+}
+
+impl Grant {
+    /// No user, and every right: for connections without TLS, and for the cluster's own work.
+    pub const UNRESTRICTED: Grant = Grant(None);
+
+    /// The grant of a user. `ledgers` and `keys`, the parts of keys before the first `/`, bound all roles but the operator's;
+    /// `None` allows all.
+    ///
+    /// # Errors
+    /// The expected form, if the bounds are too many or malformed.
+    pub fn new(
+        user: UserName,
+        roles: &[UserRole],
+        ledgers: Option<Vec<u32>>,
+        keys: Option<Vec<String>>,
+    ) -> Result<Grant, &'static str> {
+        let roles = roles.iter().fold(0, |bits, role| bits | role.bits());
+        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys, names: None }.checked()?))))
+    }
+
+    /// The same grant for only those names of transactions that begin with one of the prefixes and a colon: `shop` allows
+    /// `shop:order-1`, but not `shop` or `shopping:1`. `None` allows all. A grant without a user stays unrestricted.
+    ///
+    /// # Errors
+    /// The expected form, if the prefixes are too many or malformed.
+    pub fn with_names(self, names: Option<Vec<String>>) -> Result<Grant, &'static str> {
+        let rights = self.0.map(|rights| Rights { names, ..Arc::unwrap_or_clone(rights) }.checked());
+        Ok(Grant(rights.transpose()?.map(Arc::new)))
+    }
+
+    /// The user's prefixes of names; `None` for all.
+    pub fn names(&self) -> Option<&[String]> {
+        self.0.as_ref()?.names.as_deref()
+    }
+
+    /// Whether a name is within the user's prefixes. Sending or cancelling its transaction [needs more](Grant::may_decide).
+    pub fn may_use(&self, name: &TxnName) -> bool {
+        let fits = |prefix: &String| name.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
+        planted!(Bug::NamesUnbounded => true, else self.names().is_none_or(|prefixes| prefixes.iter().any(fits)))
+    }
+
+    /// Whether the user may send or cancel a name. Its record burdens the account that it says, so the user must be a poster in
+    /// that account's ledger. Only the state knows that of a raw account.
+    pub fn may_decide(&self, name: &TxnName) -> bool {
+        let posts_in = |ledger| self.has_in_ledger(UserRole::Poster, ledger);
+        self.has(UserRole::Poster) && self.may_use(name) && name.home_ledger().is_none_or(posts_in)
+    }
+
+    /// Whether the user may know the outcome of a name. Operators read everything.
+    pub fn may_see(&self, name: &TxnName) -> bool {
+        self.sees_all_names() || (self.has(UserRole::Reader) && self.may_use(name))
+    }
+
+    /// Whether the user may know the outcome of every name.
+    pub fn sees_all_names(&self) -> bool {
+        self.has(UserRole::Reader) && self.bounds(UserRole::Reader).is_none_or(|rights| rights.names.is_none())
+    }
+
+    /// Whether the user may read all ledgers, keys and names.
+    pub fn reads_everything(&self) -> bool {
+        self.has_everywhere(UserRole::Reader) && self.sees_all_names()
+    }
+
+    /// The user, if there is one.
+    pub fn user(&self) -> Option<&UserName> {
+        self.0.as_ref().map(|rights| &rights.user)
+    }
+
+    /// Whether the user has this role, or one that includes it.
+    pub fn has(&self, role: UserRole) -> bool {
+        self.0.as_ref().is_none_or(|rights| rights.roles & role.bits() == role.bits())
+    }
+
+    /// The rights whose bounds apply to a role; `None` if there are no bounds. Operators read everything.
+    fn bounds(&self, role: UserRole) -> Option<&Rights> {
+        self.0.as_deref().filter(|_| role != UserRole::Reader || !self.has(UserRole::Operator))
+    }
+
+    /// Whether the user has this role in a ledger.
+    pub fn has_in_ledger(&self, role: UserRole, ledger: u32) -> bool {
+        let ledgers = self.bounds(role).and_then(|rights| rights.ledgers.as_ref());
+        self.has(role) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
+    }
+
+    /// Whether the user has this role in all ledgers.
+    pub fn has_in_all_ledgers(&self, role: UserRole) -> bool {
+        self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none())
+    }
+
+    /// Whether the user has this role in all ledgers and for all keys.
+    pub fn has_everywhere(&self, role: UserRole) -> bool {
+        self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none() && rights.keys.is_none())
+    }
+
+    /// Whether the user has this role for a key that satisfies `is`, which may only look at the key's part.
+    pub fn has_for_any_key(&self, role: UserRole, is: impl Fn(&Key) -> bool) -> bool {
+        let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
+        let is = |part: &String| Key::new(format!("{part}/")).is_some_and(|key| is(&key));
+        self.has(role) && parts.is_none_or(|parts| parts.iter().any(is))
+    }
+
+    /// The user's roles, without those that another one includes.
+    pub fn roles(&self) -> Vec<UserRole> {
+        let all = || UserRole::ALL.into_iter().filter(|role| self.has(*role));
+        all().filter(|role| all().all(|other| other == *role || role.bits() & !other.bits() != 0)).collect()
+    }
+
+    /// The user's ledgers; `None` for all.
+    pub fn ledgers(&self) -> Option<&[u32]> {
+        self.0.as_ref()?.ledgers.as_deref()
+    }
+
+    /// The user's parts of keys; `None` for all.
+    pub fn keys(&self) -> Option<&[String]> {
+        self.0.as_ref()?.keys.as_deref()
+    }
+
+    /// Whether the user has this role for a key.
+    pub fn has_for_key(&self, role: UserRole, key: &Key) -> bool {
+        let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
+        self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
+    }
+}
+
+/// Whether a user that holds `own` of a shared resource may take more, while `free` is left: only if it holds less than that.
+/// So one user leaves about half to the others, without any setting. Callers without a user cannot be told apart.
+pub fn is_within_share(has_user: bool, own: usize, free: usize) -> bool {
+    !has_user || own < free
+}

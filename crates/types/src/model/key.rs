@@ -1,0 +1,146 @@
+//! Keys and values.
+
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin};
+
+/// The maximum length of a key in bytes; the minimum is 1.
+pub const KEY_LIMIT: usize = 1024;
+
+/// The maximum length of a value in bytes.
+pub const VALUE_LIMIT: usize = 256 * 1024;
+
+/// The maximum length of a counter's value in bytes.
+pub const NUMBER_LIMIT: usize = 20;
+
+/// Ends the part of a key that determines its shard.
+const SEPARATOR: u8 = b'/';
+
+/// A key: 1 to [`KEY_LIMIT`] bytes, ordered bytewise.
+#[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Key(Bytes);
+
+impl Key {
+    /// Creates a key; `None` if it is empty or too long.
+    pub fn new(bytes: impl Into<Bytes>) -> Option<Key> {
+        let bytes = bytes.into();
+        (1..=KEY_LIMIT).contains(&bytes.len()).then_some(Key(bytes))
+    }
+
+    /// The bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// A copy that shares no buffer, for storing it.
+    pub fn detached(&self) -> Key {
+        Key(Bytes::copy_from_slice(&self.0))
+    }
+
+    /// The part before the first `/`. Keys with the same part are in the same shard and can be scanned in order.
+    pub fn part(&self) -> &[u8] {
+        self.0.split(|byte| *byte == SEPARATOR).next().unwrap_or_default()
+    }
+
+    /// The hash of its part, which determines its shard.
+    pub fn part_hash(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(self.part())
+    }
+
+    /// The first possible key with this part: the part and a `/`.
+    pub fn below_part(&self) -> Vec<u8> {
+        [self.part(), &[SEPARATOR]].concat()
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Key({})", self.0.escape_ascii())
+    }
+}
+
+impl Encode for Key {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_bin(out, &self.0);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
+    }
+}
+
+impl Decode for Key {
+    fn decode(reader: &mut Reader<'_>) -> Result<Key, DecodeError> {
+        Key::new(reader.small_bytes()?).ok_or(DecodeError::Expected("a key of 1 to 1024 bytes"))
+    }
+}
+
+/// The value of a key: up to [`VALUE_LIMIT`] bytes.
+#[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Value(Bytes);
+
+impl Value {
+    /// Creates a value; `None` if it is too long.
+    pub fn new(bytes: impl Into<Bytes>) -> Option<Value> {
+        let bytes = bytes.into();
+        (bytes.len() <= VALUE_LIMIT).then_some(Value(bytes))
+    }
+
+    /// The bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// A copy that shares no buffer, for storing it.
+    pub fn detached(&self) -> Value {
+        Value(Bytes::copy_from_slice(&self.0))
+    }
+
+    /// The value with `more` at its end; `None` if that is too long. Copies the value only if it is shared.
+    pub fn extended(self, more: &Value) -> Option<Value> {
+        let mut bytes = BytesMut::from(self.0);
+        bytes.extend_from_slice(&more.0);
+        Value::new(bytes)
+    }
+
+    /// The value as a decimal number, for `add`; `None` if it is not a number.
+    pub fn number(&self) -> Option<i64> {
+        let digits = Some(&self.0).filter(|digits| digits.len() <= NUMBER_LIMIT)?;
+        let number: i64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        // Accept only one form of each number, so that equal counters have equal bytes.
+        (number.to_string().as_bytes() == &self.0[..]).then_some(number)
+    }
+}
+
+impl From<i64> for Value {
+    fn from(number: i64) -> Value {
+        Value(number.to_string().into())
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0[..] {
+            short if short.len() <= 64 => write!(f, "Value({})", short.escape_ascii()),
+            long => write!(f, "Value({}.. {} bytes)", long[..32].escape_ascii(), long.len()),
+        }
+    }
+}
+
+impl Encode for Value {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_bin(out, &self.0);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
+    }
+}
+
+impl Decode for Value {
+    fn decode(reader: &mut Reader<'_>) -> Result<Value, DecodeError> {
+        Value::new(reader.small_bytes()?).ok_or(DecodeError::Expected("a value of at most 256 KiB"))
+    }
+}

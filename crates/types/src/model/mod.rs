@@ -1,0 +1,52 @@
+//! The data model: accounts, transfers, keys, transactions, and their outcomes.
+//!
+//! These are plain values, independent of messages, logs and the ledger.
+
+mod account;
+mod action;
+mod change;
+pub mod checksum;
+mod digest;
+mod grant;
+mod key;
+mod list;
+mod members;
+mod name;
+mod operation;
+mod outcome;
+mod pending;
+mod record;
+mod reply;
+mod standing;
+mod transaction;
+mod transfer;
+mod transition;
+
+#[cfg(test)]
+mod tests;
+
+pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, LEDGERS_LIMIT, NewAccount, OPENING};
+pub use action::{Action, EncodedAction};
+pub use change::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind};
+pub use checksum::Checksums;
+pub use digest::ContentDigest;
+pub use grant::is_within_share;
+pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};
+pub use key::NUMBER_LIMIT;
+pub use key::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
+pub use list::{Cursor, Entry, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
+pub use members::are_distinct;
+pub use members::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT};
+pub use name::{AccountName, LONGEST_NAME, Label, LedgerDefinition, LedgerName, NameError, SCALE_LIMIT, TxnName};
+pub use operation::{Add, BalanceIs, Condition, HeldIs, KeyIs, Operation, Put, SCAN_LIMIT, Scan, Subject, Swap};
+pub use outcome::{Outcome, Reason};
+pub use pending::PendingRef;
+pub use pending::{Expire, Pend, PendingState, PendingTransfer, PostPending, VoidPending};
+pub use record::{Blame, Decision, Naming, RECORD_LIMIT, Record, RecordReply, Rejection};
+pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
+pub use reply::{REQUESTERS_LIMIT, ROW_BYTES};
+pub use standing::{MemberRole, Standing};
+pub use transaction::SMALL_MEMORY;
+pub use transaction::{OPERATIONS_LIMIT, SMALL_TRANSACTIONS_LIMIT, Transaction};
+pub use transfer::{BATCH_LIMIT, ItemResult, Posted, Sides, Transfer, TransferResult};
+pub use transition::{Switch, Transition};

@@ -1,0 +1,377 @@
+//! The conditions and operations of a transaction.
+
+use crate::ids::{AccountId, TransferId, TxnId};
+use crate::planted::{Bug, planted};
+use crate::wire::codec::{wire_enum, wire_struct};
+
+use super::account::{Account, Balance, NewAccount};
+use super::digest::ContentDigest;
+use super::grant::{Grant, UserRole};
+use super::key::{Key, Value};
+use super::list::{List, ListOf};
+use super::name::TxnName;
+use super::outcome::Reason;
+use super::pending::{Pend, PostPending, VoidPending};
+use super::reply::Reply;
+use super::transfer::Transfer;
+
+/// The maximum number of rows in a scan.
+pub const SCAN_LIMIT: u32 = 1024;
+
+/// A condition that must hold before the transaction.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Condition {
+    /// The key has exactly this value; `None`: the key does not exist.
+    Is(KeyIs),
+    /// The key has a different value; `None`: the key exists.
+    IsNot(KeyIs),
+    /// The account's balance is at least this. If the account does not exist, the transaction is rejected with a
+    /// separate reason.
+    AtLeast(BalanceIs),
+    /// The account's balance is at most this. If the account does not exist, the transaction is rejected with a
+    /// separate reason.
+    AtMost(BalanceIs),
+    /// As `AtLeast`, for the [available](Account::available) amount, which counts holds.
+    AvailableAtLeast(BalanceIs),
+    /// As `AtMost`, for the available amount.
+    AvailableAtMost(BalanceIs),
+    /// As `AtLeast`, for the [held](Account::held) amount.
+    HeldAtLeast(HeldIs),
+    /// As `AtMost`, for the held amount.
+    HeldAtMost(HeldIs),
+    /// The account has no open pending transfer, in either direction.
+    NoHolds(AccountId),
+    /// The transaction with this name has committed. This one then follows it in every order of changes (hazard B20).
+    Committed(TxnName),
+    /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of its own
+    /// the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
+    Never(Reason),
+}
+wire_enum!(Condition {
+    1 => Is, 2 => IsNot, 3 => AtLeast, 4 => AtMost, 5 => AvailableAtLeast, 6 => AvailableAtMost, 7 => HeldAtLeast,
+    8 => HeldAtMost, 9 => NoHolds, 10 => Committed, 11 => Never,
+});
+
+/// Compares a key's value.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct KeyIs {
+    /// The key.
+    pub key: Key,
+    /// The value to compare with; `None` means that the key does not exist.
+    pub value: Option<Value>,
+}
+wire_struct!(KeyIs { key, value });
+
+/// Compares an account's balance.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct BalanceIs {
+    /// The account.
+    pub account: AccountId,
+    /// The balance to compare with.
+    pub balance: Balance,
+}
+wire_struct!(BalanceIs { account, balance });
+
+/// Compares an account's held amount.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct HeldIs {
+    /// The account.
+    pub account: AccountId,
+    /// The amount to compare with.
+    pub amount: u128,
+}
+wire_struct!(HeldIs { account, amount });
+
+/// An operation of a transaction.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Operation {
+    /// Moves money. An id other than 0 gets an outcome like that of a separate transfer (hazard A11).
+    Transfer(Transfer),
+    /// Sets the value of a key. Returns `Done`.
+    Put(Put),
+    /// Deletes a key, if it exists. Returns `Done`.
+    Delete(Key),
+    /// Appends to the value of a key, which may not exist yet. Returns the new `Length`.
+    Append(Put),
+    /// Adds to the number in a key; a missing key counts as 0. Returns the new `Number`.
+    Add(Add),
+    /// Exchanges the values of two keys. Returns `Swapped`, with the previous values.
+    Swap(Swap),
+    /// Reads a key. Returns `Value`.
+    Get(Key),
+    /// Reads a range of keys, in order. Returns `Rows`.
+    Scan(Scan),
+    /// Reads an account. Returns `Account`. Rejects the transaction if the account does not exist.
+    Read(AccountId),
+    /// Begins a two-phase transfer. Returns `Done`, as do the next four operations.
+    Pend(Pend),
+    /// Posts a pending transfer, fully or partially.
+    Post(PostPending),
+    /// Releases a pending transfer.
+    Void(VoidPending),
+    /// Closes an account: it accepts no more transfers, and its pending transfers can only be voided.
+    Close(AccountId),
+    /// Reopens a closed account.
+    Open(AccountId),
+    /// Reads a page of a list. Only for queries. Returns `Listed`.
+    List(List),
+    /// Creates an account, which the transfers of the same transaction may use. If the account exists with the same
+    /// content, nothing changes; if its content differs, the transaction is rejected. Returns `Done`.
+    Create(NewAccount),
+    /// Reads the record of a name, by the [identity](TxnName::txn) of its transaction. Only for queries. Returns `Record`.
+    Record(TxnId),
+    /// Reads the label with which an account was created. Only for queries. Returns `Label`.
+    Label(AccountId),
+    /// Reads a pending transfer, by its id and debit account. Only for queries. Returns `Hold`.
+    Hold(TxnId),
+    /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns `Recorded`.
+    Outcome(TxnId),
+}
+wire_enum!(Operation {
+    1 => Transfer, 2 => Put, 3 => Delete, 4 => Append, 5 => Add, 6 => Swap, 7 => Get, 8 => Scan, 9 => Read,
+    10 => Pend, 11 => Post, 12 => Void, 13 => Close, 14 => Open, 15 => List,
+    16 => Create, 17 => Record, 18 => Label, 19 => Hold, 20 => Outcome,
+});
+
+/// Sets or extends the value of a key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Put {
+    /// The key.
+    pub key: Key,
+    /// The value.
+    pub value: Value,
+}
+wire_struct!(Put { key, value });
+
+/// Adds to a counter.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Add {
+    /// The key.
+    pub key: Key,
+    /// The amount to add, which may be negative.
+    pub delta: i64,
+}
+wire_struct!(Add { key, delta });
+
+/// Exchanges the values of two keys.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Swap {
+    /// The first key.
+    pub left: Key,
+    /// The second key.
+    pub right: Key,
+}
+wire_struct!(Swap { left, right });
+
+/// A range of keys with the same part before the first `/`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Scan {
+    /// The start of the range, inclusive.
+    pub from: Key,
+    /// The end of the range, exclusive, with the same part. `None`: the end of the part.
+    pub to: Option<Key>,
+    /// Maximum number of rows, up to [`SCAN_LIMIT`].
+    pub limit: u32,
+}
+wire_struct!(Scan { from, to, limit });
+
+impl Scan {
+    /// Whether the range contains a key.
+    pub fn covers(&self, key: &Key) -> bool {
+        key.part() == self.from.part() && *key >= self.from && self.to.as_ref().is_none_or(|to| key < to)
+    }
+}
+
+/// The target of an operation or condition.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Subject<'a> {
+    /// An account.
+    Account(AccountId),
+    /// A key.
+    Key(&'a Key),
+    /// The name of a transaction.
+    Name(&'a TxnName),
+}
+
+impl Condition {
+    /// The account, key or name that it examines, if any.
+    pub fn subject(&self) -> Option<Subject<'_>> {
+        Some(match self {
+            Condition::Is(KeyIs { key, .. }) | Condition::IsNot(KeyIs { key, .. }) => Subject::Key(key),
+            Condition::AtLeast(BalanceIs { account, .. })
+            | Condition::AtMost(BalanceIs { account, .. })
+            | Condition::AvailableAtLeast(BalanceIs { account, .. })
+            | Condition::AvailableAtMost(BalanceIs { account, .. })
+            | Condition::HeldAtLeast(HeldIs { account, .. })
+            | Condition::HeldAtMost(HeldIs { account, .. })
+            | Condition::NoHolds(account) => Subject::Account(*account),
+            Condition::Committed(name) => Subject::Name(name),
+            Condition::Never(_) => return None,
+        })
+    }
+
+    /// Whether it holds for its account; true if it is not about an account.
+    pub fn holds_for(&self, account: &Account) -> bool {
+        match self {
+            Condition::AtLeast(is) => account.balance().is_at_least(is.balance),
+            Condition::AtMost(is) => is.balance.is_at_least(account.balance()),
+            Condition::AvailableAtLeast(is) => {
+                planted!(Bug::AvailableIgnoresHolds => account.balance(), else account.available())
+                    .is_at_least(is.balance)
+            }
+            Condition::AvailableAtMost(is) => is.balance.is_at_least(account.available()),
+            Condition::HeldAtLeast(is) => account.held() >= is.amount,
+            Condition::HeldAtMost(is) => account.held() <= is.amount,
+            Condition::NoHolds(_) => account.debits_pending == 0 && account.credits_pending == 0,
+            Condition::Is(_) | Condition::IsNot(_) | Condition::Committed(_) | Condition::Never(_) => true,
+        }
+    }
+}
+
+impl Operation {
+    /// Whether it returns something other than `Done`.
+    pub fn has_reply(&self) -> bool {
+        match self {
+            Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => false,
+            Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => false,
+            Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => false,
+            Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
+            Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => true,
+            Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => true,
+        }
+    }
+
+    /// Whether it reads the history, which only a query can do, not a transaction.
+    pub fn is_query_only(&self) -> bool {
+        matches!(
+            self,
+            Operation::List(_)
+                | Operation::Record(_)
+                | Operation::Label(_)
+                | Operation::Hold(_)
+                | Operation::Outcome(_)
+        )
+    }
+
+    /// Whether it changes accounts, and so is part of the record of a name.
+    pub fn is_recorded(&self) -> bool {
+        self.writes() && matches!(self.subjects()[0], Some(Subject::Account(_)))
+    }
+
+    /// Whether it is part of a record, but does not name its ledger. A named transaction must declare that ledger.
+    pub fn lacks_ledger(&self) -> bool {
+        self.is_recorded() && self.ledger().is_none()
+    }
+
+    /// The accounts and keys that it uses, in the order in which they are written.
+    pub fn subjects(&self) -> [Option<Subject<'_>>; 2] {
+        match self {
+            Operation::Transfer(Transfer { debit, credit, .. })
+            | Operation::Pend(Pend { transfer: Transfer { debit, credit, .. }, .. })
+            | Operation::Post(PostPending { debit, credit, .. })
+            | Operation::Void(VoidPending { debit, credit, .. }) => {
+                [Some(Subject::Account(*debit)), Some(Subject::Account(*credit))]
+            }
+            Operation::Put(Put { key, .. })
+            | Operation::Append(Put { key, .. })
+            | Operation::Add(Add { key, .. })
+            | Operation::Delete(key)
+            | Operation::Get(key)
+            | Operation::Scan(Scan { from: key, .. }) => [Some(Subject::Key(key)), None],
+            Operation::Swap(Swap { left, right }) => [Some(Subject::Key(left)), Some(Subject::Key(right))],
+            Operation::Read(account)
+            | Operation::Close(account)
+            | Operation::Open(account)
+            | Operation::Label(account)
+            | Operation::Record(TxnId { first: account, .. })
+            | Operation::Outcome(TxnId { first: account, .. })
+            | Operation::Hold(TxnId { first: account, .. }) => [Some(Subject::Account(*account)), None],
+            Operation::List(list) => [list.of.account().map(Subject::Account), None],
+            Operation::Create(new) => [Some(Subject::Account(new.id)), None],
+        }
+    }
+
+    /// The operation's own id, if it has one, with the account under which the id is unique.
+    pub fn named(&self) -> Option<TxnId> {
+        let txn = match self {
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => TxnId::from(transfer),
+            Operation::Post(PostPending { id, debit, .. }) | Operation::Void(VoidPending { id, debit, .. }) => {
+                TxnId { id: *id, first: *debit }
+            }
+            _ => return None,
+        };
+        (txn.id != TransferId(0)).then_some(txn)
+    }
+
+    /// The pending transfer that it begins or ends.
+    pub fn pending(&self) -> Option<TxnId> {
+        match self {
+            Operation::Pend(pend) => Some(TxnId::from(&pend.transfer)),
+            Operation::Post(post) => Some(post.named().txn),
+            Operation::Void(void) => Some(void.named().txn),
+            _ => None,
+        }
+    }
+
+    /// A digest of its content, for the record under its own id.
+    pub fn digest(&self) -> ContentDigest {
+        match self {
+            Operation::Transfer(transfer) => transfer.digest(),
+            other => ContentDigest::of(other),
+        }
+    }
+
+    /// The role that a user needs for it.
+    pub fn role(&self) -> UserRole {
+        match self {
+            Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => UserRole::Manager,
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => transfer.role(),
+            _ if self.writes() => UserRole::Poster,
+            _ => UserRole::Reader,
+        }
+    }
+
+    /// Whether a grant has its role, in the ledger that it names.
+    pub fn has_role_in(&self, by: &Grant) -> bool {
+        self.ledger().map_or(by.has(self.role()), |ledger| by.has_in_ledger(self.role(), ledger))
+    }
+
+    /// The ledger that it names, if any.
+    pub fn ledger(&self) -> Option<u32> {
+        match self {
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.ledger),
+            Operation::Create(new) => Some(new.ledger),
+            Operation::List(List { of: ListOf::Accounts((ledger, _)), .. }) => Some(*ledger),
+            _ => None,
+        }
+    }
+
+    /// Whether it changes any data.
+    pub fn writes(&self) -> bool {
+        !matches!(self, Operation::Get(_) | Operation::Scan(_) | Operation::Read(_)) && !self.is_query_only()
+    }
+
+    /// Whether `reply` has the right type for this operation.
+    pub(super) fn takes(&self, reply: &Reply) -> bool {
+        matches!(
+            (self, reply),
+            (
+                Operation::Transfer(_)
+                    | Operation::Put(_)
+                    | Operation::Delete(_)
+                    | Operation::Pend(_)
+                    | Operation::Post(_)
+                    | Operation::Void(_)
+                    | Operation::Close(_)
+                    | Operation::Open(_)
+                    | Operation::Create(_),
+                Reply::Done(_)
+            ) | (Operation::Append(_), Reply::Length(_))
+                | (Operation::Add(_), Reply::Number(_))
+                | (Operation::Swap(_), Reply::Swapped(_))
+                | (Operation::Get(_), Reply::Value(_))
+                | (Operation::Scan(_), Reply::Rows(_))
+                | (Operation::Read(_), Reply::Account(_))
+        )
+    }
+}

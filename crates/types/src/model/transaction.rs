@@ -1,0 +1,406 @@
+//! Transactions over keys and accounts.
+//!
+//! Conditions and reads see the state before the transaction. Writes to the same key happen in the order of the
+//! operations. A swap exchanges the previous values of its two keys, so the same transaction must not write them in any
+//! other way. Balance rules apply to the net effect on each account: an account can pass on money that it receives in
+//! the same transaction.
+//!
+//! A *named* transaction has its identity from its name alone, not from its first account. So all contents under one name meet
+//! in one log, and at most one of them commits.
+
+use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
+
+use crate::ids::{AccountId, TransferId, TxnId};
+use crate::planted::{Bug, planted};
+use crate::wire::codec::{DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, to_vec, trailing};
+
+use super::account::NewAccount;
+use super::digest::ContentDigest;
+use super::grant::{Grant, UserRole};
+use super::key::Key;
+use super::name::{Label, LedgerDefinition, SCALE_LIMIT, TxnName};
+use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
+use super::outcome::Reason;
+use super::record::{Naming, RECORD_LIMIT};
+use super::reply::Reply;
+use super::transfer::Transfer;
+
+/// The maximum number of conditions and operations together, and that of labels.
+pub const OPERATIONS_LIMIT: usize = 1024;
+
+/// Conditions and operations that count as one step of applying an entry.
+const OPERATIONS_PER_STEP: usize = 4;
+
+/// Bytes of a note that count as one step.
+const NOTE_BYTES_PER_STEP: usize = 1024;
+
+/// The memory of a decoded condition or operation with its lock, in bytes, apart from its keys and values.
+const OPERATION_MEMORY: usize = 256;
+
+/// The memory in bytes below which only the number of transactions has to be limited.
+pub const SMALL_MEMORY: usize = 4096;
+
+/// The maximum number of small transactions in one command across groups.
+pub const SMALL_TRANSACTIONS_LIMIT: usize = 512;
+
+/// Conditions and operations on accounts and keys in any shards. It takes effect atomically.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Transaction {
+    /// Chosen by the client; permanently unique per first account, or per shard of the first key. With a name: [its id](TxnName::id).
+    pub id: TransferId,
+    /// Conditions, all of which must hold.
+    pub conditions: Vec<Condition>,
+    /// The operations.
+    pub operations: Vec<Operation>,
+    /// The names of accounts. Each account that it creates needs its label here, if its number is derived from a name.
+    pub labels: Vec<Label>,
+    /// Its name, and the rest of its record; `None` for a transaction with a raw id.
+    pub naming: Option<Box<Naming>>,
+}
+
+impl Encode for Transaction {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let (fields, count) = self.fields();
+        encode_array_len(out, count);
+        fields[..count].iter().for_each(|field| field.encode(out));
+    }
+
+    fn encoded_len(&self) -> usize {
+        let (fields, count) = self.fields();
+        1 + fields[..count].iter().map(|field| field.encoded_len()).sum::<usize>()
+    }
+}
+
+impl Decode for Transaction {
+    fn decode(reader: &mut Reader<'_>) -> Result<Transaction, DecodeError> {
+        let more = reader.array_within(Transaction::REQUIRED, Transaction::FIELDS.len())?;
+        let id = TransferId::decode(reader)?;
+        let conditions: Vec<Condition> = bounded(reader, OPERATIONS_LIMIT)?;
+        let operations = bounded(reader, OPERATIONS_LIMIT - conditions.len())?;
+        let mut left = more;
+        let labels = reader.trailing_field(&mut left, |reader| bounded(reader, OPERATIONS_LIMIT))?;
+        let naming = reader.trailing_field(&mut left, Decode::decode)?;
+        let transaction = Transaction { id, conditions, operations, labels, naming };
+        if transaction.fields().1 != Transaction::REQUIRED + more {
+            return Err(DEFAULT_AT_END);
+        }
+        match transaction.fault() {
+            None => Ok(transaction),
+            Some(fault) => Err(DecodeError::Expected(fault)),
+        }
+    }
+}
+
+impl Transaction {
+    /// The names of the fields, in the order of their encoding.
+    pub const FIELDS: &'static [&'static str] = &["id", "conditions", "operations", "labels", "naming"];
+    /// The number of fields that are never omitted.
+    pub const REQUIRED: usize = 3;
+
+    /// Its fields, and how many of them are encoded.
+    fn fields(&self) -> ([&dyn Encode; 5], usize) {
+        let Transaction { id, conditions, operations, labels, naming } = self;
+        let count = Transaction::REQUIRED + trailing([!labels.is_empty(), naming.is_some()]);
+        ([id, conditions, operations, labels, naming], count)
+    }
+}
+
+fn bounded<T: Decode>(reader: &mut Reader<'_>, limit: usize) -> Result<Vec<T>, DecodeError> {
+    let count = reader.array_len()? as usize;
+    if count > limit {
+        return Err(DecodeError::TooMany(OPERATIONS_LIMIT));
+    }
+    // Most have one element, and collecting would make room for four.
+    let mut items = Vec::with_capacity(count.min(reader.remaining()).min(16));
+    for _ in 0..count {
+        items.push(T::decode(reader)?);
+    }
+    Ok(items)
+}
+
+impl Transaction {
+    /// A transaction with a raw id, and without labels.
+    pub fn new(id: TransferId, conditions: Vec<Condition>, operations: Vec<Operation>) -> Transaction {
+        Transaction { id, conditions, operations, labels: Vec::new(), naming: None }
+    }
+
+    /// The same transaction under a name, which replaces its id.
+    #[must_use]
+    pub fn named(self, naming: impl Into<Naming>) -> Transaction {
+        let naming = naming.into();
+        Transaction { id: naming.name.id(), naming: Some(Box::new(naming)), ..self }
+    }
+
+    /// A transaction that defines a ledger. It commits if the same definition exists, and is rejected with `ExistsDifferent` if
+    /// the name or the number has another one. Needs a manager of all ledgers. Use a new `id` for each try.
+    pub fn define(id: TransferId, definition: LedgerDefinition) -> Transaction {
+        let operations = definition.accounts().map(Operation::Create).to_vec();
+        Transaction { labels: vec![Label::Ledger(definition)], ..Transaction::new(id, Vec::new(), operations) }
+    }
+
+    /// Its name, if it has one.
+    pub fn name(&self) -> Option<&TxnName> {
+        self.naming.as_ref().map(|naming| &naming.name)
+    }
+
+    /// Its labels, by account.
+    pub fn labels_by_account(&self) -> BTreeMap<AccountId, &Label> {
+        self.labels.iter().flat_map(|label| label.accounts().map(move |account| (account, label))).collect()
+    }
+
+    /// The ledgers that it names or declares; they may repeat.
+    pub fn ledgers(&self) -> impl Iterator<Item = u32> {
+        let declared = self.naming.iter().flat_map(|naming| &naming.ledgers).copied();
+        self.operations
+            .iter()
+            .filter_map(Operation::ledger)
+            .chain(self.labels.iter().map(Label::ledger))
+            .chain(declared)
+    }
+
+    /// The operations for its record, with their indexes.
+    pub(super) fn recorded(&self) -> impl Iterator<Item = (u32, &Operation)> {
+        (0..).zip(&self.operations).filter(|(_, operation)| operation.is_recorded())
+    }
+
+    /// The bytes that count towards [`RECORD_LIMIT`]. The record has these, the decision, and up to 5 bytes for each ledger.
+    pub fn record_bytes(&self) -> usize {
+        let operations: usize = self.recorded().map(|it| it.encoded_len()).sum();
+        operations + self.labels.encoded_len() + self.naming.encoded_len()
+    }
+
+    /// A transaction of linked operations. If the only operation begins or ends a pending transfer, the transaction has
+    /// its id. For several operations, the id is derived from all of them, so that the same chain always is the same
+    /// transaction.
+    pub fn of_chain(operations: Vec<Operation>) -> Transaction {
+        let id = match &operations[..] {
+            [one] if one.pending().is_some() => one.named().map(|named| named.id),
+            _ => None,
+        };
+        let id = id.unwrap_or_else(|| TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&operations))));
+        Transaction::new(id, Vec::new(), operations)
+    }
+
+    /// Its name, and all accounts, keys and names that it uses, in the order in which they are written.
+    pub fn subjects(&self) -> impl Iterator<Item = Subject<'_>> {
+        let conditions = self.conditions.iter().filter_map(Condition::subject);
+        let name = self.name().filter(|_| planted!(Bug::NameAtFirstAccount => self.operations.is_empty(), else true));
+        let conditions = name.map(Subject::Name).into_iter().chain(conditions);
+        conditions.chain(self.operations.iter().flat_map(|operation| operation.subjects().into_iter().flatten()))
+    }
+
+    /// Its transfers.
+    pub fn transfers(&self) -> impl Iterator<Item = &Transfer> {
+        self.operations.iter().filter_map(|operation| match operation {
+            Operation::Transfer(transfer) => Some(transfer),
+            _ => None,
+        })
+    }
+
+    /// The accounts that it creates.
+    pub fn creations(&self) -> impl Iterator<Item = &NewAccount> {
+        self.operations.iter().filter_map(|operation| match operation {
+            Operation::Create(new) => Some(new),
+            _ => None,
+        })
+    }
+
+    /// Whether it changes any data. A name always gets a record.
+    pub fn writes(&self) -> bool {
+        self.naming.is_some() || self.operations.iter().any(Operation::writes)
+    }
+
+    /// Whether a grant has the roles, ledgers, keys and names that it names. Only the state knows the ledgers of accounts.
+    pub fn is_within(&self, by: &Grant) -> bool {
+        self.has_names_within(by)
+            && self.operations.iter().all(|operation| {
+                let is_hidden =
+                    |subject| matches!(subject, Some(Subject::Key(key)) if !by.has_for_key(operation.role(), key));
+                operation.has_role_in(by) && !operation.subjects().into_iter().any(is_hidden)
+            })
+    }
+
+    /// Whether a grant allows its name, its labels, and the ledgers that it declares.
+    pub fn has_names_within(&self, by: &Grant) -> bool {
+        let reads = |ledger: &u32| by.has_in_ledger(UserRole::Reader, *ledger);
+        let allows_label = |label: &Label| match label {
+            Label::Account { ledger, .. } => reads(ledger),
+            // The name of a ledger belongs to no ledger until it is defined.
+            Label::Ledger(_) => by.has_in_all_ledgers(UserRole::Manager),
+        };
+        let allows = |it: &Naming| by.may_decide(&it.name) && it.ledgers.iter().all(reads);
+        self.naming.as_deref().is_none_or(allows) && self.labels.iter().all(allows_label)
+    }
+
+    /// Whether it runs under its user's id across groups. Even a read gets an outcome there, so with an id of its choice, a
+    /// reader could use up that of a payment.
+    pub fn keeps_id(&self, by: &Grant) -> bool {
+        self.writes() || by.has_everywhere(UserRole::Poster)
+    }
+
+    /// Whether `replies` fit the operations. Used to check values from other groups before they take effect.
+    pub fn takes(&self, replies: &[Reply]) -> bool {
+        let mut pairs = self.operations.iter().zip(replies);
+        self.operations.len() == replies.len() && pairs.all(|(operation, reply)| operation.takes(reply))
+    }
+
+    /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
+    pub fn digest(&self) -> ContentDigest {
+        ContentDigest::of(self)
+    }
+
+    /// The work of its conditions and operations, in the steps of applying an entry; 0 for a small transaction.
+    pub fn steps(&self) -> usize {
+        let note = self.naming.as_ref().map_or(0, |naming| naming.note.len() + naming.ledgers.len());
+        self.parts() / OPERATIONS_PER_STEP + note / NOTE_BYTES_PER_STEP
+    }
+
+    /// The number of its conditions, operations and labels. Two labels cost about as much as a transfer.
+    fn parts(&self) -> usize {
+        self.conditions.len() + self.operations.len() + self.labels.len() / 2
+    }
+
+    /// Whether it may cost much more than a transfer: it is long, or copies stored values.
+    pub fn is_costly(&self) -> bool {
+        let copies = |operation: &Operation| {
+            matches!(operation, Operation::Append(_) | Operation::Swap(_) | Operation::Get(_) | Operation::Scan(_))
+        };
+        self.steps() > 0 || self.operations.iter().any(copies)
+    }
+
+    /// The memory that it takes once it is decoded, in bytes. It decides what may wait, so it is the same on every platform.
+    pub fn memory(&self) -> usize {
+        self.encoded_len() + OPERATION_MEMORY * self.parts()
+    }
+
+    /// Whether it may share a command across groups with others: no operation has a reply, and it takes less than 4 KiB of memory.
+    /// For example, a named payment with five legs does.
+    pub fn is_small(&self) -> bool {
+        !self.operations.iter().any(Operation::has_reply) && self.memory() < SMALL_MEMORY
+    }
+
+    /// Why the transaction is invalid in any state; `None` if it is not.
+    pub fn fault(&self) -> Option<&'static str> {
+        if self.conditions.is_empty() && self.operations.is_empty() && self.naming.is_none() {
+            return Some("at least one condition or operation");
+        }
+        self.fault_of_operations().or_else(|| self.fault_of_name()).or_else(|| self.fault_of_labels())
+    }
+
+    fn fault_of_name(&self) -> Option<&'static str> {
+        for condition in &self.conditions {
+            match condition {
+                Condition::Never(_) if self.naming.is_none() => {
+                    return Some("a name, for a condition that never holds");
+                }
+                // These say something about the id, not about the content.
+                Condition::Never(Reason::Cancelled | Reason::IdConflict | Reason::ZeroId) => {
+                    return Some("a reason other than `cancelled`, `id_conflict` and `zero_id`");
+                }
+                _ => {}
+            }
+        }
+        let Some(naming) = &self.naming else {
+            // Its id would belong to a shard's reserved account, which does not follow that name's home to another group.
+            let begins_at_home = matches!(self.subjects().next(), Some(Subject::Name(name)) if name.home().is_some());
+            return begins_at_home.then_some("a name, if it begins with a condition on a name that says its home");
+        };
+        if self.id != naming.name.id() {
+            return Some("the id that is derived from the transaction's name");
+        }
+        // Otherwise the readers of other ledgers would see these operations in the record.
+        if naming.ledgers.is_empty() && self.operations.iter().any(Operation::lacks_ledger) {
+            return Some("declared ledgers, for a name that posts, voids, closes or opens");
+        }
+        (naming.ledgers.len() > OPERATIONS_LIMIT || self.record_bytes() > RECORD_LIMIT)
+            .then_some("a record of at most 256 KiB, with at most 1,024 declared ledgers")
+    }
+
+    /// An account whose number is derived from a name is only created with that name, in the ledger that is part of the
+    /// derivation (hazard H20). The accounts of a definition are only created together, and never opened (hazard H21).
+    fn fault_of_labels(&self) -> Option<&'static str> {
+        let created = BTreeMap::from_iter(self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)));
+        let labels = if created.is_empty() { BTreeMap::new() } else { self.labels_by_account() };
+        let fits = |new: &&NewAccount| labels.get(&new.id).is_some_and(|label| label.ledger() == new.ledger);
+        if planted!(Bug::LabelUnchecked => false, else !created.values().all(fits)) {
+            return Some("the label of each new account whose number is derived from a name");
+        }
+        let is_created = |wanted: &NewAccount| created.get(&wanted.id) == Some(&wanted);
+        let is_whole = |label: &Label| match label {
+            Label::Ledger(it) => it.scale <= SCALE_LIMIT && it.accounts().iter().all(is_created),
+            Label::Account { .. } => true,
+        };
+        if !self.labels.iter().all(is_whole) {
+            return Some("a ledger's definition with a scale of at most 38, and the creation of both its accounts");
+        }
+        let switches = |it: &Operation| matches!(it, Operation::Open(id) | Operation::Close(id) if id.is_definition());
+        self.operations.iter().any(switches).then_some("no opening or closing of an account that defines a ledger")
+    }
+
+    fn fault_of_operations(&self) -> Option<&'static str> {
+        let mut written: SmallVec<[&Key; 8]> = SmallVec::new();
+        let mut swapped: SmallVec<[&Key; 4]> = SmallVec::new();
+        let mut ids: SmallVec<[TxnId; 4]> = SmallVec::new();
+        let mut pending: SmallVec<[TxnId; 4]> = SmallVec::new();
+        let mut switched: SmallVec<[AccountId; 4]> = SmallVec::new();
+        for operation in &self.operations {
+            pending.extend(operation.pending());
+            match operation.named() {
+                // Both would be recorded, perhaps under one identity. Only an operation that is the whole transaction
+                // may share its id.
+                Some(named) if named.id == self.id && !self.is_named_as_its_only_operation() => {
+                    return Some("transfers with ids of their own, or with id 0, not with the transaction's");
+                }
+                named => ids.extend(named),
+            }
+            match operation {
+                Operation::Put(Put { key, .. })
+                | Operation::Append(Put { key, .. })
+                | Operation::Add(Add { key, .. })
+                | Operation::Delete(key) => written.push(key),
+                Operation::Swap(Swap { left, right }) => swapped.extend([left, right]),
+                Operation::Scan(Scan { from, to: Some(to), .. }) if from.part() != to.part() => {
+                    return Some("a scan within the keys that share the part before the first `/`");
+                }
+                Operation::Pend(pend) if pend.transfer.id == TransferId(0) => {
+                    return Some("pending transfers with ids of their own");
+                }
+                Operation::Close(account)
+                | Operation::Open(account)
+                | Operation::Create(NewAccount { id: account, .. }) => {
+                    switched.push(*account);
+                }
+                _ if operation.is_query_only() => return Some("no lists, records, labels or holds: queries read them"),
+                _ => {}
+            }
+        }
+        swapped.sort_unstable();
+        written.sort_unstable();
+        ids.sort_unstable();
+        pending.sort_unstable();
+        switched.sort_unstable();
+        let twice = swapped.windows(2).any(|pair| pair[0] == pair[1]);
+        if twice || swapped.iter().any(|key| written.binary_search(key).is_ok()) {
+            return Some("a key that is swapped and not written otherwise in the same transaction");
+        }
+        if ids.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Some("transfers with different ids, or with id 0 for none, in one transaction");
+        }
+        if pending.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Some("each pending transfer once in one transaction");
+        }
+        if switched.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Some("each account created, closed or opened once in one transaction");
+        }
+        None
+    }
+
+    /// Whether its only operation begins or ends a pending transfer, under the transaction's id.
+    fn is_named_as_its_only_operation(&self) -> bool {
+        let alone = self.conditions.is_empty() && self.operations.len() == 1 && self.naming.is_none();
+        let first = self.operations.first().filter(|_| alone);
+        first.is_some_and(|it| it.pending().is_some() && it.named().is_some_and(|named| named.id == self.id))
+    }
+}

@@ -1,0 +1,65 @@
+//! The changes of accounts and pending transfers that are not postings.
+
+use crate::ids::AccountId;
+use crate::wire::codec::{wire_enum, wire_struct};
+
+use super::account::NewAccount;
+use super::name::Label;
+use super::pending::PendingTransfer;
+
+/// A step in the life of an account or a pending transfer. With the opening accounts and the postings, these give the state of all
+/// accounts and pending transfers.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Transition {
+    /// An account was created, with its label if it has one.
+    Created((NewAccount, Option<Label>)),
+    /// An account was closed, or opened again.
+    Switched(Switch),
+    /// A pending transfer has begun, if its state is `Open`. Otherwise it has ended.
+    Hold(PendingTransfer),
+}
+wire_enum!(Transition { 1 => Created, 2 => Switched, 3 => Hold });
+
+/// The closing or reopening of an account.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Switch {
+    /// The account.
+    pub account: AccountId,
+    /// Its ledger, which decides who may see the change.
+    pub ledger: u32,
+    /// Whether it is closed now. Before, it was the reverse.
+    pub is_closed: bool,
+}
+wire_struct!(Switch { account, ledger, is_closed });
+
+impl Transition {
+    /// The accounts that it concerns; twice the same unless it is one of a pending transfer.
+    pub fn accounts(&self) -> [AccountId; 2] {
+        match self {
+            Transition::Created((NewAccount { id: account, .. }, _)) | Transition::Switched(Switch { account, .. }) => {
+                [*account; 2]
+            }
+            Transition::Hold(hold) => [hold.transfer.debit, hold.transfer.credit],
+        }
+    }
+
+    /// Its ledger.
+    pub fn ledger(&self) -> u32 {
+        match self {
+            Transition::Created((NewAccount { ledger, .. }, _)) | Transition::Switched(Switch { ledger, .. }) => {
+                *ledger
+            }
+            Transition::Hold(hold) => hold.transfer.ledger,
+        }
+    }
+
+    /// The part of it that concerns the accounts that satisfy `counts`; `None` if there is none.
+    pub fn among(&self, counts: impl Fn(AccountId) -> bool) -> Option<Transition> {
+        match self {
+            Transition::Hold(hold) => {
+                Some(Transition::Hold(hold.with_sides(hold.sides.among(&hold.transfer, counts)?)))
+            }
+            _ => counts(self.accounts()[0]).then(|| self.clone()),
+        }
+    }
+}

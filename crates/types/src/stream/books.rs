@@ -1,0 +1,215 @@
+//! Replays the change stream, and checks that every prefix is a state that a ledger can have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Opening;
+use crate::table::Table;
+use crate::ids::{AccountId, TxnId};
+use crate::message::changes::StreamOrigin;
+use crate::message::cut::Check;
+use crate::model::{
+    Account, Change, Changed, Checksums, Flags, Key, PendingState, PendingTransfer, Sides, Transfer, Transition,
+    UserName, Value, checksum,
+};
+use crate::planted::{Bug, planted};
+use crate::time::Timestamp;
+
+/// What is wrong with a stream.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum BooksError {
+    /// A transaction cannot follow those before it.
+    #[error("transaction {txn} at timestamp {}: {fault}", at.0)]
+    Impossible {
+        /// Its timestamp.
+        at: Timestamp,
+        /// Its id.
+        txn: TxnId,
+        /// Why not.
+        fault: String,
+    },
+    /// The changes lead to another state than the cluster had.
+    #[error("the changes below timestamp {} do not lead to the {what} that the cluster had then", cut.0)]
+    Differs {
+        /// The cut of the check.
+        cut: Timestamp,
+        /// The part of the state.
+        what: &'static str,
+    },
+}
+
+/// The accounts, open holds and keys after some changes. It does not remember ids.
+#[derive(Clone)]
+pub struct Books {
+    /// In the order of creation, each with whether it has a posting.
+    accounts: Vec<(Account, bool)>,
+    places: Table<AccountId, usize>,
+    holds: BTreeMap<TxnId, (PendingTransfer, Option<UserName>)>,
+    /// The keys. After a gap in their changes, replace them with a scan.
+    pub keys: BTreeMap<Key, Value>,
+    outcomes: u128,
+}
+
+impl Books {
+    /// The books before the first change, with the opening accounts.
+    pub fn new(origin: &StreamOrigin) -> Books {
+        let (holds, keys) = Default::default();
+        let mut books = Books { accounts: Vec::new(), places: Table::new(0, 64), holds, keys, outcomes: 0 };
+        for window in Opening::with_reserved(origin) {
+            // An origin from outside may overflow a reserved account. A check then finds that the books differ.
+            window.transactions().for_each(|rows| _ = books.apply(rows));
+        }
+        books.accounts.iter_mut().for_each(|(_, has_posted)| *has_posted = false);
+        books
+    }
+
+    /// An account.
+    pub fn account(&self, id: AccountId) -> Option<&Account> {
+        self.places.get(&id).map(|place| &self.accounts[*place].0)
+    }
+
+    /// Whether a transfer was posted to an account. Opening balances do not count.
+    pub fn has_posted(&self, id: AccountId) -> bool {
+        self.places.get(&id).is_some_and(|place| self.accounts[*place].1)
+    }
+
+    /// All accounts, including the reserved ones, in the order of creation.
+    pub fn accounts(&self) -> impl Iterator<Item = &Account> {
+        self.accounts.iter().map(|(account, _)| account)
+    }
+
+    /// The open holds, each with its user.
+    pub fn holds(&self) -> impl Iterator<Item = (&PendingTransfer, Option<&UserName>)> {
+        self.holds.values().map(|(hold, by)| (hold, by.as_ref()))
+    }
+
+    /// An open hold, by its id.
+    pub fn open_hold(&self, id: TxnId) -> Option<&PendingTransfer> {
+        self.holds.get(&id).map(|(hold, _)| hold)
+    }
+
+    /// The digest of all outcomes so far. Each shard of a cluster has a part of it.
+    pub fn outcome_sum(&self) -> u128 {
+        self.outcomes
+    }
+
+    /// Applies all rows of the next transaction.
+    ///
+    /// # Errors
+    /// If it breaks a rule. The books are then meaningless.
+    pub fn apply(&mut self, transaction: &[Change]) -> Result<(), BooksError> {
+        let Some(Change { at, txn, .. }) = transaction.first() else { return Ok(()) };
+        let applied = transaction.iter().try_for_each(|row| self.apply_row(row, transaction));
+        // Rules hold between transactions, not between their rows.
+        let mut touched =
+            transaction.iter().filter_map(|row| row.what.sided()).flat_map(|(it, _)| [it.debit, it.credit]);
+        let checked = applied.and_then(|()| touched.try_for_each(|id| self.account(id).map_or(Ok(()), obeys_rules)));
+        checked.map_err(|fault| BooksError::Impossible { at: at.timestamp, txn: *txn, fault })
+    }
+
+    fn apply_row(&mut self, row: &Change, transaction: &[Change]) -> Result<(), String> {
+        if row.what.sided().is_some_and(|(it, sides)| sides != Sides::Both || it.debit == it.credit) {
+            return Err("a transfer has only one side".to_owned());
+        }
+        match &row.what {
+            Changed::Posted(posting) => self.post(&posting.transfer, transaction)?,
+            Changed::Outcome(it) => {
+                self.outcomes = self.outcomes.wrapping_add(checksum::of_outcome(row.at, row.txn, it))
+            }
+            Changed::Key((key, Some(value))) => drop(self.keys.insert(key.detached(), value.detached())),
+            Changed::Key((key, None)) => drop(self.keys.remove(key)),
+            Changed::Transition(transition) => match &**transition {
+                Transition::Created((new, _)) => {
+                    if self.places.insert(new.id, self.accounts.len()).is_some() {
+                        return Err(format!("account {} exists already", new.id));
+                    }
+                    self.accounts.push(((*new).into(), false));
+                }
+                Transition::Switched(switch) => {
+                    let (Account { flags, .. }, _) = self.in_ledger(switch.account, switch.ledger)?;
+                    if flags.has(Flags::CLOSED) == switch.is_closed {
+                        return Err(format!("account {} is closed or opened twice", switch.account));
+                    }
+                    *flags = if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
+                }
+                Transition::Hold(hold) => self.hold(hold, row.by.as_ref())?,
+            },
+        }
+        Ok(())
+    }
+
+    fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
+        let found = self.places.get(&id).map(|place| &mut self.accounts[*place]);
+        found.filter(|(it, _)| it.ledger == ledger).ok_or_else(|| format!("ledger {ledger} has no account {id}"))
+    }
+
+    fn post(&mut self, transfer: &Transfer, transaction: &[Change]) -> Result<(), String> {
+        for id in [transfer.debit, transfer.credit] {
+            let (account, has_posted) = self.in_ledger(id, transfer.ledger)?;
+            let switches = |row: &Change| match &row.what {
+                Changed::Transition(it) => matches!(**it, Transition::Switched(switch) if switch.account == id),
+                _ => false,
+            };
+            if account.flags.has(Flags::CLOSED) && !transaction.iter().any(switches) {
+                return Err(format!("account {id} is closed"));
+            }
+            let total = if id == transfer.debit { &mut account.debits_posted } else { &mut account.credits_posted };
+            *total = total.checked_add(transfer.amount).ok_or_else(|| format!("a total of account {id} overflows"))?;
+            *has_posted = true;
+        }
+        Ok(())
+    }
+
+    fn hold(&mut self, hold: &PendingTransfer, by: Option<&UserName>) -> Result<(), String> {
+        let (transfer, txn, begins) = (&hold.transfer, TxnId::from(&hold.transfer), hold.state == PendingState::Open);
+        let is_possible = match begins {
+            true => self.holds.insert(txn, (*hold, by.cloned())).is_none(),
+            false => self.holds.remove(&txn).is_some_and(|(open, _)| open.transfer == *transfer),
+        };
+        if !is_possible || hold.posted > transfer.amount {
+            return Err(format!("hold {txn} begins twice, or does not end as it has begun"));
+        }
+        for id in [transfer.debit, transfer.credit] {
+            let (account, _) = self.in_ledger(id, transfer.ledger)?;
+            let total = if id == transfer.debit { &mut account.debits_pending } else { &mut account.credits_pending };
+            let changed = if begins { total.checked_add(transfer.amount) } else { total.checked_sub(transfer.amount) };
+            *total = changed.ok_or_else(|| format!("a total of account {id} overflows"))?;
+        }
+        Ok(())
+    }
+
+    /// Compares the books, which must have exactly the changes below the check's cut, with the state that the cluster had.
+    ///
+    /// # Errors
+    /// If they differ.
+    pub fn check(&self, check: &Check, with_keys: bool) -> Result<(), BooksError> {
+        let mut sums = Checksums { outcomes: self.outcomes, ..Checksums::default() };
+        self.accounts().for_each(|account| sums.add_account(account));
+        self.holds().for_each(|(hold, _)| sums.add_hold(hold));
+        let keys_differ = check.keys.as_ref().filter(|_| with_keys).is_some_and(|keys| {
+            let changed = BTreeSet::from_iter(&keys.changed);
+            let kept = self.keys.iter().filter(|(key, _)| !changed.contains(key));
+            kept.fold(0, |sum: u128, (key, value)| sum.wrapping_add(checksum::of_key(key, value))) != keys.digest
+        });
+        let parts = [
+            ("accounts", sums.accounts != check.sums.accounts),
+            ("open holds", sums.holds != check.sums.holds),
+            ("outcomes", planted!(Bug::OutcomesUnchecked => false, else sums.outcomes != check.sums.outcomes)),
+            ("keys", keys_differ),
+        ];
+        let differing = parts.into_iter().find(|(_, differs)| *differs);
+        differing.map_or(Ok(()), |(what, _)| Err(BooksError::Differs { cut: check.cut, what }))
+    }
+}
+
+fn obeys_rules(account: &Account) -> Result<(), String> {
+    let exceeds = |posted: u128, pending, limit| posted.checked_add(pending).is_none_or(|sum| sum > limit);
+    let limit = |flag, other| if account.flags.has(flag) { other } else { u128::MAX };
+    let debits = limit(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, account.credits_posted);
+    let credits = limit(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, account.debits_posted);
+    if exceeds(account.debits_posted, account.debits_pending, debits)
+        || exceeds(account.credits_posted, account.credits_pending, credits)
+    {
+        return Err(format!("account {} breaks its rule", account.id));
+    }
+    Ok(())
+}

@@ -1,0 +1,185 @@
+//! Windows of the change stream.
+
+use std::cmp::Ordering;
+use std::ops::RangeInclusive;
+
+use super::ChangeCursor;
+use crate::ids::{AccountId, ShardId, TransferId, TxnId};
+use crate::message::changes::StreamOrigin;
+use crate::model::{OPENING, 
+    Change, ChangeFilter, Changed, NewAccount, Outcome, PendingState, Posting, PostingKind, Sides, Transfer, Transition,
+};
+use crate::placement::map::ShardMap;
+use crate::time::{Date, Moment, Timestamp};
+
+/// The maximum number of opening accounts in a window.
+const OPENING_ACCOUNTS: usize = 4096;
+/// The memory that the rows of one take.
+const OPENING_BYTES: usize = 2 * size_of::<Change>() + size_of::<Transition>();
+
+/// All selected changes with `since <= timestamp < until`.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Window {
+    /// The lowest timestamp.
+    pub since: Timestamp,
+    /// The first timestamp of the next window.
+    pub until: Timestamp,
+    /// Whole transactions, sorted by timestamp and id. Within one: new accounts, holds that begin, holds that end, closings and
+    /// reopenings, postings, keys, outcomes. Each transfer has both sides.
+    pub rows: Vec<Change>,
+    /// Every change that is dated before this is below `until`.
+    pub complete: Date,
+    /// If changes of keys are missing: the greatest timestamp that they may have.
+    pub trimmed: Option<Timestamp>,
+    /// Whether it reaches everything that the replicas had applied when they were asked.
+    pub is_current: bool,
+}
+
+fn is_one_transaction(one: &Change, other: &Change) -> bool {
+    (one.at.timestamp, one.txn) == (other.at.timestamp, other.txn)
+}
+
+impl Window {
+    /// The rows of each transaction.
+    pub fn transactions(&self) -> impl Iterator<Item = &[Change]> {
+        self.rows.chunk_by(is_one_transaction)
+    }
+
+    /// Keeps the rows that a filter selects, and the commits of their transactions.
+    pub fn retain(&mut self, filter: &ChangeFilter) {
+        if filter.has_whole_ledger() {
+            return self.rows.retain(|row| filter.selects(&row.what));
+        }
+        // Outcomes are last in their transactions.
+        let mut selected = None;
+        self.rows.retain(|row| {
+            let own = Some((row.at.timestamp, row.txn));
+            if filter.selects(&row.what) {
+                selected = own;
+                return true;
+            }
+            selected == own && matches!(&row.what, Changed::Outcome(it) if it.outcome == Outcome::Committed)
+        });
+    }
+}
+
+/// The place of a row in its transaction, but for its key and sides. It does not depend on where the accounts are.
+pub fn rank(row: &Changed) -> (u8, TxnId) {
+    let of = |first| TxnId { id: TransferId(0), first };
+    match row {
+        Changed::Transition(transition) => match &**transition {
+            Transition::Created((new, _)) => (0, of(new.id)),
+            Transition::Hold(hold) => (1 + u8::from(hold.state != PendingState::Open), TxnId::from(&hold.transfer)),
+            Transition::Switched(switch) => (3, of(switch.account)),
+        },
+        Changed::Posted(posting) => (4, TxnId::from(&posting.transfer)),
+        Changed::Key(_) => (5, TxnId::default()),
+        Changed::Outcome(decided) => (6, decided.id),
+    }
+}
+
+/// The order within a transaction.
+fn order(one: &Change, other: &Change) -> Ordering {
+    let is_credit = |row: &Change| row.what.sided().is_some_and(|(_, sides)| sides == Sides::Credit);
+    match (&one.what, &other.what) {
+        (Changed::Key((one, _)), Changed::Key((other, _))) => one.cmp(other),
+        _ => (rank(&one.what), is_credit(one)).cmp(&(rank(&other.what), is_credit(other))),
+    }
+}
+
+/// Makes the debit side of a posting or a hold the whole row, if `credit` is its other side.
+fn join(debit: &mut Changed, credit: &Changed) -> bool {
+    let fits = |(transfer, sides)| sides == Sides::Debit && credit.sided() == Some((transfer, Sides::Credit));
+    if !debit.sided().is_some_and(fits) || rank(debit) != rank(credit) {
+        return false;
+    }
+    match debit {
+        Changed::Posted(posting) => posting.sides = Sides::Both,
+        Changed::Transition(transition) => {
+            if let Transition::Hold(hold) = &mut **transition {
+                hold.sides = Sides::Both;
+            }
+        }
+        Changed::Outcome(_) | Changed::Key(_) => {}
+    }
+    true
+}
+
+/// Puts the rows of all groups into the order of the stream, and joins their sides.
+///
+/// # Errors
+/// A side without its partner.
+pub(super) fn merge(rows: &mut Vec<Change>) -> Result<(), Box<Change>> {
+    // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account and open it again.
+    rows.sort_by_cached_key(|row| (row.at.timestamp, row.txn));
+    for rows in rows.chunk_by_mut(is_one_transaction).filter(|rows| rows.len() > 1) {
+        rows.sort_by(order);
+        // Only the debit side knows the user of a hold that expires.
+        let by = rows.iter().map(|row| &row.by).max().cloned().flatten();
+        rows.iter_mut().filter(|row| row.by != by).for_each(|row| row.by.clone_from(&by));
+    }
+    rows.dedup_by(|credit, debit| {
+        debit.at == credit.at && debit.txn == credit.txn && join(&mut debit.what, &credit.what)
+    });
+    let alone = rows.iter().find(|row| row.what.sided().is_some_and(|(_, sides)| sides != Sides::Both));
+    alone.map_or(Ok(()), |row| Err(Box::new(row.clone())))
+}
+
+/// The opening accounts as transactions at timestamp 0, in windows. No group has rows for them, but a consumer needs them to get the
+/// balances right: the reserved accounts are created, and then each account, with a transfer from the reserved one of its shard.
+#[derive(Clone, Debug)]
+pub struct Opening {
+    origin: StreamOrigin,
+    /// The transaction with the id 0 creates the reserved accounts, and each other one the account with its id.
+    ids: RangeInclusive<u128>,
+    per_window: usize,
+}
+
+impl Opening {
+    /// Those after a cursor.
+    pub fn new(origin: &StreamOrigin, from: &ChangeCursor) -> Opening {
+        let is_wanted = from.timestamp == Timestamp(0) && origin.accounts > 0;
+        let first = if is_wanted { from.txn.map_or(0, |txn| txn.id.0.saturating_add(1)) } else { u128::MAX };
+        Opening { origin: origin.clone(), ids: first..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
+    }
+
+    /// All of them. A cluster without opening accounts has reserved ones, too, although no consumer needs them.
+    pub(super) fn with_reserved(origin: &StreamOrigin) -> Opening {
+        Opening { origin: origin.clone(), ids: 0..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
+    }
+
+    /// Limits the memory that a window takes, unless it has only one transaction.
+    pub fn set_window_bytes(&mut self, bytes: usize) {
+        self.per_window = (bytes / OPENING_BYTES).clamp(1, OPENING_ACCOUNTS);
+    }
+
+    fn transaction(&self, id: u128, rows: &mut Vec<Change>) {
+        let (StreamOrigin { layout, initial_balance, .. }, (ledger, code)) = (&self.origin, OPENING);
+        let txn = TxnId { id: TransferId(id), first: AccountId(id) };
+        let mut push = |what| rows.push(Change { at: Moment::default(), txn, by: None, what });
+        let created = |new| Changed::Transition(Box::new(Transition::Created((new, None))));
+        if id == 0 {
+            let reserved = (0..layout.shards() as u16).rev().map(|shard| ShardMap::reserved(ShardId(shard)));
+            return reserved.for_each(|id| push(created(NewAccount { id, ledger, code, ..NewAccount::default() })));
+        }
+        let Some(shard) = layout.shard_of(txn.first) else { return };
+        push(created(NewAccount { code, ..NewAccount::new(txn.first, ledger) }));
+        let (debit, credit, amount) = (ShardMap::reserved(shard), txn.first, *initial_balance);
+        if amount > 0 {
+            let transfer = Transfer { id: txn.id, debit, credit, amount, ledger, code, ..Transfer::default() };
+            push(Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
+        }
+    }
+}
+
+impl Iterator for Opening {
+    type Item = Window;
+
+    fn next(&mut self) -> Option<Window> {
+        // The first transaction has a row for each shard.
+        let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
+        let (ids, mut rows) = (Vec::from_iter(self.ids.by_ref().take(count)), Vec::new());
+        ids.iter().for_each(|id| self.transaction(*id, &mut rows));
+        (!ids.is_empty()).then(|| Window { rows, ..Window::default() })
+    }
+}

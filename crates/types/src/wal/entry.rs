@@ -1,0 +1,73 @@
+//! The entry header, the only part of an entry that the log decodes.
+
+use bytes::Bytes;
+
+use crate::format::NEXT;
+use crate::ids::Ballot;
+use crate::time::{Date, LogTime};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len};
+
+/// The fields of an entry: format, log time, date and content.
+const FIELDS: u32 = 4;
+/// The tag of a leader's first entry.
+const LEADER_START: u64 = 1;
+
+/// The format level of an entry. At every level, an entry is an array that begins with it.
+pub fn level(bytes: &[u8]) -> Option<u8> {
+    let mut reader = Reader::new(bytes);
+    reader.array_len().ok()?;
+    u8::decode(&mut reader).ok()
+}
+
+/// The first level among some entries that is above `known`.
+pub fn newer<'a>(entries: impl IntoIterator<Item = &'a Bytes>, known: u8) -> Option<u8> {
+    entries.into_iter().filter_map(|entry| level(entry)).find(|level| *level > known)
+}
+
+/// Writes everything before the content.
+pub(crate) fn encode_start((level, time, date): (u8, LogTime, Date), out: &mut Vec<u8>) {
+    encode_array_len(out, FIELDS as usize);
+    level.encode(out);
+    // Test level: the date comes first.
+    let [one, two]: [&dyn Encode; 2] = if level >= NEXT { [&date, &time] } else { [&time, &date] };
+    one.encode(out);
+    two.encode(out);
+}
+
+/// Reads everything before the content: the level, and the leader's log time and date.
+pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<(u8, LogTime, Date), DecodeError> {
+    reader.array_of(FIELDS)?;
+    let level = u8::decode(reader)?;
+    // Test level: the date comes first.
+    if level >= NEXT {
+        let date = Date::decode(reader)?;
+        return Ok((level, LogTime::decode(reader)?, date));
+    }
+    Ok((level, LogTime::decode(reader)?, Date::decode(reader)?))
+}
+
+/// Reads the leader's log time and date, and the tag of the content, which follows.
+pub fn head(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError> {
+    let (level, time, date) = decode_start(reader)?;
+    if level > NEXT {
+        return Err(DecodeError::Expected("a format level that this build knows"));
+    }
+    reader.array_of(2)?;
+    Ok((time, date, reader.uint()?))
+}
+
+/// The ballot in a leader's first entry; `None` for any other entry.
+pub(crate) fn leader(bytes: &[u8]) -> Option<Ballot> {
+    leader_start(bytes).map(|(ballot, _)| ballot)
+}
+
+/// As [`leader`], with the entry's date.
+pub(super) fn leader_start(bytes: &[u8]) -> Option<(Ballot, Date)> {
+    let mut reader = Reader::new(bytes);
+    let (_, date, tag) = head(&mut reader).ok()?;
+    if tag != LEADER_START {
+        return None;
+    }
+    reader.array_len().ok()?; // The ballot comes first.
+    Some((Ballot::decode(&mut reader).ok()?, date))
+}

@@ -1,0 +1,216 @@
+//! The records that make a replica's state durable.
+
+use bytes::Bytes;
+
+use super::lineage::{Leadership, LogMark, LogStart};
+use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId, Slot};
+use crate::time::Date;
+use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+
+/// A record of one group.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Record {
+    /// The replica has promised this ballot.
+    Promise(Ballot),
+    /// The next entry, accepted under the log's ballot.
+    Accept(AcceptRecord),
+    /// Replaces the log from `from` on, and sets its ballot.
+    Synchronise(SynchroniseRecord),
+    /// Entries known to be chosen. Does not change the log's ballot.
+    Learn(LearnRecord),
+    /// The new chosen length.
+    Chosen(Slot),
+    /// Recovery found a possibly truncated log. Cleared by the next `Synchronise`.
+    Doubt(Nothing),
+    /// Summary of all previous records, without the chosen entries. Every segment except the first begins with one per
+    /// group, so that earlier segments can be deleted (hazard S30).
+    Base(BaseRecord),
+    /// A durable snapshot has the state after this many entries. All of them are chosen, and the log begins there:
+    /// earlier entries are no longer needed. A witness has no snapshot: the full replicas have these entries.
+    Snapshot(Slot),
+    /// The other replicas' acknowledged lengths, as far as this one knows. Replaces the previous such record.
+    Remember(Vec<Remembered>),
+    /// How far the other groups have come, as far as this replica knows. Replaces the previous such record.
+    Neighbours(Vec<Neighbour>),
+    /// A witness continues from this log of a full replica, without the entries before it. Precedes that `Snapshot`, and
+    /// replaces the previous such record.
+    Skip(LogStart),
+}
+wire_enum!(Record {
+    1 => Promise, 2 => Accept, 3 => Synchronise, 4 => Learn, 5 => Chosen, 6 => Doubt, 7 => Base, 8 => Snapshot,
+    9 => Remember, 10 => Neighbours, 11 => Skip,
+});
+
+impl Record {
+    /// The entries that it contains.
+    pub fn entries(&self) -> &[Bytes] {
+        match self {
+            Record::Accept(accept) => std::slice::from_ref(&accept.entry),
+            Record::Synchronise(SynchroniseRecord { entries, .. })
+            | Record::Learn(LearnRecord { entries, .. })
+            | Record::Base(BaseRecord { tail: entries, .. }) => entries,
+            Record::Promise(_)
+            | Record::Chosen(_)
+            | Record::Doubt(_)
+            | Record::Snapshot(_)
+            | Record::Remember(_)
+            | Record::Neighbours(_)
+            | Record::Skip(_) => &[],
+        }
+    }
+
+    /// The length that this record shows to be chosen.
+    pub fn chosen(&self) -> Slot {
+        match self {
+            Record::Accept(AcceptRecord { chosen, .. })
+            | Record::Synchronise(SynchroniseRecord { chosen, .. })
+            | Record::Base(BaseRecord { chosen, .. })
+            | Record::Chosen(chosen)
+            | Record::Snapshot(chosen) => *chosen,
+            Record::Learn(learn) => learn.start.plus(learn.entries.len()),
+            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) | Record::Skip(_) => {
+                Slot(0)
+            }
+        }
+    }
+}
+
+/// See [`Record::Remember`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Remembered {
+    /// The replica that acknowledged.
+    pub replica: ReplicaId,
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The acknowledged length of the log.
+    pub length: Slot,
+}
+wire_struct!(Remembered { replica, ballot, length });
+
+/// See [`Record::Neighbours`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Neighbour {
+    /// The other group.
+    pub group: GroupId,
+    /// The entries that its leader has applied.
+    pub mark: LogMark,
+    /// Its date after them.
+    pub date: Date,
+    /// Whether it has lost some of these entries since.
+    pub went_back: bool,
+}
+wire_struct!(Neighbour { group, mark, date, went_back });
+
+/// See [`Record::Accept`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct AcceptRecord {
+    /// The entry's position: the length of the log before it.
+    pub slot: Slot,
+    /// The chosen length when the entry was accepted.
+    pub chosen: Slot,
+    /// The entry.
+    pub entry: Bytes,
+}
+wire_struct!(AcceptRecord { slot, chosen, entry });
+
+/// See [`Record::Synchronise`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct SynchroniseRecord {
+    /// The new ballot of the log.
+    pub ballot: Ballot,
+    /// The position of the first replaced entry; never below the chosen length.
+    pub from: Slot,
+    /// The new entries from `from` on.
+    pub entries: Vec<Bytes>,
+    /// The chosen length.
+    pub chosen: Slot,
+}
+wire_struct!(SynchroniseRecord { ballot, from, entries, chosen });
+
+/// See [`Record::Learn`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct LearnRecord {
+    /// The position of the first entry: the previous chosen length. Entries of the log from here on are dropped if they
+    /// differ.
+    pub start: Slot,
+    /// The entries, all of them chosen.
+    pub entries: Vec<Bytes>,
+}
+wire_struct!(LearnRecord { start, entries });
+
+/// See [`Record::Base`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct BaseRecord {
+    /// The id of the replica, from when the group entered.
+    pub incarnation: Incarnation,
+    /// The highest promise.
+    pub promise: Ballot,
+    /// The ballot under which the log was last accepted.
+    pub accepted: Ballot,
+    /// The first slot of the log; a snapshot has the state before it.
+    pub start: Slot,
+    /// The length of the prefix known to be chosen.
+    pub chosen: Slot,
+    /// The entries from `chosen` on.
+    pub tail: Vec<Bytes>,
+    /// The log may be truncated.
+    pub maybe_truncated: bool,
+    /// The ballot of the last leader whose first entry is known to be chosen.
+    pub leader: Ballot,
+    /// The leadership of the last chosen entry; `None` if its first entry may have been skipped for a snapshot.
+    pub leadership: Option<Leadership>,
+    /// The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
+    pub reached: Slot,
+    /// The other replicas' acknowledged lengths.
+    pub remembered: Vec<Remembered>,
+    /// How far the other groups have come.
+    pub neighbours: Vec<Neighbour>,
+    /// The last [`Record::Skip`]; all zero without one.
+    pub skipped: LogStart,
+}
+wire_struct!(BaseRecord {
+    incarnation,
+    promise,
+    accepted,
+    start,
+    chosen,
+    tail,
+    maybe_truncated,
+    leader,
+    leadership,
+    reached,
+    remembered,
+    neighbours;
+    skipped
+});
+
+/// The recovered state of a group.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recovered {
+    /// The id of the replica, from when the group entered.
+    pub incarnation: Incarnation,
+    /// The first slot of the log; the snapshot at this slot has the state before it. 0 means that there is no snapshot.
+    pub start: Slot,
+    /// The highest promise.
+    pub promise: Ballot,
+    /// The ballot under which the log was last accepted.
+    pub accepted: Ballot,
+    /// The length of the prefix known to be chosen.
+    pub chosen: Slot,
+    /// The entries from `chosen` on. Earlier ones are read when they are needed.
+    pub tail: Vec<Bytes>,
+    /// The log may be truncated (hazard S28).
+    pub maybe_truncated: bool,
+    /// The ballot of the last leader whose first entry is known to be chosen, except for those in snapshots.
+    pub leader: Ballot,
+    /// The leadership of the last chosen entry; `None` if its first entry may have been skipped for a snapshot.
+    pub leadership: Option<Leadership>,
+    /// The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
+    pub reached: Slot,
+    /// The other replicas' acknowledged lengths.
+    pub remembered: Vec<Remembered>,
+    /// How far the other groups have come.
+    pub neighbours: Vec<Neighbour>,
+    /// The last [`Record::Skip`]; all zero without one.
+    pub skipped: LogStart,
+}

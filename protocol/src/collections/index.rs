@@ -1,0 +1,156 @@
+//! A compact hash index of replicated state. Like a [`Table`](super::table::Table), it is seeded, and grows part by part.
+
+use std::hash::{BuildHasher, Hash};
+
+use foldhash::quality::FixedState;
+
+/// Eight words in one cache line, so reading them waits for memory once.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct Line(pub(crate) [u64; 8]);
+
+/// An index from keys to rows that are stored elsewhere. Each entry is one word: the row's number in the lower `BITS`
+/// bits, and as much of the key's hash as fits above them.
+#[derive(Clone)]
+pub struct Index<const BITS: u32> {
+    hasher: FixedState,
+    parts: Vec<Part<BITS>>,
+}
+
+/// Words are in the line given by the hash, or in a following one if that was full. Free words are 0 and come last in
+/// their line.
+#[derive(Clone, Default)]
+struct Part<const BITS: u32> {
+    lines: Vec<Line>,
+    len: usize,
+}
+
+impl<const BITS: u32> Part<BITS> {
+    /// The lines that may contain a hash, the most likely one first.
+    fn lines_of(&self, upper: u64) -> impl Iterator<Item = usize> + use<BITS> {
+        let lines = self.lines.len();
+        let first = ((upper * lines as u64) >> (u64::BITS - BITS)) as usize;
+        (first..lines).chain(0..first)
+    }
+
+    fn insert(&mut self, word: u64) {
+        let free = |line: &Line| line.0.iter().position(|word| *word == 0);
+        let found = self.lines_of(word >> BITS).find_map(|at| Some((at, free(&self.lines[at])?)));
+        let (line, at) = found.expect("a quarter of the words is free");
+        self.lines[line].0[at] = word;
+    }
+
+    /// Makes room for one more entry.
+    fn reserve(&mut self) {
+        self.len += 1;
+        if self.len * 4 > self.lines.len() * Line::default().0.len() * 3 {
+            let larger = vec![Line::default(); (self.lines.len() * 2).max(1)];
+            let before = std::mem::replace(&mut self.lines, larger);
+            before.iter().flat_map(|line| line.0).filter(|word| *word != 0).for_each(|word| self.insert(word));
+        }
+    }
+}
+
+impl<const BITS: u32> Index<BITS> {
+    /// An empty index of `parts` parts.
+    ///
+    /// # Panics
+    /// If `parts` is not a power of two.
+    pub fn new(seed: u64, parts: usize) -> Index<BITS> {
+        const { assert!(BITS >= 32 && BITS <= 48, "an entry has room for bits of the hash") };
+        assert!(parts.is_power_of_two(), "the number of parts must be a power of two");
+        Index { hasher: FixedState::with_seed(seed), parts: vec![Part::default(); parts] }
+    }
+
+    /// The part for a hash (from its lowest bits), and the upper bits, which its entry stores.
+    fn place(&self, hash: u64) -> (usize, u64) {
+        (hash as usize & (self.parts.len() - 1), hash >> BITS)
+    }
+
+    /// Reads a word of the line that may contain `key`. Calling this for many keys in a tight loop makes memory fetch
+    /// all their lines at the same time.
+    pub fn peek<K: Hash>(&self, key: &K) -> u64 {
+        self.peek_hash(self.hasher.hash_one(key))
+    }
+
+    /// The same for a key's hash, which all indexes with one seed share: that of [`FixedState`].
+    pub(crate) fn peek_hash(&self, hash: u64) -> u64 {
+        let (part, upper) = self.place(hash);
+        let part = &self.parts[part];
+        part.lines_of(upper).next().map_or(0, |line| part.lines[line].0[0])
+    }
+
+    /// The number of `key`. `is` checks whether the row with a given number has that key.
+    pub fn find<K: Hash>(&self, key: &K, is: impl FnMut(u64) -> bool) -> Option<u64> {
+        self.find_hash(self.hasher.hash_one(key), is)
+    }
+
+    /// The same for a key's [hash](Index::peek_hash).
+    pub(crate) fn find_hash(&self, hash: u64, mut is: impl FnMut(u64) -> bool) -> Option<u64> {
+        let (part, upper) = self.place(hash);
+        let part = &self.parts[part];
+        for line in part.lines_of(upper) {
+            let Line(words) = &part.lines[line];
+            // No branch per word, because most lines do not contain the key.
+            if words.iter().fold(false, |alike, word| alike | (word >> BITS == upper)) {
+                let numbers = words.iter().filter(|word| *word >> BITS == upper && **word != 0);
+                let found = numbers.map(|word| (word & ((1 << BITS) - 1)) - 1).find(|number| is(*number));
+                if found.is_some() {
+                    return found;
+                }
+            }
+            if words[words.len() - 1] == 0 {
+                break;
+            }
+        }
+        None
+    }
+
+    /// Adds an entry. A key that is in the index already gets a second one.
+    ///
+    /// # Panics
+    /// If `number` does not fit `BITS` bits, or is the greatest such number.
+    pub fn insert<K: Hash>(&mut self, key: &K, number: u64) {
+        self.insert_hash(self.hasher.hash_one(key), number);
+    }
+
+    /// The same for a key's [hash](Index::peek_hash).
+    pub(crate) fn insert_hash(&mut self, hash: u64, number: u64) {
+        assert!(number < (1 << BITS) - 1, "{number} does not fit {BITS} bits");
+        let (part, upper) = self.place(hash);
+        self.parts[part].reserve();
+        self.parts[part].insert(upper << BITS | (number + 1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Index;
+
+    #[test]
+    fn what_was_added_is_found_and_nothing_else() {
+        fn check<const BITS: u32>(rows: u64, parts: usize) {
+            let (key, mut index) = (|row: u64| row * 7, Index::<BITS>::new(5, parts));
+            let find = |index: &Index<BITS>, of: u64| index.find(&of, |row| key(row) == of);
+            for row in 0..rows {
+                assert_eq!(find(&index, key(row)), None, "{row} of {rows}");
+                index.insert(&key(row), row);
+                assert_eq!(find(&index, key(row / 2)), Some(row / 2), "{row} of {rows}");
+            }
+            for of in 0..key(rows) {
+                assert_eq!(find(&index, of), of.is_multiple_of(7).then_some(of / 7), "{of} of {rows}");
+            }
+        }
+        check::<32>(20_000, 8);
+        check::<44>(20_000, 1);
+        check::<48>(5_000, 2);
+    }
+
+    #[test]
+    fn what_has_one_hash_is_told_apart() {
+        let mut index = Index::<44>::new(5, 1);
+        (0..100).for_each(|row| index.insert(&1, row));
+        assert!((0..100).all(|row| index.find(&1, |at| at == row) == Some(row)));
+        assert_eq!(index.find(&1, |_| false), None);
+    }
+}

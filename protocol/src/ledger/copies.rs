@@ -1,0 +1,112 @@
+//! Decides which pieces of a [`Restore`] are sent to the new cluster, and when its shards begin to serve.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::restore::Restore;
+use crate::ids::ShardId;
+use crate::message::moves::{CopyProgress, CopyState, MoveMessage, Piece};
+use crate::planted::{Bug, planted};
+
+/// A message for the group that gets the shard. Repeat it until it is answered; those of a shard take effect in order.
+pub type ShardMessage = (ShardId, MoveMessage);
+
+/// Why a restore cannot continue.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Obstacle {
+    /// An earlier run has copied other rows into this shard.
+    OtherRows(ShardId),
+    /// This copy cannot be completed.
+    Copy(Box<CopyProgress>),
+}
+
+/// What one run of a restore knows about the copies of the shards that do not serve yet. It sends the [offers](Copies::offers),
+/// the [lacking](Copies::lacking) pieces, the [seals again](Copies::seals_again) and the [ends](Copies::ends), each after all
+/// answers to the step before.
+#[derive(Debug, Default)]
+pub struct Copies {
+    copies: BTreeMap<ShardId, CopyProgress>,
+    /// The last piece of each shard, without its rows.
+    sealed: Vec<Piece>,
+}
+
+impl Copies {
+    /// Offers every shard. The answers tell what an earlier run has copied.
+    pub fn offers(shards: usize) -> Vec<ShardMessage> {
+        (0..shards as u16).map(ShardId).map(|it| (it, MoveMessage::Offer(Restore::offer(it)))).collect()
+    }
+
+    /// Whether the cluster waits for no shard.
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty()
+    }
+
+    /// Takes an answer.
+    ///
+    /// # Errors
+    /// If the copy differs from its seal, a disk is full, or the group has another format level.
+    pub fn on_progress(&mut self, shard: ShardId, progress: Option<CopyProgress>) -> Result<(), Obstacle> {
+        match progress {
+            None => drop(self.copies.remove(&shard)),
+            Some(it) if matches!(it.state, CopyState::Differs | CopyState::DiskFull | CopyState::LevelsDiffer) => {
+                return Err(Obstacle::Copy(Box::new(it)));
+            }
+            Some(it) if self.copies.get(&shard).is_some_and(|known| known.pieces > it.pieces) => {}
+            Some(it) => drop(self.copies.insert(shard, it)),
+        }
+        Ok(())
+    }
+
+    /// Takes the finished pieces, and returns those that the cluster lacks.
+    ///
+    /// # Errors
+    /// If it has others in their place.
+    pub fn lacking(&mut self, restore: &mut Restore) -> Result<Vec<ShardMessage>, Obstacle> {
+        let mut messages = Vec::new();
+        for piece in restore.pieces() {
+            let (shard, is_last) = (piece.stream.id.shard, piece.seal.is_some());
+            let Some(copy) = self.copies.get(&shard) else { continue };
+            self.sealed.extend(is_last.then(|| Piece { rows: Bytes::new(), ..piece.clone() }));
+            if piece.number >= copy.pieces {
+                messages.push((shard, MoveMessage::Piece(piece)));
+            } else if piece.number + 1 == copy.pieces && piece.history != copy.history {
+                return Err(Obstacle::OtherRows(shard));
+            }
+            if planted!(Bug::ServedBeforeAllCopies => is_last, else false) {
+                messages.push((shard, MoveMessage::End(restore.end(shard))));
+            }
+        }
+        Ok(messages)
+    }
+
+    /// Repeats the seals of the copies that are not complete: the obstacle that an earlier run has met may be gone.
+    ///
+    /// # Errors
+    /// If a copy has other rows than this run has made.
+    pub fn seals_again(&mut self) -> Result<Vec<ShardMessage>, Obstacle> {
+        let mut again = Vec::new();
+        for last in std::mem::take(&mut self.sealed) {
+            let shard = last.stream.id.shard;
+            match self.copies.get(&shard) {
+                Some(copy) if copy.history != last.history => return Err(Obstacle::OtherRows(shard)),
+                Some(copy) if copy.state != CopyState::Complete => {
+                    again.push((shard, MoveMessage::Piece(Piece { number: copy.pieces, ..last })));
+                }
+                _ => {}
+            }
+        }
+        Ok(again)
+    }
+
+    /// Makes the shards serve. None does before all copies are complete, so a restore that fails has shown nothing to any client.
+    ///
+    /// # Errors
+    /// If a copy is not complete.
+    pub fn ends(&self, restore: &Restore) -> Result<Vec<ShardMessage>, Obstacle> {
+        match self.copies.values().find(|copy| copy.state != CopyState::Complete) {
+            Some(copy) => Err(Obstacle::Copy(Box::new(*copy))),
+            None => Ok(self.copies.keys().map(|shard| (*shard, MoveMessage::End(restore.end(*shard)))).collect()),
+        }
+    }
+}
