@@ -1,6 +1,6 @@
 //! The gateway: routes client requests to the roles, and their responses back.
 //!
-//! [`Front`] is its interface for the transport: it maintains the table of clients, and passes requests on as messages.
+//! [`Ingress`] is its interface for the transport: it maintains the table of clients, and passes requests on as messages.
 //! [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of a turn to
 //! one client one write. It responds itself to requests that concern the node (maps, counters, latencies). It
 //! denies calls for which the user lacks the role, and passes the user's grant on with all others.
@@ -145,7 +145,7 @@ struct StatusPoll {
 const OWN: u64 = 0;
 
 /// The node's interface for the transport.
-pub(crate) struct Front {
+pub(crate) struct Ingress {
     /// The mailboxes of the roles.
     pub(crate) registry: MailboxRegistry,
     /// The table of clients, shared with the gateway.
@@ -158,7 +158,7 @@ pub(crate) struct Front {
     pub(crate) counters: Arc<Counters>,
 }
 
-impl InboundHandler for Front {
+impl InboundHandler for Ingress {
     fn on_peer(&self, node: NodeId) {
         self.bells.ring(node);
     }

@@ -19,7 +19,7 @@ pub(crate) enum RequestKind {
     /// A batch of transfers within a group.
     Transfer,
     /// A batch of transfers across groups.
-    Transact,
+    TransfersAcross,
     /// A linearizable read of an account.
     Balance,
     /// New accounts.
@@ -31,7 +31,7 @@ pub(crate) enum RequestKind {
     /// A transaction within a group.
     Transaction,
     /// A transaction across groups.
-    TransactOver,
+    TransactionAcross,
     /// A read of several keys and accounts.
     Query,
     /// The same, from any replica.
@@ -48,13 +48,13 @@ pub(crate) enum RequestKind {
 
 const KINDS: [(RequestKind, &str); 14] = [
     (RequestKind::Transfer, "transfer"),
-    (RequestKind::Transact, "transact"),
+    (RequestKind::TransfersAcross, "transact"),
     (RequestKind::Balance, "balance"),
     (RequestKind::CreateAccounts, "create_accounts"),
     (RequestKind::Register, "register"),
     (RequestKind::Cancel, "cancel"),
     (RequestKind::Transaction, "transaction"),
-    (RequestKind::TransactOver, "transact_over"),
+    (RequestKind::TransactionAcross, "transact_over"),
     (RequestKind::Query, "query"),
     (RequestKind::ReplicaRead, "replica_read"),
     (RequestKind::Lookup, "lookup"),
@@ -70,10 +70,10 @@ impl RequestKind {
             Call::Command(command) => match command.kind {
                 CommandKind::Register => RequestKind::Register,
                 CommandKind::Transfers | CommandKind::TransfersAtOnce => RequestKind::Transfer,
-                CommandKind::Transact | CommandKind::TransactAtOnce => RequestKind::Transact,
+                CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce => RequestKind::TransfersAcross,
                 CommandKind::CreateAccounts => RequestKind::CreateAccounts,
                 CommandKind::Transaction | CommandKind::TransactionsAtOnce => RequestKind::Transaction,
-                CommandKind::TransactOver | CommandKind::TransactOverAtOnce => RequestKind::TransactOver,
+                CommandKind::TransactionAcross | CommandKind::TransactionsAcrossAtOnce => RequestKind::TransactionAcross,
             },
             Call::Write(write) if write.command.kind == CommandKind::Transfers => RequestKind::Transfer,
             Call::Write(_) => RequestKind::Transaction,

@@ -15,7 +15,7 @@ use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
 use drachma_protocol::model::{Change, TxnName};
-use drachma_protocol::stream::{Books, ChangeCursor};
+use drachma_protocol::stream::{Replay, ChangeCursor};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
 
@@ -168,12 +168,12 @@ async fn replay(
     args: &RestoreArgs,
     backup: &Backup,
     cut: Timestamp,
-    mut each: impl AsyncFnMut(&[Change], &Books) -> Result<(), Failure>,
-) -> Result<(Books, u64), Failure> {
+    mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), Failure>,
+) -> Result<(Replay, u64), Failure> {
     // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup covers.
     let (mut progress, began) = (None, Instant::now());
     let (mut count, verb) = (0_u64, if args.prepare.is_some() { "checked" } else { "restored" });
-    let books = backup.replay(cut, args.without_keys, async |transaction: &[Change], books: &Books| {
+    let books = backup.replay(cut, args.without_keys, async |transaction: &[Change], books: &Replay| {
         count += 1;
         if let Some(row) = transaction.first().filter(|_| count % 256 == 1) {
             let now = row.at.timestamp.0;
@@ -190,7 +190,7 @@ async fn replay(
     Ok((books.map_err(|Stopped(failure)| failure)?, count))
 }
 
-fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Books, u64)) -> Outcome {
+fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Replay, u64)) -> Outcome {
     let counts = [*transactions, books.holds().count() as u64, books.keys.len() as u64];
     let row = [Cell::text(cut.to_string())].into_iter().chain(counts.map(Cell::number)).collect();
     output::print(format, &["cut", "transactions", "open_holds", "keys"], &[row])?;
@@ -263,7 +263,7 @@ pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Resul
 }
 
 /// Moves every shard from the backup into the cluster. Returns what [`replay`] does.
-async fn copy(args: &RestoreArgs, backup: &Backup, cut: Timestamp, context: &Context) -> Result<(Books, u64), Failure> {
+async fn copy(args: &RestoreArgs, backup: &Backup, cut: Timestamp, context: &Context) -> Result<(Replay, u64), Failure> {
     let mut sender = Sender::open(&args.url, context).await?;
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {

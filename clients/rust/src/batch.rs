@@ -97,7 +97,7 @@ impl Batchable for Transfer {
     type Answer = Answer;
 
     fn kind(lane: Lane) -> CommandKind {
-        if lane.is_across() { CommandKind::TransactAtOnce } else { CommandKind::TransfersAtOnce }
+        if lane.is_across() { CommandKind::TransfersAcrossAtOnce } else { CommandKind::TransfersAtOnce }
     }
 
     fn accounts(&self) -> impl Iterator<Item = AccountId> {
@@ -184,7 +184,7 @@ fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut 
         let across = item.credit.is_some_and(|credit| credit != group);
         let place = filling.entry((group, across)).or_insert(usize::MAX);
         if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == PART) {
-            let kind = if across { CommandKind::Transact } else { CommandKind::Transfers };
+            let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
             *place = chunks.len();
             chunks.push(Chunk { group, kind, seen: route.routed.seen, items: Vec::new() });
         }
@@ -202,7 +202,7 @@ async fn carry_out(inner: &Inner, transfers: &[Transfer], chunk: Chunk, deadline
         return retry(inner, transfers, chunk, deadline, is_large).await;
     }
     let window = inner.windows.of(chunk.group, chunk.kind);
-    let weight = if chunk.kind == CommandKind::Transact { ACROSS } else { 1 };
+    let weight = if chunk.kind == CommandKind::TransfersAcross { ACROSS } else { 1 };
     let Some(room) = window.enter(chunk.items.len() * USUAL_BYTES * weight, deadline).await else {
         let answers = chunk.items.iter().map(|item| (item.index, over(inner, chunk.group, item))).collect();
         return Report { answers, moved: Vec::new(), node: None };

@@ -63,7 +63,7 @@ impl Batchable for Small {
     type Answer = TransactionAnswer;
 
     fn kind(lane: Lane) -> CommandKind {
-        if lane.is_across() { CommandKind::TransactOverAtOnce } else { CommandKind::TransactionsAtOnce }
+        if lane.is_across() { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce }
     }
 
     fn accounts(&self) -> impl Iterator<Item = AccountId> {
@@ -162,7 +162,7 @@ async fn alone(
         let Some(group) = route.owner_of(first) else { return TransactionAnswer::unsent(Reason::NoSuchAccount) };
         let needed: BTreeSet<GroupId> =
             transaction.subjects().filter_map(|it| route.owner(it)).chain([group]).collect();
-        let kind = if needed.len() > 1 { CommandKind::TransactOver } else { CommandKind::Transaction };
+        let kind = if needed.len() > 1 { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let (session, epoch, count) = (None, route.routed.seen.epoch, 1);
         let call = |deadline| {
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })

@@ -7,7 +7,7 @@ use drachma_types::ids::ClusterId;
 use drachma_types::message::changes::StreamOrigin;
 use drachma_types::model::Change;
 use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, hash_of};
-use drachma_types::stream::{Books, Window};
+use drachma_types::stream::{Replay, Window};
 use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
 
@@ -175,13 +175,13 @@ impl Backup {
         &self,
         cut: Timestamp,
         without_keys: bool,
-        mut each: impl AsyncFnMut(&[Change], &Books) -> Result<(), E>,
-    ) -> Result<Books, E> {
+        mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), E>,
+    ) -> Result<Replay, E> {
         if cut > self.end() {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
         fits_memory(self.origin())?;
-        let (mut books, mut parts, mut has_keys) = (Books::new(self.origin()), self.parts(self.first.clone()), true);
+        let (mut books, mut parts, mut has_keys) = (Replay::new(self.origin()), self.parts(self.first.clone()), true);
         while parts.tip.end <= cut {
             let since = parts.tip.end;
             let part = match parts.next().await {

@@ -223,16 +223,16 @@ impl Words {
         match command.kind {
             CommandKind::Transfers
             | CommandKind::TransfersAtOnce
-            | CommandKind::Transact
-            | CommandKind::TransactAtOnce => {
+            | CommandKind::TransfersAcross
+            | CommandKind::TransfersAcrossAtOnce => {
                 let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
                 transfers.iter().for_each(|transfer| self.add(transfer.id, self::transfer(transfer)));
             }
-            CommandKind::Transaction | CommandKind::TransactOver => match from_slice::<Transaction>(&command.body) {
+            CommandKind::Transaction | CommandKind::TransactionAcross => match from_slice::<Transaction>(&command.body) {
                 Ok(transaction) => self.add(transaction.id, self::transaction(&transaction)),
                 Err(error) => self.part(format!("no transaction: {error}")),
             },
-            CommandKind::TransactionsAtOnce | CommandKind::TransactOverAtOnce => {
+            CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
                 let transactions: Vec<Transaction> = from_slice(&command.body).unwrap_or_default();
                 transactions.iter().for_each(|transaction| self.add(transaction.id, self::transaction(transaction)));
             }

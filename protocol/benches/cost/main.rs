@@ -205,7 +205,7 @@ fn transactions(rounds: usize) -> usize {
             let id = TransferId((1 << 64) + (round * SINGLES + number) as u128);
             let operations = keys.iter().map(put).collect();
             let transaction = Transaction::new(id, keys.iter().map(is).collect(), operations);
-            command(CommandKind::TransactOver, 1, to_vec(&transaction).into())
+            command(CommandKind::TransactionAcross, 1, to_vec(&transaction).into())
         };
         cluster.request(GROUP, RoleKind::Coordinator, keys.iter().enumerate().map(command));
     }
@@ -226,7 +226,7 @@ fn across(rounds: usize, make: fn(TransferId, [AccountId; 4]) -> Transaction) ->
         };
         let all = Vec::from_iter((0..SINGLES).map(transaction));
         let command =
-            |some: &[Transaction]| command(CommandKind::TransactOverAtOnce, TOGETHER as u32, to_vec(some).into());
+            |some: &[Transaction]| command(CommandKind::TransactionsAcrossAtOnce, TOGETHER as u32, to_vec(some).into());
         cluster.request(GROUP, RoleKind::Coordinator, all.chunks(TOGETHER).map(command));
     }
     assert_eq!(cluster.committed, rounds * SINGLES / TOGETHER);

@@ -31,7 +31,7 @@ use crate::model::{
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
-use crate::stream::Books;
+use crate::stream::Replay;
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::Encode;
 
@@ -116,12 +116,12 @@ impl Restore {
     }
 
     /// Adds the history of a transaction. `books` are those right after it.
-    pub fn add(&mut self, transaction: &[Change], books: &Books) {
+    pub fn add(&mut self, transaction: &[Change], books: &Replay) {
         self.add_history(transaction, |id| books.account(id));
     }
 
     /// Divides the books at the cut among the shards. Pass each part to [`seal`](Restore::seal).
-    pub fn tables<'a>(&self, books: &'a Books) -> Vec<ShardTables<'a>> {
+    pub fn tables<'a>(&self, books: &'a Replay) -> Vec<ShardTables<'a>> {
         let accounts = books.accounts().map(|account| (account, books.has_posted(account.id)));
         self.divide(accounts, books.holds(), &books.keys, books.outcome_sum())
     }

@@ -14,7 +14,7 @@ use crate::model::{Account, Change, Changed, Key, ROW_BYTES, Value};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::stream::chain::{Part, Tip};
-use crate::stream::{Books, BooksError};
+use crate::stream::{Replay, ReplayError};
 use crate::time::{Moment, Timestamp};
 use crate::wal::record::Recovered;
 use crate::wire::codec::{wire_enum, wire_struct};
@@ -325,7 +325,7 @@ impl Collector {
 
 /// Turns a backup into a salvage that stands in for all groups, up to its end.
 pub struct BackupCollector {
-    books: Books,
+    books: Replay,
     layout: Layout,
     tip: Tip,
     writer: Writer,
@@ -334,7 +334,7 @@ pub struct BackupCollector {
 impl BackupCollector {
     /// Before the first part.
     pub fn new(origin: &StreamOrigin) -> BackupCollector {
-        let (books, layout) = (Books::new(origin), origin.layout.clone());
+        let (books, layout) = (Replay::new(origin), origin.layout.clone());
         BackupCollector { books, layout, tip: Tip::EMPTY, writer: Writer::default() }
     }
 
@@ -342,7 +342,7 @@ impl BackupCollector {
     ///
     /// # Errors
     /// Those of `emit`; if the part breaks a rule.
-    pub fn add<E: From<BooksError>>(
+    pub fn add<E: From<ReplayError>>(
         &mut self,
         part: &Part,
         tip: &Tip,

@@ -10,7 +10,7 @@ use crate::model::{
     PendingRef, PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Subject, Switch, Transaction,
     Transfer, Transition, UserName, Value,
 };
-use crate::stream::{Books, rank};
+use crate::stream::{Replay, rank};
 use crate::time::Moment;
 use crate::wire::codec::to_vec;
 
@@ -196,7 +196,7 @@ impl Draft {
     }
 
     /// Ends a hold, and returns its transfer; `None` if the hold is lost altogether.
-    fn end_hold(&mut self, named: PendingRef, end: (PendingState, Option<u128>), books: &Books) -> Option<Transfer> {
+    fn end_hold(&mut self, named: PendingRef, end: (PendingState, Option<u128>), books: &Replay) -> Option<Transfer> {
         let own = self.hold(named.txn, false).or(self.hold(named.txn, true));
         let hold = *own.or(books.open_hold(named.txn)).filter(|it| it.transfer.credit == named.credit)?;
         let (state, posted) = (end.0, end.1.unwrap_or(hold.transfer.amount));
@@ -207,7 +207,7 @@ impl Draft {
     }
 
     /// Adds the rows of a committed transaction's operations, each with its index. Returns whether all could be derived.
-    pub(super) fn execute(&mut self, operations: &[(u32, Operation)], labels: &[Label], books: &Books) -> bool {
+    pub(super) fn execute(&mut self, operations: &[(u32, Operation)], labels: &[Label], books: &Replay) -> bool {
         let (mut is_whole, mut closed) = (true, BTreeMap::new());
         for (index, operation) in operations {
             let mut is_done = true;
@@ -246,7 +246,7 @@ impl Draft {
     }
 
     /// The ledger and flags of an account before the transaction, or as it creates it.
-    pub(super) fn account(&self, id: AccountId, books: &Books) -> Option<(u32, Flags)> {
+    pub(super) fn account(&self, id: AccountId, books: &Replay) -> Option<(u32, Flags)> {
         let created = |row: &Changed| match row {
             Changed::Transition(it) => match &**it {
                 Transition::Created((new, _)) if new.id == id => Some((new.ledger, new.flags)),
@@ -258,7 +258,7 @@ impl Draft {
     }
 
     /// Gives every transfer and hold both sides. An operation's own outcome was beside its debit side.
-    pub(super) fn add_sides(&mut self, books: &Books) {
+    pub(super) fn add_sides(&mut self, books: &Replay) {
         let is_recorded = self.outcome().is_some();
         let has_capture = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Posted);
         let (txn, mut commits) = (self.txn, Vec::new());

@@ -11,7 +11,7 @@ use crate::model::{
     Account, Change, Changed, Flags, NewAccount, Operation, Pend, PendingState, PendingTransfer, Posting, PostingKind,
     Sides, Switch, Transfer, Transition, TxnName,
 };
-use crate::stream::Books;
+use crate::stream::Replay;
 use crate::stream::chain::{Part, Stretch};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::to_vec;
@@ -37,7 +37,7 @@ enum Need {
 }
 
 /// The totals of a transaction's accounts after it. Accounts that do not exist are left out.
-fn totals_after(draft: &Draft, books: &Books) -> BTreeMap<AccountId, Account> {
+fn totals_after(draft: &Draft, books: &Replay) -> BTreeMap<AccountId, Account> {
     let mut after = BTreeMap::new();
     for row in &draft.rows {
         let Some((transfer, _)) = row.sided() else { continue };
@@ -72,7 +72,7 @@ fn shortfall(it: &Account) -> Option<Transfer> {
     deposit.or(credits.map(|amount| Transfer { debit: it.id, amount, ..transfer }))
 }
 
-fn need(draft: &Draft, books: &Books) -> Option<Need> {
+fn need(draft: &Draft, books: &Replay) -> Option<Need> {
     let touched = || draft.rows.iter().filter_map(accounts).flat_map(|(ids, ledger)| ids.map(|id| (id, ledger)));
     if touched().any(|(id, ledger)| draft.account(id, books).is_some_and(|(found, _)| found != ledger)) {
         return Some(Need::Ledger);
@@ -107,7 +107,7 @@ fn created(row: &Changed) -> Option<NewAccount> {
 
 /// The merged history so far.
 pub(super) struct Journal {
-    pub(super) books: Books,
+    pub(super) books: Replay,
     pub(super) suspense: BTreeMap<u32, AccountId>,
     /// For each ledger without a suspense account: the amount that needs one.
     pub(super) lacking: BTreeMap<u32, u128>,
@@ -126,7 +126,7 @@ impl Journal {
     pub(super) fn new(origin: &StreamOrigin, suspense: BTreeMap<u32, AccountId>) -> Journal {
         let (lacking, decided, rows, ready) = Default::default();
         Journal {
-            books: Books::new(origin),
+            books: Replay::new(origin),
             suspense,
             lacking,
             decided,

@@ -21,7 +21,7 @@ use crate::model::{
     Transfer, TxnName,
 };
 use crate::planted::{Bug, planted};
-use crate::stream::BooksError;
+use crate::stream::ReplayError;
 use crate::stream::chain::{FIRST, Part};
 use crate::time::{Moment, Timestamp};
 use crate::txn::bundle_verdicts;
@@ -47,7 +47,7 @@ pub enum MergeError {
     Invalid(usize),
     /// The rows contradict each other.
     #[error("the collected data contradicts itself: {0}")]
-    Books(#[from] BooksError),
+    Books(#[from] ReplayError),
     /// The merged history does not lead to an account of a healthy group.
     #[error("the merged history does not lead to the totals that account {0} has in its healthy group")]
     Differs(AccountId),

@@ -337,7 +337,7 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     let (own, other) = (yields(0..reads[0]), yields(reads[0]..operations.len()));
     let transaction = Transaction::new(TransferId(7), Vec::new(), operations);
     let command = ClientCommand {
-        kind: CommandKind::TransactOver,
+        kind: CommandKind::TransactionAcross,
         session: None,
         sequence: 1,
         deadline: Span::from_millis(2000),

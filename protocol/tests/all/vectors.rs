@@ -394,8 +394,8 @@ fn requests() -> Vec<Value> {
     let calls = [
         ("register a session", 1, register),
         ("a transfer within a group", 1, command(CommandKind::Transfers, None, 1, to_vec(&vec![transfer()]))),
-        ("a transfer across groups", 1, command(CommandKind::Transact, None, 1, to_vec(&vec![transfer()]))),
-        ("a transaction over groups", 1, command(CommandKind::TransactOver, None, 1, to_vec(&transaction()))),
+        ("a transfer across groups", 1, command(CommandKind::TransfersAcross, None, 1, to_vec(&vec![transfer()]))),
+        ("a transaction over groups", 1, command(CommandKind::TransactionAcross, None, 1, to_vec(&transaction()))),
         (
             "a transaction that may go beside others",
             1,

@@ -15,7 +15,7 @@ use drachma_protocol::model::{
     Transfer, Transition, TxnName, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::stream::Books;
+use drachma_protocol::stream::Replay;
 use drachma_protocol::time::{Date, Timestamp};
 
 use super::source::{End, Source, SourceArgs};
@@ -62,7 +62,7 @@ pub(super) struct Tally {
 impl Tally {
     pub(super) fn new(layout: Layout, end: End) -> Tally {
         // The stream creates the reserved accounts only if there are opening ones, but every cluster has them.
-        let empty = Books::new(&StreamOrigin {
+        let empty = Replay::new(&StreamOrigin {
             layout: layout.clone(),
             accounts: 0,
             initial_balance: 0,

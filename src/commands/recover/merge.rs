@@ -8,7 +8,7 @@ use drachma_backup::{Assembly, Backup, Verified};
 use drachma_formats::date;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::recover::{BackupCollector, Merge, MergeError, Merged, Salvage};
-use drachma_protocol::stream::BooksError;
+use drachma_protocol::stream::ReplayError;
 
 use super::file::{self, SalvageFile};
 use super::report::Report;
@@ -33,8 +33,8 @@ impl From<MergeError> for Failure {
     }
 }
 
-impl From<BooksError> for Failure {
-    fn from(error: BooksError) -> Failure {
+impl From<ReplayError> for Failure {
+    fn from(error: ReplayError) -> Failure {
         Failure::failed(format!("the books of the backup are wrong: {error}")).hint("run `drachma backup verify` on it")
     }
 }

@@ -54,7 +54,7 @@ fn every_call(deadline: Span) -> Vec<Call> {
         Call::Lookup(CancelCall { txn, deadline, name: None }),
         Call::Map(MapCall { epoch: Epoch(u64::MAX), accounts: Vec::new() }),
         with(CommandKind::Transfers, 1, no_account.clone()),
-        with(CommandKind::Transact, 1, no_account),
+        with(CommandKind::TransfersAcross, 1, no_account),
         with(CommandKind::CreateAccounts, 1, to_vec(&new)),
     ];
     calls.extend(operator.map(Call::Operator));
@@ -98,7 +98,7 @@ fn a_deadline_of_zero_is_over_at_once() {
     let (local, across) = (to_vec(&vec![transfer(1, 1, 2, 1)]), to_vec(&vec![transfer(2, 1, 1001, 1)]));
     let before = rig.settled();
     assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), Why::Expired);
-    let Response::Transfers(done) = line.answer(1, command(CommandKind::Transact, across)) else { panic!("no batch") };
+    let Response::Transfers(done) = line.answer(1, command(CommandKind::TransfersAcross, across)) else { panic!("no batch") };
     assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [TransferResult::Unknown]);
     assert_eq!(rig.settled(), before);
     rig.assert_unharmed();
@@ -205,7 +205,7 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
     let flags = new.len() - 4;
     unknown_flags[flags] = 16;
     for (kind, item) in
-        [(CommandKind::Transfers, local), (CommandKind::Transact, across), (CommandKind::CreateAccounts, new)]
+        [(CommandKind::Transfers, local), (CommandKind::TransfersAcross, across), (CommandKind::CreateAccounts, new)]
     {
         let mut bodies = bad_bodies(&item);
         if kind == CommandKind::CreateAccounts {
@@ -245,7 +245,7 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     let good = [
         (CommandKind::Transfers, to_vec(&vec![transfer(1 << 70, 3, 4, 1), transfer(2, 5, 6, 1)])),
-        (CommandKind::Transact, to_vec(&vec![transfer(3 << 70, 3, 1004, 1), transfer(4, 5, 1006, 1)])),
+        (CommandKind::TransfersAcross, to_vec(&vec![transfer(3 << 70, 3, 1004, 1), transfer(4, 5, 1006, 1)])),
         (CommandKind::CreateAccounts, to_vec(&vec![new(160_000), new(1 << 80)])),
         (CommandKind::Register, to_vec(&SessionId(1 << 90))),
     ];

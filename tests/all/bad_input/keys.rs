@@ -156,7 +156,7 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     rig.commits(&of(5, spread(OPERATIONS_LIMIT)));
     let over = to_vec(&of(6, spread(OPERATIONS_LIMIT + 1)));
     let leader = rig.leader(1);
-    let over = ClientCommand { kind: CommandKind::TransactOver, ..raw_command(CommandKind::Transaction, 1, over) };
+    let over = ClientCommand { kind: CommandKind::TransactionAcross, ..raw_command(CommandKind::Transaction, 1, over) };
     assert_eq!(rig.caller(leader).refused(1, Call::Command(over)), Why::Malformed);
 
     let query = |operations| {
@@ -185,7 +185,7 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
     let mut rig = Rig::small("small-transactions");
     let leader = rig.leader(1);
     let mut line = rig.caller(leader);
-    let call = |count: usize, body| Call::Command(raw_command(CommandKind::TransactOverAtOnce, count as u32, body));
+    let call = |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
     let whole = |all: Vec<Transaction>| call(all.len(), to_vec(&all));
     let payments = |count: usize| Vec::from_iter((1..=count as u128).map(|n| of(n, vec![pay(n, 1000 + n, 1)])));
     let beside = |operations| whole([payments(1), vec![of(2, operations)]].concat());

@@ -204,7 +204,7 @@ fn a_payment_with_the_id_0_is_refused_by_clients_and_nodes() {
     let leader = rig.leader(1);
     let mut line = rig.caller(leader);
     // Within g1, and from g1 to g2.
-    for (kind, credit) in [(CommandKind::Transfers, 2), (CommandKind::Transact, 1001)] {
+    for (kind, credit) in [(CommandKind::Transfers, 2), (CommandKind::TransfersAcross, 1001)] {
         let payment = transfer(0, 1, credit, 1);
         let answer = rig.block_on(rig.client.transfer(payment, Some(PATIENCE)));
         assert_eq!((answer.status, answer.attempts), (Status::Rejected(Reason::ZeroId), 0));
@@ -244,7 +244,7 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
         user_data_32: u32::MAX,
         ..Transfer::default()
     };
-    for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::Transact, 1002, 10_000)] {
+    for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::TransfersAcross, 1002, 10_000)] {
         let transfers: Vec<Transfer> = (0..=BATCH_LIMIT as u128).map(|n| large(start + n, 1, credit)).collect();
         let before = rig.settled();
         assert_eq!(line.refused(1, batch(kind, &transfers)), Why::Malformed, "{kind:?}");

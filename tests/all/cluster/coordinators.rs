@@ -123,7 +123,7 @@ fn a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt() {
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
         let sending = transfer(rig.rng.next_u128(), 1 + u128::from(round), 3001, 1);
         lose_coordinator(&mut rig, &sending, |rig, leader| {
-            rig.caller(leader).ask(1, COORDINATOR.0, batch(CommandKind::Transact, &[sending]));
+            rig.caller(leader).ask(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
         });
         let witness = rig.await_leader(PARTICIPANT, None);
         let end = Instant::now() + PATIENCE;

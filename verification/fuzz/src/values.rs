@@ -167,24 +167,24 @@ impl Draw<'_> {
         let kind = self.pick(&[
             CommandKind::Transfers,
             CommandKind::TransfersAtOnce,
-            CommandKind::Transact,
+            CommandKind::TransfersAcross,
             CommandKind::Register,
             CommandKind::CreateAccounts,
             CommandKind::Transaction,
             CommandKind::Transaction,
-            CommandKind::TransactOver,
+            CommandKind::TransactionAcross,
             CommandKind::TransactionsAtOnce,
-            CommandKind::TransactAtOnce,
-            CommandKind::TransactOverAtOnce,
+            CommandKind::TransfersAcrossAtOnce,
+            CommandKind::TransactionsAcrossAtOnce,
         ]);
         let (count, mut body) = match kind {
             CommandKind::Transfers
             | CommandKind::TransfersAtOnce
-            | CommandKind::Transact
-            | CommandKind::TransactAtOnce => self.array(Draw::transfer),
+            | CommandKind::TransfersAcross
+            | CommandKind::TransfersAcrossAtOnce => self.array(Draw::transfer),
             CommandKind::CreateAccounts => self.array(Draw::new_account),
-            CommandKind::TransactionsAtOnce | CommandKind::TransactOverAtOnce => self.array(Draw::raw_transaction),
-            CommandKind::Transaction | CommandKind::TransactOver => (1, to_vec(&self.raw_transaction()).into()),
+            CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => self.array(Draw::raw_transaction),
+            CommandKind::Transaction | CommandKind::TransactionAcross => (1, to_vec(&self.raw_transaction()).into()),
             CommandKind::Register => (0, to_vec(&SessionId(u128::from(self.below(6)))).into()),
         };
         if self.once_in(16) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use drachma_protocol::format::STREAM;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::model::Change;
-use drachma_protocol::stream::Books;
+use drachma_protocol::stream::Replay;
 use drachma_protocol::stream::chain::{BackupFounding, Envelope, Flaw, Link, Packed, Part, Tip, hash_of};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
@@ -94,9 +94,9 @@ pub fn replay(
     origin: &StreamOrigin,
     parts: &[Part],
     cut: Timestamp,
-    mut each: impl FnMut(&[Change], &Books),
-) -> Result<(Books, bool), String> {
-    let (mut books, mut since, mut has_keys) = (Books::new(origin), Tip::EMPTY.end, true);
+    mut each: impl FnMut(&[Change], &Replay),
+) -> Result<(Replay, bool), String> {
+    let (mut books, mut since, mut has_keys) = (Replay::new(origin), Tip::EMPTY.end, true);
     for (part, tip) in parts.iter().zip(tips(origin, parts)?) {
         let Some(transactions) = part.below(since, cut) else { break };
         for rows in transactions {

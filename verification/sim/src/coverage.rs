@@ -47,8 +47,8 @@ names! {
     CLOSES, close of CloseResult: { Closed, HasShards, Busy }
     COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom, DiskFull, LevelsDiffer }
     COMMANDS, command of CommandKind: {
-        Register, Transfers, Transact, CreateAccounts, Transaction, TransactOver, TransfersAtOnce, TransactionsAtOnce,
-        TransactAtOnce, TransactOverAtOnce,
+        Register, Transfers, TransfersAcross, CreateAccounts, Transaction, TransactionAcross, TransfersAtOnce, TransactionsAtOnce,
+        TransfersAcrossAtOnce, TransactionsAcrossAtOnce,
     }
     WIRES, wire of Wire: {
         Lost, Doubled, Straggled, Truncated, Corrupted, Swallowed, Reset, Misdirected, Mangled, Echoed,

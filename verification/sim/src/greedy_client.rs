@@ -73,7 +73,7 @@ impl GreedyClient {
         // In every turn, because any request may be lost or denied.
         let stored = self.transaction(vec![Operation::Put(put(0, VALUE_LIMIT))]);
         let mut calls = vec![command(CommandKind::Transaction, 1, &stored)];
-        let kind = if far.is_some() { CommandKind::TransactOver } else { CommandKind::Transaction };
+        let kind = if far.is_some() { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let far = Operation::Get(key(far.unwrap_or(0)));
         match self.rng.below(6) {
             0 => calls.push(self.batch(8, &scans())),

@@ -80,7 +80,7 @@ impl MalformedClient {
                 self.accounts = vec![new];
                 self.command(shape, CommandKind::CreateAccounts, 1, to_vec(&self.accounts))
             }
-            8 => self.command(shape, CommandKind::Transact, 7, vec![0xc1]),
+            8 => self.command(shape, CommandKind::TransfersAcross, 7, vec![0xc1]),
             _ => self.command(shape, CommandKind::Transfers, 7, vec![0xc1]),
         }
     }

@@ -55,7 +55,7 @@ async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
         [
             (1, 1, CommandKind::Transfers, 3904),
             (1, 1, CommandKind::Transfers, 4096),
-            (1, 1, CommandKind::Transact, 4000),
+            (1, 1, CommandKind::TransfersAcross, 4000),
             (2, 2, CommandKind::Transfers, 4000)
         ]
     );
@@ -169,7 +169,7 @@ async fn moved_items_are_split_anew() {
         if question.request.group == GroupId(1) && question.command().epoch == Epoch(1) {
             return Reply::Answer(done(vec![item(1, TransferResult::Moved)]));
         }
-        assert_eq!((question.request.group, question.command().kind), (GroupId(2), CommandKind::Transact));
+        assert_eq!((question.request.group, question.command().kind), (GroupId(2), CommandKind::TransfersAcross));
         assert_eq!(question.transfers(), [transfer(2, 2, 60)]);
         committed()
     })
@@ -326,7 +326,7 @@ async fn single_transfers_across_groups_are_combined_for_each_target() {
     let commands = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&commands);
     let fake = Fake::start(&[&[1], &[2], &[3]], &[], move |question| {
-        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransactAtOnce));
+        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransfersAcrossAtOnce));
         let credits: Vec<u128> = question.transfers().iter().map(|transfer| transfer.credit.0).collect();
         assert!(credits.iter().all(|credit| *credit == credits[0]), "{credits:?}");
         seen.lock().unwrap().push(credits.len());

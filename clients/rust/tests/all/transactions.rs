@@ -69,8 +69,8 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     let cases = [
         (vec![put(key(1, 0)), put(key(1, 1))], (1, CommandKind::TransactionsAtOnce)),
         (vec![put(key(2, 0))], (2, CommandKind::TransactionsAtOnce)),
-        (vec![put(key(2, 0)), put(key(1, 0))], (2, CommandKind::TransactOverAtOnce)),
-        (vec![Operation::Read(AccountId(5)), put(key(2, 0))], (1, CommandKind::TransactOver)),
+        (vec![put(key(2, 0)), put(key(1, 0))], (2, CommandKind::TransactionsAcrossAtOnce)),
+        (vec![Operation::Read(AccountId(5)), put(key(2, 0))], (1, CommandKind::TransactionAcross)),
     ];
     for (operations, expected) in cases {
         let count = operations.len();
@@ -178,7 +178,7 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
     let counts: Arc<Mutex<Vec<usize>>> = Arc::default();
     let seen = Arc::clone(&counts);
     let fake = Fake::start(&[&[1], &[2], &[3]], &[], move |question| {
-        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransactOverAtOnce));
+        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransactionsAcrossAtOnce));
         let needs_g3 = Vec::from_iter(question.transactions().iter().map(|it| it.id.0 <= 100));
         assert!(needs_g3.iter().all(|it| *it == needs_g3[0]), "{needs_g3:?}");
         if needs_g3[0] {
@@ -214,15 +214,15 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
             Reply::Answers([first, Response::Late(item(result))].map(|it| (question.correlation, it)).into())
         };
         match (kind, question.transactions()[0].id.0) {
-            (CommandKind::TransactOverAtOnce, 1) => late(COMMITTED),
-            (CommandKind::TransactOverAtOnce, 2) => late(TransferResult::Retry),
-            (CommandKind::TransactOverAtOnce, 6) => late(TransferResult::Denied),
+            (CommandKind::TransactionsAcrossAtOnce, 1) => late(COMMITTED),
+            (CommandKind::TransactionsAcrossAtOnce, 2) => late(TransferResult::Retry),
+            (CommandKind::TransactionsAcrossAtOnce, 6) => late(TransferResult::Denied),
             _ => done(&question, COMMITTED, None),
         }
     })
     .await;
     let client = fake.client().await;
-    let (together, alone) = (CommandKind::TransactOverAtOnce, CommandKind::TransactOver);
+    let (together, alone) = (CommandKind::TransactionsAcrossAtOnce, CommandKind::TransactionAcross);
     let cases: [(&[u128], &[CommandKind]); 5] = [
         (&[101], &[together]),
         (&[101], &[together, alone]),
@@ -290,7 +290,7 @@ async fn what_is_in_doubt_or_does_not_come_to_rest_is_read_under_locks() {
             Some(_) if in_doubt => Reply::Answer(Response::Queried(QueryDone { slot: Slot(1), found: None })),
             Some(query) => found(query, u64::from(version.fetch_add(1, Ordering::SeqCst))),
             None => {
-                assert_eq!(question.command().kind, CommandKind::TransactOver);
+                assert_eq!(question.command().kind, CommandKind::TransactionAcross);
                 let transaction: Transaction = from_slice(&question.command().body).unwrap();
                 assert!(!transaction.writes() && transaction.operations.len() == 2);
                 done(&question, COMMITTED, Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))]))

@@ -7,12 +7,12 @@ use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::{Replay, step};
+use super::{LogReplay, step};
 
 /// Accounts or keys per page.
 const PAGE: u32 = 4096;
 
-impl Replay {
+impl LogReplay {
     /// Takes in the shards and accounts that arrive with the next entry, as they are before its other commands change them.
     pub(super) fn take_arrivals(&mut self, entry: &Entry) {
         let Content::Commands(commands) = &entry.content else { return };

@@ -1,6 +1,6 @@
 //! Turns a log into transaction records. Entries are applied again, to determine outcomes, new balances and new values.
 //!
-//! A [`Reader`] does that for a running replica; [`Replay`] for entries from any source.
+//! A [`Reader`] does that for a running replica; [`LogReplay`] for entries from any source.
 
 mod arrivals;
 mod reader;
@@ -55,7 +55,7 @@ pub enum Event {
 }
 
 /// A group's log, applied entry by entry.
-pub struct Replay {
+pub struct LogReplay {
     genesis: Genesis,
     ledger: Ledger,
     accounts: BTreeMap<AccountId, Account>,
@@ -119,11 +119,11 @@ impl EntryRecords<'_> {
 /// For swaps with keys in other groups: the values of those keys, by the index of the operation.
 type Elsewhere = BTreeMap<usize, Swapped>;
 
-impl Replay {
+impl LogReplay {
     /// The state before the first entry.
-    pub fn new(genesis: Genesis) -> Replay {
+    pub fn new(genesis: Genesis) -> LogReplay {
         let ledger = Ledger::new(0, &genesis);
-        Replay {
+        LogReplay {
             genesis,
             ledger,
             accounts: BTreeMap::new(),

@@ -10,7 +10,7 @@ use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, Outcomes
 use drachma_protocol::model::{Outcome, UserName};
 
 use super::rest::Rest;
-use super::{LogRecord, Replay};
+use super::{LogRecord, LogReplay};
 use crate::audit::ASKED;
 use crate::{Admin, Error};
 
@@ -21,7 +21,7 @@ const PAGE: u32 = 256;
 pub struct Reader {
     node: NodeId,
     known_level: u8,
-    replay: Replay,
+    replay: LogReplay,
     /// Replaces `replay` if the beginning of the log has been deleted.
     rest: Option<Rest>,
     /// The unread part of the last page.
@@ -46,7 +46,7 @@ impl Reader {
         Reader {
             node,
             known_level,
-            replay: Replay::new(genesis),
+            replay: LogReplay::new(genesis),
             rest: None,
             entries: VecDeque::new(),
             is_last_page: false,

@@ -26,8 +26,8 @@ fn participants(transfer: Transfer) -> Participants {
 }
 
 /// The log of a group of the sample, after its first leader's entry and one session.
-fn log(group: u16) -> Replay {
-    let mut replay = Replay::new(Settings::by_range().genesis(GroupId(group)));
+fn log(group: u16) -> LogReplay {
+    let mut replay = LogReplay::new(Settings::by_range().genesis(GroupId(group)));
     let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), incarnation: Default::default() };
     let start = LeaderStart {
         ballot: BALLOT,
@@ -68,7 +68,7 @@ fn entry(content: Content) -> Vec<u8> {
 }
 
 /// The records of one entry, with ids shortened to their last digits.
-fn told(replay: &mut Replay, commands: Vec<Command>) -> Vec<String> {
+fn told(replay: &mut LogReplay, commands: Vec<Command>) -> Vec<String> {
     let records = replay.apply(&entry(Content::Commands(commands))).unwrap();
     records.iter().map(|record| line(record).replace(&"0".repeat(31), "")).collect()
 }
@@ -234,7 +234,7 @@ fn at_once(batch: &[Transaction]) -> Command {
 }
 
 /// The records of a group, with the key's name shortened.
-fn told_of(key: &Key, replay: &mut Replay, commands: Vec<Command>) -> Vec<String> {
+fn told_of(key: &Key, replay: &mut LogReplay, commands: Vec<Command>) -> Vec<String> {
     let name = key.as_bytes().escape_ascii();
     told(replay, commands).into_iter().map(|record| record.replace(&format!(" {name},"), " k,")).collect()
 }

@@ -101,13 +101,13 @@ impl Call {
                 // A read that meets a transaction in doubt becomes a transaction itself.
                 CommandKind::Transaction
                 | CommandKind::TransactionsAtOnce
-                | CommandKind::TransactOver
-                | CommandKind::TransactOverAtOnce => UserRole::Reader,
+                | CommandKind::TransactionAcross
+                | CommandKind::TransactionsAcrossAtOnce => UserRole::Reader,
                 CommandKind::Register
                 | CommandKind::Transfers
                 | CommandKind::TransfersAtOnce
-                | CommandKind::Transact
-                | CommandKind::TransactAtOnce => UserRole::Poster,
+                | CommandKind::TransfersAcross
+                | CommandKind::TransfersAcrossAtOnce => UserRole::Poster,
                 CommandKind::CreateAccounts => UserRole::Manager,
             },
             Call::Operator(_) => UserRole::Operator,

@@ -248,42 +248,42 @@ pub enum CommandKind {
     Transfers,
     /// A batch of transfers with debit accounts in the coordinator's group and credit accounts in others. The
     /// coordinator splits it up, so it is never logged as such.
-    Transact,
+    TransfersAcross,
     /// Creates accounts; the body is an array of them.
     CreateAccounts,
     /// One transaction whose accounts and keys are all in one group.
     Transaction,
     /// One transaction across groups, sent to its coordinator. Never logged as such.
-    TransactOver,
+    TransactionAcross,
     /// As [`CommandKind::Transfers`], but with a response at once: a transfer that has to wait is `Waiting` there, and its
     /// result follows in a separate response.
     TransfersAtOnce,
     /// Independent transactions, each as in [`CommandKind::Transaction`], with a response at once as for
     /// [`CommandKind::TransfersAtOnce`]. The body is an array of them.
     TransactionsAtOnce,
-    /// As [`CommandKind::Transact`], but the response only waits for the transfers that are bundled: one that needs a
+    /// As [`CommandKind::TransfersAcross`], but the response only waits for the transfers that are bundled: one that needs a
     /// transaction of its own is `Waiting` there, and its result follows in a separate response.
-    TransactAtOnce,
-    /// Independent [small](crate::model::Transaction::is_small) transactions, each as in [`CommandKind::TransactOver`]. The body
+    TransfersAcrossAtOnce,
+    /// Independent [small](crate::model::Transaction::is_small) transactions, each as in [`CommandKind::TransactionAcross`]. The body
     /// is an array of them. One that has to wait is `Waiting` in the response, and its result follows separately.
-    TransactOverAtOnce,
+    TransactionsAcrossAtOnce,
 }
 wire_tags!(CommandKind {
-    1 => Register, 2 => Transfers, 3 => Transact, 4 => CreateAccounts, 5 => Transaction, 6 => TransactOver,
-    7 => TransfersAtOnce, 8 => TransactionsAtOnce, 9 => TransactAtOnce, 10 => TransactOverAtOnce,
+    1 => Register, 2 => Transfers, 3 => TransfersAcross, 4 => CreateAccounts, 5 => Transaction, 6 => TransactionAcross,
+    7 => TransfersAtOnce, 8 => TransactionsAtOnce, 9 => TransfersAcrossAtOnce, 10 => TransactionsAcrossAtOnce,
 });
 
 impl CommandKind {
     /// Whether it is for the coordinator; the leader handles all others.
     pub fn is_coordinated(self) -> bool {
-        use CommandKind::{Transact, TransactAtOnce, TransactOver, TransactOverAtOnce};
-        matches!(self, Transact | TransactAtOnce | TransactOver | TransactOverAtOnce)
+        use CommandKind::{TransfersAcross, TransfersAcrossAtOnce, TransactionAcross, TransactionsAcrossAtOnce};
+        matches!(self, TransfersAcross | TransfersAcrossAtOnce | TransactionAcross | TransactionsAcrossAtOnce)
     }
 
     /// Whether the response has the results that exist at once, and the others follow one by one.
     pub fn is_answered_at_once(self) -> bool {
-        use CommandKind::{TransactAtOnce, TransactOverAtOnce, TransactionsAtOnce, TransfersAtOnce};
-        matches!(self, TransfersAtOnce | TransactionsAtOnce | TransactAtOnce | TransactOverAtOnce)
+        use CommandKind::{TransfersAcrossAtOnce, TransactionsAcrossAtOnce, TransactionsAtOnce, TransfersAtOnce};
+        matches!(self, TransfersAtOnce | TransactionsAtOnce | TransfersAcrossAtOnce | TransactionsAcrossAtOnce)
     }
 }
 

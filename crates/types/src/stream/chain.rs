@@ -15,7 +15,7 @@ use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_slice, to_vec, wire_enum, wire_struct};
 
-use super::{Books, BooksError, Window};
+use super::{Replay, ReplayError, Window};
 
 const MAGIC: &[u8; 8] = b"DRACHMAB";
 /// The maximum size of an encoded [`Part`], in bytes.
@@ -220,7 +220,7 @@ impl Part {
     ///
     /// # Errors
     /// If it is a check, and the books differ from it.
-    pub fn settle(&self, tip: &Tip, books: &mut Books) -> Result<(), BooksError> {
+    pub fn settle(&self, tip: &Tip, books: &mut Replay) -> Result<(), ReplayError> {
         match self {
             // Keys that were deleted in the gap must not return (hazard B24).
             Part::Changes(_) if matches!(tip.keys, KeyState::Missing(_)) => {

@@ -1,17 +1,17 @@
 //! The change stream: all changes of a cluster in one order, and what can be derived from them.
 //!
 //! Everything here runs outside the replicas, in a client or a tool. The [`Reader`] merges the rows of all groups into [`Window`]s of
-//! whole transactions. A [`ChangeCursor`] names a place in that order. [`Books`] replays the changes, and checks them.
+//! whole transactions. A [`ChangeCursor`] names a place in that order. [`Replay`] replays the changes, and checks them.
 //! `docs/internals/cut.md` says why the order is right.
 
-mod books;
+mod replay;
 pub mod chain;
 mod cursor;
 mod reader;
 mod verifier;
 mod window;
 
-pub use books::{Books, BooksError};
+pub use replay::{Replay, ReplayError};
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
 pub use verifier::{LedgerSums, Verifier};

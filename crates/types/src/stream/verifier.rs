@@ -8,12 +8,12 @@ use crate::model::{Change, Changed, Operation, Outcome, PostingKind};
 use crate::placement::layout::Layout;
 use crate::time::Timestamp;
 
-use super::Books;
+use super::Replay;
 use super::chain::{FIRST, KeyState, Part, Tip};
 
 /// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
 pub struct Verifier {
-    books: Books,
+    books: Replay,
     layout: Layout,
     /// The first and last cut of each period with valid keys. The ledger alone can be restored at every cut.
     pub periods: Vec<(Timestamp, Timestamp)>,
@@ -37,7 +37,7 @@ pub struct LedgerSums {
 impl Verifier {
     /// Before the first change.
     pub fn new(origin: &StreamOrigin) -> Verifier {
-        let (books, layout) = (Books::new(origin), origin.layout.clone());
+        let (books, layout) = (Replay::new(origin), origin.layout.clone());
         Verifier { books, layout, periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
     }
 

@@ -343,10 +343,10 @@ impl LedgerState {
                 Ok(Opened::Job(Job::Transfers(batch)))
             }
             // The coordinator splits these up, so they are never logged as such.
-            CommandKind::Transact
-            | CommandKind::TransactAtOnce
-            | CommandKind::TransactOver
-            | CommandKind::TransactOverAtOnce => Err(Why::Malformed),
+            CommandKind::TransfersAcross
+            | CommandKind::TransfersAcrossAtOnce
+            | CommandKind::TransactionAcross
+            | CommandKind::TransactionsAcrossAtOnce => Err(Why::Malformed),
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
                 let transaction: Arc<Transaction> = from_slice(&command.body).map_err(|_| Why::Malformed)?;

@@ -16,7 +16,7 @@ use crate::message::moves::MoveCommand;
 use crate::model::{Change, Changed, Flags, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value};
 use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
 use crate::stream::chain::{Part, Tip};
-use crate::stream::{Books, Verifier};
+use crate::stream::{Replay, Verifier};
 use crate::time::Timestamp;
 use crate::wire::codec::{Nothing, from_slice};
 
@@ -64,7 +64,7 @@ fn survivor(world: &World, length: usize) -> Vec<Disk> {
 
 struct Recovered {
     plan: Plan,
-    books: Books,
+    books: Replay,
     rows: Vec<Change>,
     findings: Vec<Finding>,
 }
@@ -75,7 +75,7 @@ fn merge_with(disks: [Vec<Disk>; 2], suspense: Option<AccountId>) -> Result<Reco
     let merge = Merge::new(&salvages, BTreeMap::from_iter(suspense.map(|it| (1, it))))?;
     let (origin, mut tip, mut ids) = (merge.origin(), Tip::EMPTY, Vec::new());
     let mut verifier = Verifier::new(&origin);
-    let mut all = Recovered { plan: merge.plan().clone(), books: Books::new(&origin), rows: vec![], findings: vec![] };
+    let mut all = Recovered { plan: merge.plan().clone(), books: Replay::new(&origin), rows: vec![], findings: vec![] };
     let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
     merge.run(read, |merged| {
         match merged {

@@ -13,7 +13,7 @@ use crate::message::changes::StreamOrigin;
 use crate::message::client::Response;
 use crate::message::moves::{CopyState, MoveCommand, MoveOutput};
 use crate::model::{ChangeFilter, Flags, List, ListOf};
-use crate::stream::{Books, Question, Reader, Step, Window};
+use crate::stream::{Replay, Question, Reader, Step, Window};
 use crate::time::Timestamp;
 
 const CUT: Timestamp = Timestamp(50_000);
@@ -94,7 +94,7 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
 
     let layout = old[0].1.map.layout.clone();
     let origin = StreamOrigin { layout: layout.clone(), accounts: 20, initial_balance: 10, ancestors: Vec::new() };
-    let (mut books, mut restore) = (Books::new(&origin), Restore::new(&layout, CUT));
+    let (mut books, mut restore) = (Replay::new(&origin), Restore::new(&layout, CUT));
     for transaction in window.transactions() {
         books.apply(transaction).unwrap();
         restore.add(transaction, &books);

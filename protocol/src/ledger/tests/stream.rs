@@ -12,7 +12,7 @@ use crate::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use crate::message::client::{Response, Why};
 use crate::message::cut::{Check, CutAnswer, CutQuestion};
 use crate::model::{Change, ChangeFilter, Changed, Operation, Reply, Sides, Transition, UserRole};
-use crate::stream::{Books, BooksError, ChangeCursor, Opening, Question, Reader, Step, StreamError, Window};
+use crate::stream::{Replay, ReplayError, ChangeCursor, Opening, Question, Reader, Step, StreamError, Window};
 use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 
@@ -106,9 +106,9 @@ fn check(cluster: &mut Cluster, cut: Timestamp) -> Check {
     Check::of_groups(cut, cluster.iter_mut().map(part))
 }
 
-fn replay(origin: &StreamOrigin, rows: &[Change], check: &Check) -> Result<(), BooksError> {
+fn replay(origin: &StreamOrigin, rows: &[Change], check: &Check) -> Result<(), ReplayError> {
     let rows = rows.iter().filter(|row| row.at.timestamp < check.cut).cloned().collect();
-    let mut books = Books::new(origin);
+    let mut books = Replay::new(origin);
     Window { rows, ..Window::default() }.transactions().try_for_each(|rows| books.apply(rows))?;
     books.check(check, true)
 }
@@ -154,7 +154,7 @@ fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row
             && hold.expires_at.take().is_some()
         {
             rest.insert(lost, Change { what: Changed::Transition(transition), ..row });
-            assert!(matches!(replay(&origin, &rest, &last), Err(BooksError::Differs { what: "open holds", .. })));
+            assert!(matches!(replay(&origin, &rest, &last), Err(ReplayError::Differs { what: "open holds", .. })));
         }
     }
 }

@@ -26,12 +26,12 @@ impl Asked {
     /// Decodes a request; `None` if the number of items differs from the envelope's or exceeds the limit. That is checked before
     /// decoding, because a body of small items takes many times its size when decoded.
     fn of(command: &ClientCommand) -> Option<Asked> {
-        if command.kind == CommandKind::TransactOver {
+        if command.kind == CommandKind::TransactionAcross {
             return from_slice(&command.body).ok().map(|transaction| Asked::Transactions(vec![transaction]));
         }
         let mut reader = Reader::new(&command.body);
         let count = reader.array_len().ok().filter(|count| *count == command.count)? as usize;
-        if command.kind != CommandKind::TransactOverAtOnce {
+        if command.kind != CommandKind::TransactionsAcrossAtOnce {
             return (1..=BATCH_LIMIT).contains(&count).then(|| from_slice(&command.body).ok().map(Asked::Transfers))?;
         }
         let next = |_| Transaction::decode(&mut reader).ok().filter(Transaction::is_small);
@@ -54,7 +54,7 @@ pub(super) fn on_command(
     };
     let free = cx.shared.limits.in_progress.saturating_sub(serving.requests.waiting().max(serving.txns.len()));
     let (count, memory, limit) = match &asked {
-        Asked::Transactions(all) if command.kind == CommandKind::TransactOver => {
+        Asked::Transactions(all) if command.kind == CommandKind::TransactionAcross => {
             (1, all[0].memory(), LOCKING_DEADLINE_LIMIT)
         }
         Asked::Transactions(all) => (all.len(), 0, LOCKING_DEADLINE_LIMIT),

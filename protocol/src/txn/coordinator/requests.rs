@@ -94,9 +94,9 @@ impl Requests {
         command: &ClientCommand,
     ) -> impl Iterator<Item = RequestItem> + use<> {
         let (form, count) = match command.kind {
-            CommandKind::TransactOver => (Form::Alone, 1),
-            CommandKind::TransactOverAtOnce => (Form::Transactions, command.count),
-            CommandKind::TransactAtOnce => (Form::AtOnce, command.count),
+            CommandKind::TransactionAcross => (Form::Alone, 1),
+            CommandKind::TransactionsAcrossAtOnce => (Form::Transactions, command.count),
+            CommandKind::TransfersAcrossAtOnce => (Form::AtOnce, command.count),
             _ => (Form::Whole, command.count),
         };
         let request = self.insert(origin, by, (give_up, review), count as usize, form);

@@ -326,7 +326,7 @@ impl World {
         let group = coordinator_of(TxnId::from(&transfer));
         let node = if self.rng.chance(80) { self.groups[&group].leader } else { NodeId(3 * group.0 - 2) };
         let command = ClientCommand {
-            kind: CommandKind::Transact,
+            kind: CommandKind::TransfersAcross,
             session: None,
             sequence: 1,
             deadline: Span::from_millis(self.rng.below(1000)),

@@ -258,8 +258,8 @@ fn request(me: Address, words: &mut Words<'_>) -> Input {
     let command = ClientCommand {
         kind: match (words.flag("create"), words.flag("at_once")) {
             (true, _) => CommandKind::CreateAccounts,
-            (_, true) => CommandKind::TransactAtOnce,
-            _ => CommandKind::Transact,
+            (_, true) => CommandKind::TransfersAcrossAtOnce,
+            _ => CommandKind::TransfersAcross,
         },
         session: None,
         sequence: 1,

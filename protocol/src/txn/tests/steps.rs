@@ -71,7 +71,7 @@ impl Cluster {
             self.last_id += 1;
             Transaction::new(TransferId(self.last_id), Vec::new(), legs.iter().map(leg).collect())
         }));
-        let (kind, count, body) = (CommandKind::TransactOverAtOnce, all.len() as u32, to_vec(&all).into());
+        let (kind, count, body) = (CommandKind::TransactionsAcrossAtOnce, all.len() as u32, to_vec(&all).into());
         let deadline = Span::from_millis(2000);
         let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch: Epoch(1), count, body };
         let request = Request { group: GroupId(group), call: Call::Command(command) };

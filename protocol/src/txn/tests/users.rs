@@ -20,7 +20,7 @@ fn begins((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> 
     let put = Put { key: Key::new("orders/1").unwrap(), value: Value::new(vec![0; VALUE_LIMIT]).unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), Operation::Put(put)];
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
-    let (kind, deadline) = (CommandKind::TransactOver, Span(100));
+    let (kind, deadline) = (CommandKind::TransactionAcross, Span(100));
     let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
     let origin = Origin { connection: id, correlation: 1 };
@@ -57,7 +57,7 @@ fn endless_read((role, effects): &mut (Coordinator, Effects), id: u64, by: &Gran
     let get = Operation::Get(Key::new("orders/1").unwrap());
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), get];
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
-    let (kind, deadline) = (CommandKind::TransactOver, Span(u64::MAX));
+    let (kind, deadline) = (CommandKind::TransactionAcross, Span(u64::MAX));
     let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
     role.step(

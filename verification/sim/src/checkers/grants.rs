@@ -93,7 +93,7 @@ fn role_of(operation: &Operation) -> UserRole {
 pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
     let alone = |id, operation| Transaction::new(id, Vec::new(), vec![operation]);
     match command.kind {
-        CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact | CommandKind::TransactAtOnce => {
+        CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce => {
             let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
             transfers.into_iter().map(|transfer| alone(transfer.id, Operation::Transfer(transfer))).collect()
         }
@@ -101,8 +101,8 @@ pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
             let accounts: Vec<NewAccount> = from_slice(&command.body).unwrap_or_default();
             accounts.into_iter().map(|new| alone(Default::default(), Operation::Create(new))).collect()
         }
-        CommandKind::Transaction | CommandKind::TransactOver => from_slice(&command.body).into_iter().collect(),
-        CommandKind::TransactionsAtOnce | CommandKind::TransactOverAtOnce => {
+        CommandKind::Transaction | CommandKind::TransactionAcross => from_slice(&command.body).into_iter().collect(),
+        CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
             from_slice(&command.body).unwrap_or_default()
         }
         CommandKind::Register => Vec::new(),

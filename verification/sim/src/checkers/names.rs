@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{AccountId, Origin, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Request, Response, TransactionDone};
 use drachma_protocol::message::command::CommandKind::{
-    TransactOver, TransactOverAtOnce, Transaction as Alone, TransactionsAtOnce,
+    TransactionAcross, TransactionsAcrossAtOnce, Transaction as Alone, TransactionsAtOnce,
 };
 use drachma_protocol::model::{
     Account, Blame, Condition, Decision, Flags, Operation, Outcome, Posted, Reason, Record, RecordReply,
@@ -195,7 +195,7 @@ impl Checker for Names {
         self.clock += 1;
         let asked = match &request.call {
             Call::Command(command)
-                if [Alone, TransactOver, TransactOverAtOnce, TransactionsAtOnce].contains(&command.kind) =>
+                if [Alone, TransactionAcross, TransactionsAcrossAtOnce, TransactionsAtOnce].contains(&command.kind) =>
             {
                 let all = items_of(command);
                 for transaction in all.iter().filter(|it| it.naming.is_some()) {

@@ -299,7 +299,7 @@ impl Client {
     /// A request whose body does not match its envelope.
     fn malformed(&mut self, group: GroupId) -> Option<Bad> {
         let across = self.rng.chance(50);
-        let kind = if across { CommandKind::Transact } else { CommandKind::Transfers };
+        let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
         let transfers: Vec<Transfer> =
             (0..between(&mut self.rng, 1, 4)).map(|_| self.never_transfer(group, across)).collect();
         let (mut count, mut body) = (transfers.len() as u32, to_vec(&transfers));
@@ -380,7 +380,7 @@ impl Client {
             }
             // To another group, or with the kind for the other type of transfer.
             _ if found && (owner == other || !across) => {
-                let kind = if owner == other && !across { CommandKind::Transfers } else { CommandKind::Transact };
+                let kind = if owner == other && !across { CommandKind::Transfers } else { CommandKind::TransfersAcross };
                 let call = self.command(kind, None, 1, to_vec(&vec![transfer]));
                 Some(("transfers elsewhere", call, vec![transfer], Vec::new()))
             }

@@ -102,7 +102,7 @@ impl Ask {
     /// Transfers of a session. Those across groups have no other level.
     pub(super) fn at_level(transfers: Vec<Transfer>, across: bool, level: Level) -> Ask {
         let (kind, level) =
-            if across { (CommandKind::Transact, Level::Session) } else { (CommandKind::Transfers, level) };
+            if across { (CommandKind::TransfersAcross, Level::Session) } else { (CommandKind::Transfers, level) };
         Ask::Transfers { kind, transfers, session: None, sequence: 0, level: Some(level) }
     }
 
@@ -212,7 +212,7 @@ impl Exchange {
                 command(*kind, *session, *sequence, 1, to_vec(transaction))
             }
             Ask::Transactions { across, asked, session, sequence } => {
-                let kind = if *across { CommandKind::TransactOverAtOnce } else { CommandKind::TransactionsAtOnce };
+                let kind = if *across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce };
                 let batch: Vec<Transaction> = asked.iter().map(|(_, transaction)| transaction.clone()).collect();
                 command(kind, *session, *sequence, batch.len() as u32, to_vec(&batch))
             }

@@ -139,8 +139,8 @@ impl Client {
         // Choose about a third of them, deterministically.
         let at_once = transfers.iter().all(|transfer| transfer.id.0.is_multiple_of(3));
         let kind = match (across, at_once) {
-            (true, true) => CommandKind::TransactAtOnce,
-            (true, false) => CommandKind::Transact,
+            (true, true) => CommandKind::TransfersAcrossAtOnce,
+            (true, false) => CommandKind::TransfersAcross,
             (false, true) => CommandKind::TransfersAtOnce,
             (false, false) => CommandKind::Transfers,
         };

@@ -318,9 +318,9 @@ impl Client {
         self.await_transaction(&transaction);
         let across = self.map.participants(&transaction).are_several();
         // A transaction within one group may be coordinated, too.
-        let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };
+        let kind = if across || self.rng.chance(5) { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
-        history.transact(now, txn, &transaction, kind == CommandKind::TransactOver);
+        history.transact(now, txn, &transaction, kind == CommandKind::TransactionAcross);
         together::send(self, now, kind, transaction);
     }
 
@@ -347,7 +347,7 @@ impl Client {
         let (&Ask::Transactions { across, ref asked, .. }, over) = (&exchange.ask, exchange.over) else {
             return settled;
         };
-        let alone = if across { CommandKind::TransactOver } else { CommandKind::Transaction };
+        let alone = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         for (index, (txn, transaction)) in (0..).zip(asked.clone()) {
             let listed = done.items.iter().find(|item| item.index == index).map(|item| item.done.clone());
             let done = listed.unwrap_or_else(|| TransactionDone {
@@ -464,7 +464,7 @@ impl Client {
         let key = self.list(now, &[place]);
         transaction.operations.push(Operation::Append(Put { key, value: self.token() }));
         let across = self.map.participants(&transaction).are_several();
-        let kind = if across { CommandKind::TransactOver } else { kind };
+        let kind = if across { CommandKind::TransactionAcross } else { kind };
         let group = self.group_of(txn.first);
         let call = self.command(kind, None, 1, to_vec(&transaction));
         self.send_bad_call(now, group, "other content under a settled id", call, history);
@@ -487,7 +487,7 @@ impl Client {
         let id = TransferId(self.rng.next_u128());
         let made = |operations| Transaction::new(id, Vec::new(), operations);
         let one = to_vec(&made(vec![here.clone()]));
-        let kind = pick(&mut self.rng, &[CommandKind::Transaction, CommandKind::TransactOver]);
+        let kind = pick(&mut self.rng, &[CommandKind::Transaction, CommandKind::TransactionAcross]);
         let single = CommandKind::Transaction;
         // A move may make a misrouted request valid.
         let is_fixed = parts > 1 && !self.options.moving;

@@ -485,7 +485,7 @@ impl Client {
             }
         }
         let across =
-            matches!(exchange.ask, Ask::Transfers { kind: CommandKind::Transact | CommandKind::TransactAtOnce, .. });
+            matches!(exchange.ask, Ask::Transfers { kind: CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce, .. });
         let group = exchange.group;
         exchange.over = true;
         self.add_part(part.job);

@@ -155,7 +155,7 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
     for transaction in transactions {
         assert_eq!(transaction.fault(), None, "clients draw valid transactions");
         let across = client.map.participants(&transaction).are_several();
-        let kind = if across { CommandKind::TransactOver } else { CommandKind::Transaction };
+        let kind = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         together::send(client, now, kind, transaction);
     }
 }
@@ -239,13 +239,13 @@ fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History
             ("a cancel without its name", txn.first, Call::Cancel(CancelCall { txn, deadline, name }))
         }
         1 => {
-            let kind = pick(&mut client.rng, &[CommandKind::Transfers, CommandKind::Transact]);
+            let kind = pick(&mut client.rng, &[CommandKind::Transfers, CommandKind::TransfersAcross]);
             transfers.push(Transfer { debit: txn.first, ..transfer(txn.id.0, BANK, SHOP, 1) });
             ("a transfer under a name", txn.first, client.command(kind, None, 1, to_vec(&transfers)))
         }
         2 => {
             let raw = Transaction::new(txn.id, Vec::new(), vec![Operation::Close(txn.first)]);
-            let kind = pick(&mut client.rng, &[CommandKind::Transaction, CommandKind::TransactOver]);
+            let kind = pick(&mut client.rng, &[CommandKind::Transaction, CommandKind::TransactionAcross]);
             ("a transaction under a name", txn.first, client.command(kind, None, 1, to_vec(&raw)))
         }
         _ => {

@@ -196,7 +196,7 @@ impl Client {
                 if is_parted || is_joined {
                     history.send_otherwise(txn);
                 }
-                self.send_transaction(now, if is_parted { CommandKind::TransactOver } else { kind }, transaction);
+                self.send_transaction(now, if is_parted { CommandKind::TransactionAcross } else { kind }, transaction);
                 self.hand_on(number);
             }
             Ask::Create { accounts, record, .. } => {

@@ -279,9 +279,9 @@ impl Client {
         let transaction = maybe_named(self, Transaction::new(id, conditions, operations));
         assert_eq!(transaction.fault(), None, "clients draw valid operations");
         let across = self.map.participants(&transaction).are_several();
-        let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };
+        let kind = if across || self.rng.chance(5) { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
-        history.transact_pending(now, txn, &transaction, kind == CommandKind::TransactOver);
+        history.transact_pending(now, txn, &transaction, kind == CommandKind::TransactionAcross);
         together::send(self, now, kind, transaction);
     }
 }

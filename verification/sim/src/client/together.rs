@@ -63,7 +63,7 @@ fn malformed(client: &mut Client, now: u64, history: &mut History) {
         3 => ("too many small transactions", vec![valid; SMALL_TRANSACTIONS_LIMIT + 1], 0),
         _ => ("fewer small transactions than announced", vec![valid], 1),
     };
-    let call = client.command(CommandKind::TransactOverAtOnce, None, all.len() as u32 + missing, to_vec(&all));
+    let call = client.command(CommandKind::TransactionsAcrossAtOnce, None, all.len() as u32 + missing, to_vec(&all));
     let (group, record) = (client.group_of(account), history.bad.len());
     history.bad.push(BadRecord { what, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
     client.lone(now, group, Ask::Bad { call, record });

@@ -220,7 +220,7 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
     let mut transfers = Vec::from_iter(old.transfers.iter().filter_map(|(id, record)| {
         let (it, told) = (&record.transfer, record.outcome()?);
         let is_across = map.owner_of(it.debit)? != map.owner_of(it.credit)?;
-        let kind = if is_across { CommandKind::Transact } else { CommandKind::Transfers };
+        let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
         is_own(*id, told).then(|| (*id, kind, to_vec(&vec![*it])))
     }));
     let mut transactions =
@@ -228,7 +228,7 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
             let (it, told) = (&record.transaction, record.answers.first()?.outcome);
             let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
             let kind =
-                if it.participants(map).are_several() { CommandKind::TransactOver } else { CommandKind::Transaction };
+                if it.participants(map).are_several() { CommandKind::TransactionAcross } else { CommandKind::Transaction };
             let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
             (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
         }));

@@ -71,7 +71,7 @@ impl Question {
     /// Its transactions.
     pub(crate) fn transactions(&self) -> Vec<Transaction> {
         match self.command().kind {
-            CommandKind::TransactionsAtOnce | CommandKind::TransactOverAtOnce => {
+            CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
                 from_slice(&self.command().body).unwrap()
             }
             _ => vec![from_slice(&self.command().body).unwrap()],

@@ -7,7 +7,7 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::Check;
 use drachma_protocol::model::{Change, ChangeFilter, Changed, Key, Outcome, Value};
 use drachma_protocol::stream::chain::{FIRST, Part, Tip};
-use drachma_protocol::stream::{Books, Verifier, Window};
+use drachma_protocol::stream::{Replay, Verifier, Window};
 use drachma_protocol::time::Timestamp;
 
 use super::replay::State;
@@ -57,7 +57,7 @@ struct Truth<'a> {
 
 impl Truth<'_> {
     /// The books have exactly the changes below `cut`.
-    fn has_checks(&mut self, books: &Books, tip: &Tip, cut: Timestamp) -> Verdict {
+    fn has_checks(&mut self, books: &Replay, tip: &Tip, cut: Timestamp) -> Verdict {
         while let Some(check) = self.checks.pop_if(|check| check.cut <= cut) {
             books.check(check, tip.has_keys_at(check.cut)).map_err(|error| format!("the auditor's check: {error}"))?;
         }
@@ -65,7 +65,7 @@ impl Truth<'_> {
     }
 
     /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key (hazards B11 and B24).
-    fn has_keys(&mut self, books: &Books, cut: Timestamp) -> Verdict {
+    fn has_keys(&mut self, books: &Replay, cut: Timestamp) -> Verdict {
         let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));
         self.rest = rest;
         for row in below {
@@ -89,9 +89,9 @@ fn keep_books<'a>(
     origin: &StreamOrigin,
     parts: impl Iterator<Item = (&'a Part, &'a Tip)>,
     checks: &[Check],
-) -> Result<Books, String> {
+) -> Result<Replay, String> {
     let (mut books, mut truth) =
-        (Books::new(origin), Truth { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() });
+        (Replay::new(origin), Truth { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() });
     truth.checks.sort_by_key(|check| std::cmp::Reverse(check.cut));
     for (part, tip) in parts {
         let mut is_compared = false;

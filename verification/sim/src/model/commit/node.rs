@@ -158,10 +158,10 @@ impl Setup {
     /// The command of that request.
     fn command(self, number: u8) -> ClientCommand {
         if !self.general {
-            return submit(CommandKind::Transact, number);
+            return submit(CommandKind::TransfersAcross, number);
         }
         let body = to_vec(&Vec::from_iter(self.request(number).map(transaction)));
-        ClientCommand { count: self.commands.into(), ..command(CommandKind::TransactOverAtOnce, body) }
+        ClientCommand { count: self.commands.into(), ..command(CommandKind::TransactionsAcrossAtOnce, body) }
     }
 
     fn map(self) -> ShardMap {

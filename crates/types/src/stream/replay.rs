@@ -16,7 +16,7 @@ use crate::time::Timestamp;
 
 /// What is wrong with a stream.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum BooksError {
+pub enum ReplayError {
     /// A transaction cannot follow those before it.
     #[error("transaction {txn} at timestamp {}: {fault}", at.0)]
     Impossible {
@@ -39,7 +39,7 @@ pub enum BooksError {
 
 /// The accounts, open holds and keys after some changes. It does not remember ids.
 #[derive(Clone)]
-pub struct Books {
+pub struct Replay {
     /// In the order of creation, each with whether it has a posting.
     accounts: Vec<(Account, bool)>,
     places: Table<AccountId, usize>,
@@ -49,11 +49,11 @@ pub struct Books {
     outcomes: u128,
 }
 
-impl Books {
+impl Replay {
     /// The books before the first change, with the opening accounts.
-    pub fn new(origin: &StreamOrigin) -> Books {
+    pub fn new(origin: &StreamOrigin) -> Replay {
         let (holds, keys) = Default::default();
-        let mut books = Books { accounts: Vec::new(), places: Table::new(0, 64), holds, keys, outcomes: 0 };
+        let mut books = Replay { accounts: Vec::new(), places: Table::new(0, 64), holds, keys, outcomes: 0 };
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));
@@ -96,14 +96,14 @@ impl Books {
     ///
     /// # Errors
     /// If it breaks a rule. The books are then meaningless.
-    pub fn apply(&mut self, transaction: &[Change]) -> Result<(), BooksError> {
+    pub fn apply(&mut self, transaction: &[Change]) -> Result<(), ReplayError> {
         let Some(Change { at, txn, .. }) = transaction.first() else { return Ok(()) };
         let applied = transaction.iter().try_for_each(|row| self.apply_row(row, transaction));
         // Rules hold between transactions, not between their rows.
         let mut touched =
             transaction.iter().filter_map(|row| row.what.sided()).flat_map(|(it, _)| [it.debit, it.credit]);
         let checked = applied.and_then(|()| touched.try_for_each(|id| self.account(id).map_or(Ok(()), obeys_rules)));
-        checked.map_err(|fault| BooksError::Impossible { at: at.timestamp, txn: *txn, fault })
+        checked.map_err(|fault| ReplayError::Impossible { at: at.timestamp, txn: *txn, fault })
     }
 
     fn apply_row(&mut self, row: &Change, transaction: &[Change]) -> Result<(), String> {
@@ -181,7 +181,7 @@ impl Books {
     ///
     /// # Errors
     /// If they differ.
-    pub fn check(&self, check: &Check, with_keys: bool) -> Result<(), BooksError> {
+    pub fn check(&self, check: &Check, with_keys: bool) -> Result<(), ReplayError> {
         let mut sums = Checksums { outcomes: self.outcomes, ..Checksums::default() };
         self.accounts().for_each(|account| sums.add_account(account));
         self.holds().for_each(|(hold, _)| sums.add_hold(hold));
@@ -197,7 +197,7 @@ impl Books {
             ("keys", keys_differ),
         ];
         let differing = parts.into_iter().find(|(_, differs)| *differs);
-        differing.map_or(Ok(()), |(what, _)| Err(BooksError::Differs { cut: check.cut, what }))
+        differing.map_or(Ok(()), |(what, _)| Err(ReplayError::Differs { cut: check.cut, what }))
     }
 }
 
