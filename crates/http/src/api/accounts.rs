@@ -4,7 +4,6 @@ use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use drachma_client::books::{Found, Period, Read};
 use serde::Deserialize;
-use utoipa::{IntoParams, ToSchema};
 
 use super::{csv, made};
 use crate::call::{Answer, Nothing, With};
@@ -15,7 +14,8 @@ use crate::problem::{Problem, kinds};
 
 const NEXT: HeaderName = HeaderName::from_static("drachma-next");
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Named {
     ledger: LedgerName,
@@ -56,7 +56,8 @@ pub(crate) async fn update_account(With(call, Named { ledger, name }): With<Name
     call.ok(&Account::from(account))
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Dated {
     ledger: LedgerId,
@@ -79,7 +80,8 @@ pub(crate) async fn get_account(With(call, Dated { ledger, name, at }): With<Dat
     call.ok(&account)
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listing {
     ledger: LedgerId,
@@ -101,7 +103,8 @@ pub(crate) async fn list_accounts(With(call, Listing { ledger, code, cursor, lim
     call.ok(&AccountPage::from(page))
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Holds {
     ledger: LedgerId,
@@ -125,7 +128,8 @@ pub(crate) async fn list_holds(With(mut call, Holds { ledger, name, cursor, limi
 }
 
 /// The date by which a statement selects; `posted` by default. The order is always that of posting.
-#[derive(Deserialize, PartialEq, ToSchema)]
+#[derive(Deserialize, PartialEq)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Dates {
     Posted,
@@ -133,7 +137,8 @@ pub(crate) enum Dates {
 }
 
 /// `asc`, the default, has the oldest entry first.
-#[derive(Deserialize, PartialEq, ToSchema)]
+#[derive(Deserialize, PartialEq)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Order {
     Asc,
@@ -141,14 +146,16 @@ pub(crate) enum Order {
 }
 
 /// The format of a statement; by default the one that `Accept` names, or else `json`.
-#[derive(Deserialize, PartialEq, ToSchema)]
+#[derive(Deserialize, PartialEq)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Format {
     Json,
     Csv,
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Entries {
     ledger: LedgerId,

@@ -4,7 +4,6 @@ use drachma_client::books::{AccountRef, Books, LedgerRef};
 use drachma_client::{AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, CursorError};
 use drachma_types::message::changes::PAGE_BYTES;
 use serde::Deserialize;
-use utoipa::IntoParams;
 
 use crate::call::{Answer, Call, With};
 use crate::json::changes::{ChangePage, ChangeTransaction};
@@ -20,7 +19,8 @@ const LARGEST_WINDOW: usize = 4 << 20;
 /// An estimate of a request's memory for each byte of its window: as rows, rendered, and as JSON.
 const MEMORY_PER_BYTE: usize = 6;
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listing {
     /// A `cursor` of an earlier response, `start` (the default), or `now`.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use drachma_client::books::LedgerDefinition;
 use serde::Deserialize;
 use tokio::time::timeout_at;
-use utoipa::IntoParams;
 
 use super::made;
 use crate::call::{Answer, LONGEST_WAIT, With};
@@ -15,7 +14,8 @@ use crate::json::responses::{Ledger, LedgerPage, TrialBalance};
 use crate::json::text::{Cursor, LedgerId, LedgerName, Limit, paging};
 use crate::problem::kinds;
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Named {
     ledger: LedgerName,
@@ -39,7 +39,8 @@ pub(crate) async fn define_ledger(With(call, Named { ledger }): With<Named>) -> 
     call.json(made(ledger.is_new), &Ledger::from(ledger.value))
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Selected {
     ledger: LedgerId,
@@ -55,7 +56,8 @@ pub(crate) async fn get_ledger(With(call, Selected { ledger }): With<Selected>) 
     call.ok(&Ledger::from(ledger))
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listing {
     cursor: Option<Cursor>,

@@ -9,7 +9,6 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use drachma_client::UserRole;
 use serde::Deserialize;
-use utoipa::IntoParams;
 
 use crate::Shared;
 use crate::call::{self, Answer, JSON, Nothing, With, response, to_json};
@@ -23,7 +22,8 @@ use crate::problem::kinds;
 /// Maximum size of the only body that is read without a token.
 const SESSION_LIMIT: usize = 1024;
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Recent {
     /// How many seconds of rates and latencies to return; 60 by default.

@@ -6,7 +6,6 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use drachma_client::books::{self, Action, Error, Payment, Receipt, TxnName};
 use serde::Deserialize;
-use utoipa::IntoParams;
 
 use crate::call::{Answer, Call, Nothing, With, to_json};
 use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
@@ -16,7 +15,8 @@ use crate::problem::{PROBLEM_JSON, Problem, kinds};
 
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Named {
     id: TransactionId,
@@ -172,7 +172,8 @@ pub(crate) async fn get_transaction(With(mut call, Named { id }): With<Named>) -
     call.ok(&Transaction::from(details.map_err(|error| Problem::from(error).about(&id.0))?))
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Search {
     /// The exact reference. Required without a cursor.

@@ -1,17 +1,17 @@
 //! The JSON of `GET /cluster`.
 
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use crate::json::responses::Transfer;
 
 /// The state of the cluster, according to the nodes that respond. It needs no quorum.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterReport {
     /// The cluster's name.
     pub name: String,
     /// When the nodes were asked.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub at: String,
     /// All nodes, by id.
     pub nodes: Vec<ClusterNode>,
@@ -33,7 +33,8 @@ pub(crate) struct ClusterReport {
 }
 
 /// A node.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterNode {
     /// Such as `n1`.
     pub id: String,
@@ -50,7 +51,8 @@ pub(crate) struct ClusterNode {
 }
 
 /// A group of replicas.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterGroup {
     /// Such as `g1`.
     pub id: String,
@@ -81,7 +83,8 @@ pub(crate) struct ClusterGroup {
 }
 
 /// A replica of a group.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterReplica {
     /// Its node.
     pub node: String,
@@ -98,7 +101,8 @@ pub(crate) struct ClusterReplica {
 }
 
 /// A shard. Its size is absent if no replica of its group responds.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterShard {
     /// Such as `s0`.
     pub id: String,
@@ -116,7 +120,8 @@ pub(crate) struct ClusterShard {
 }
 
 /// A move of a shard, or of some accounts.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterMove {
     /// The shard. Absent for a move of accounts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,7 +140,8 @@ pub(crate) struct ClusterMove {
 }
 
 /// A change of groups, members or shards, as `drachma events` lists it.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterEvent {
     /// Its number.
     pub number: u64,
@@ -157,15 +163,16 @@ pub(crate) struct ClusterEvent {
     /// The number of steps that have reached their goals.
     pub done: u64,
     /// When it was submitted.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub submitted_at: String,
     /// When it last changed.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub changed_at: String,
 }
 
 /// Something that needs an operator.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterProblem {
     /// A stable name, such as `node_down`.
     pub kind: String,
@@ -184,7 +191,8 @@ pub(crate) struct ClusterProblem {
 }
 
 /// The transactions in doubt. Under load there are always some, each for milliseconds.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct InDoubtList {
     /// Their number. Above 1,000, one that several groups hold may count several times.
     pub total: u64,
@@ -195,14 +203,15 @@ pub(crate) struct InDoubtList {
 }
 
 /// A transaction in doubt.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct InDoubtTransaction {
     /// Its name, or else its raw id.
     pub id: String,
     /// Whether `id` is a name.
     pub named: bool,
     /// Since when it has been in doubt.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub since: String,
     /// The group that decides it.
     pub home: String,
@@ -216,7 +225,8 @@ pub(crate) struct InDoubtTransaction {
 }
 
 /// The writes that the responding nodes have answered.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Activity {
     /// The length of each period.
     pub period_seconds: u64,
@@ -225,10 +235,11 @@ pub(crate) struct Activity {
 }
 
 /// The writes of one period. Latencies are measured in the nodes, without HTTP, and are at most an eighth too high.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ActivityPeriod {
     /// Its end.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub at: String,
     /// The number of transfers and transactions that committed, without replays.
     pub committed: u64,

@@ -8,12 +8,12 @@ use drachma_client::{
 };
 use drachma_types::model::{self, Label, Transition};
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::text::DateTime;
 
 /// A part of the change stream.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ChangePage {
     /// Whole transactions, in the order of the stream. There may be none although more follow.
     pub(crate) transactions: Vec<ChangeTransaction>,
@@ -24,7 +24,8 @@ pub(crate) struct ChangePage {
 }
 
 /// The selected changes of one transaction. They took effect together.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ChangeTransaction {
     /// The place after this transaction. Store it together with your results, and each change takes effect exactly once.
     cursor: String,
@@ -35,10 +36,10 @@ pub struct ChangeTransaction {
     /// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the stream.
     id: String,
     /// Its name, if it has one that the user may see.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     name: Option<String>,
     /// The user who sent it. Only users who may read everything get it.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     by: Option<String>,
     /// New accounts, holds, closed and reopened accounts, transfers, keys and rejections, in this order.
     changes: Vec<Change>,
@@ -65,7 +66,8 @@ impl ChangeTransaction {
 }
 
 /// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add types.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum ChangeType {
     LedgerDefined,
@@ -84,7 +86,8 @@ enum ChangeType {
 }
 
 /// One change. Its `type` decides which members it has. Accounts, amounts and user data are decimal numbers in strings.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Change {
     #[serde(rename = "type")]
     kind: ChangeType,
@@ -114,7 +117,7 @@ struct Change {
     posted: Option<String>,
     /// The ledger's number.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = Int64)]
+    #[cfg_attr(test, schema(format = Int64))]
     ledger: Option<u32>,
     /// Of `ledger_defined`: its name.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -11,7 +11,6 @@ use drachma_client::{Add, Key, KeyIs, Put, Scan, Value};
 use drachma_formats::bytes::{from_hex, key_of, value_of};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::ToSchema;
 
 use super::text::{AccountName, Amount, DateTime, LedgerName, Quantity, Reference, TransactionId};
 use crate::problem::{Problem, kinds};
@@ -24,27 +23,28 @@ const ITEMS_LIMIT: usize = 1000;
 macro_rules! payment_request {
     ($(#[$doc:meta])* $name:ident { $($own:tt)* }) => {
         $(#[$doc])*
-        #[derive(Deserialize, ToSchema)]
+        #[derive(Deserialize)]
+        #[cfg_attr(test, derive(utoipa::ToSchema))]
         #[serde(deny_unknown_fields)]
         pub(crate) struct $name {
             $($own)*
             /// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
-            #[schema(max_items = 100)]
+            #[cfg_attr(test, schema(max_items = 100))]
             transfers: Vec<NewTransfer>,
             /// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
-            #[schema(max_items = 100)]
+            #[cfg_attr(test, schema(max_items = 100))]
             create: Vec<NewAccount>,
             /// Reserves `transfers` instead of posting them.
             hold: Option<NewHold>,
             /// Conditions that must all hold before the transaction.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
-            #[schema(max_items = 100)]
+            #[cfg_attr(test, schema(max_items = 100))]
             conditions: Vec<Condition>,
             /// Changes to keys, which commit with the transfers.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
-            #[schema(max_items = 100)]
+            #[cfg_attr(test, schema(max_items = 100))]
             writes: Vec<Write>,
             /// A capture, release or reversal without one gets that of the earlier transaction.
             reference: Option<Reference>,
@@ -84,7 +84,7 @@ payment_request! {
         /// One amount for each held transfer to capture, or for each posted transfer to reverse. Without this member: everything
         /// that is held, or not yet reversed.
         #[serde(default, deserialize_with = "amounts")]
-        #[schema(max_items = 1000)]
+        #[cfg_attr(test, schema(max_items = 1000))]
         pub(crate) amounts: Option<Vec<Amount>>,
     }
 }
@@ -136,17 +136,19 @@ fn each<T, U>(name: &str, items: Vec<T>, convert: fn(T) -> Result<U, String>) ->
 }
 
 /// Independent transactions, which run concurrently and in any order.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BatchRequest {
     /// The transactions, each with its name.
     #[serde(deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
-    #[schema(max_items = 1000)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     pub(crate) transactions: Vec<BatchItem>,
 }
 
 /// A transfer between two accounts of a ledger.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewTransfer {
     ledger: LedgerName,
@@ -156,7 +158,7 @@ struct NewTransfer {
     to: AccountName,
     amount: Quantity,
     /// Your own transfer type; 1 by default.
-    #[schema(maximum = 65535)]
+    #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
 }
 
@@ -172,7 +174,8 @@ impl From<NewTransfer> for Leg {
 /// - `no_credit_balance`: never above zero.
 /// - `always_zero`: both, so money can only pass through within one transaction.
 /// - `none`: any balance, as for the account through which money enters the ledger.
-#[derive(Clone, Copy, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Deserialize, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Rule {
     NoOverdraft,
@@ -204,14 +207,15 @@ impl From<books::Rule> for Rule {
 }
 
 /// An account that a transaction creates.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewAccount {
     ledger: LedgerName,
     name: AccountName,
     rule: Option<Rule>,
     /// Your own account type; 1 by default.
-    #[schema(maximum = 65535)]
+    #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
     /// Whether it stores its past balances, which makes statements of old periods fast; true by default.
     history: Option<bool>,
@@ -224,12 +228,13 @@ impl From<NewAccount> for Create {
 }
 
 /// The properties of a new account. They never change.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AccountRequest {
     rule: Option<Rule>,
     /// Your own account type; 1 by default.
-    #[schema(maximum = 65535)]
+    #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
     /// Whether it stores its past balances, which makes statements of old periods fast; true by default.
     history: Option<bool>,
@@ -248,7 +253,8 @@ impl AccountRequest {
 }
 
 /// A change to an account.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AccountChange {
     /// Whether it refuses transfers. Closing needs a balance of zero and no holds.
@@ -256,28 +262,31 @@ pub(crate) struct AccountChange {
 }
 
 /// The definition of a ledger. It never changes.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LedgerRequest {
     /// A number that no other ledger has, such as the currency's in ISO 4217. Rights name ledgers by it.
-    #[schema(format = Int64, maximum = 4294967295u32, example = 978)]
+    #[cfg_attr(test, schema(format = Int64, maximum = 4294967295u32, example = 978))]
     pub(crate) number: u32,
     /// The number of digits after the point.
-    #[schema(maximum = 38, example = 2)]
+    #[cfg_attr(test, schema(maximum = 38, example = 2))]
     pub(crate) scale: u8,
 }
 
 /// The terms of a hold.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewHold {
     /// The hold is released after this many seconds; by default never.
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 4294967295u32, example = 604800)]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 4294967295u32, example = 604800))]
     seconds: Option<NonZeroU32>,
 }
 
 /// The amount of an account that a condition examines; `balance` by default.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum Measure {
     Balance,
@@ -290,7 +299,8 @@ enum Measure {
 /// - on an account: `ledger`, `account`, optionally `of`, and either `at_least` or `at_most`;
 /// - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals` and `exists`;
 /// - on another transaction: `committed`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Condition {
     ledger: Option<LedgerName>,
@@ -355,11 +365,12 @@ impl Condition {
 }
 
 /// A change to a key: one of `put`, `append`, `add` and `delete`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Write {
     /// 1 to 1,024 bytes. Keys with the same part before the first `/` are stored together, and can be scanned.
-    #[schema(example = "orders/4711")]
+    #[cfg_attr(test, schema(example = "orders/4711"))]
     key: String,
     /// Sets the value, of at most 256 KiB.
     put: Option<String>,
@@ -401,20 +412,21 @@ fn parse_value(text: String, hex: Option<bool>) -> Result<Value, String> {
 }
 
 /// What to read in one snapshot: at most 1,000 things together.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReadsRequest {
     /// Accounts, all of which must exist.
     #[serde(default, deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
-    #[schema(max_items = 1000)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     accounts: Vec<AccountRead>,
     /// Single keys.
     #[serde(default, deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
-    #[schema(max_items = 1000)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     keys: Vec<KeyRead>,
     /// Ranges of keys.
     #[serde(default, deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
-    #[schema(max_items = 1000)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     scans: Vec<ScanRead>,
 }
 
@@ -428,7 +440,8 @@ impl ReadsRequest {
 }
 
 /// An account to read.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct AccountRead {
     ledger: LedgerName,
@@ -436,27 +449,29 @@ struct AccountRead {
 }
 
 /// A key to read.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct KeyRead {
     /// 1 to 1,024 bytes.
-    #[schema(example = "orders/4711")]
+    #[cfg_attr(test, schema(example = "orders/4711"))]
     key: String,
     /// Whether the key, and the response, are in hexadecimal digits.
     hex: Option<bool>,
 }
 
 /// A range of keys that have the same part before the first `/`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct ScanRead {
     /// The first key.
-    #[schema(example = "orders/")]
+    #[cfg_attr(test, schema(example = "orders/"))]
     from: String,
     /// The end, exclusive; by default that of the part.
     to: Option<String>,
     /// Maximum number of keys; 100 by default.
-    #[schema(minimum = 1, maximum = 1000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1000))]
     limit: Option<u32>,
     /// Whether the keys, and the response, are in hexadecimal digits.
     hex: Option<bool>,
@@ -477,7 +492,8 @@ impl ScanRead {
 }
 
 /// Signs in to `drachma console`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SessionRequest {
     /// The one-time code in the address that the command has printed.

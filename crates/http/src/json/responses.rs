@@ -6,22 +6,22 @@ use drachma_client::books::{self, Details, Kind, Line, OpenHold, Page, Receipt, 
 use drachma_client::{Grant, Key, PendingState, Rows, Value};
 use drachma_formats::bytes::to_hex;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::requests::Rule;
 use super::text::{AccountName, Amount, Cursor, DateTime, LedgerId, TransactionId};
-use crate::problem::{Members, Problem, fragment};
+use crate::problem::{Problem, fragment};
 
 /// Defines the pages of lists.
 macro_rules! pages {
     ($($name:ident: $from:ty => $item:ident),+) => {$(
         /// A page of a list. It may be short or empty before the end.
-        #[derive(Serialize, ToSchema)]
+        #[derive(Serialize)]
+        #[cfg_attr(test, derive(utoipa::ToSchema))]
         pub(crate) struct $name {
             /// The rows.
             data: Vec<$item>,
             /// The `cursor` for the next page. Only null ends the list.
-            #[schema(value_type = Option<String>, required)]
+            #[cfg_attr(test, schema(value_type = Option<String>, required))]
             next: Option<Cursor>,
         }
 
@@ -41,7 +41,8 @@ pages!(
 );
 
 /// The final outcome of a transaction.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
     Committed,
@@ -49,7 +50,8 @@ pub(crate) enum Outcome {
 }
 
 /// The record of a transaction. Members marked *current* are only in `GET /v1/transactions/{id}`; all others never change.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Transaction {
     id: TransactionId,
     outcome: Outcome,
@@ -173,7 +175,8 @@ impl From<Details> for Transaction {
 }
 
 /// What a transaction does with a transfer, or would have done.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum Effect {
     Posted,
@@ -184,7 +187,8 @@ enum Effect {
 }
 
 /// A transfer of a transaction.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Transfer {
     ledger: LedgerId,
     /// The debit account. In a reversal, it is the account that pays back.
@@ -218,14 +222,16 @@ impl From<Line> for Transfer {
 }
 
 /// An account that a transaction has created, or found.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct CreatedAccount {
     ledger: LedgerId,
     name: AccountName,
 }
 
 /// The state of a hold.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum HoldState {
     Open,
@@ -235,11 +241,12 @@ enum HoldState {
 }
 
 /// The hold of a transaction.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct HoldTerms {
     /// After how many seconds it expires.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = Int64)]
+    #[cfg_attr(test, schema(format = Int64))]
     seconds: Option<u32>,
     /// *Current.*
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -253,7 +260,8 @@ struct HoldTerms {
 }
 
 /// The promise that a name will never commit.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Cancellation {
     pub(crate) id: TransactionId,
     /// Always `rejected`.
@@ -266,7 +274,8 @@ pub(crate) struct Cancellation {
 }
 
 /// The results of a batch, and their number by outcome.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct BatchResponse {
     /// Status 201.
     committed: u32,
@@ -298,7 +307,8 @@ impl BatchResponse {
 }
 
 /// What `POST /v1/transactions` would have answered.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct BatchResult {
     id: TransactionId,
     /// The HTTP status.
@@ -310,16 +320,17 @@ struct BatchResult {
     transaction: Option<Transaction>,
     /// With every other status. Its pointer starts at this transaction.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Members>)]
+    #[cfg_attr(test, schema(value_type = Option<crate::problem::Members>))]
     problem: Option<Problem>,
 }
 
 /// A ledger: a currency, or another unit.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Ledger {
     name: LedgerId,
     /// The number by which rights and raw transfers name it.
-    #[schema(format = Int64)]
+    #[cfg_attr(test, schema(format = Int64))]
     number: u32,
     /// The number of digits after the point.
     scale: u8,
@@ -332,7 +343,8 @@ impl From<books::Ledger> for Ledger {
 }
 
 /// The sums of a ledger's accounts at one moment.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TrialBalance {
     ledger: LedgerId,
     /// The number of accounts.
@@ -348,7 +360,8 @@ pub(crate) struct TrialBalance {
 }
 
 /// The sums of the accounts with one code.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct CodeSums {
     /// Your own account type.
     code: u16,
@@ -377,7 +390,8 @@ impl From<books::TrialBalance> for TrialBalance {
 }
 
 /// An account. With `at`, it has only the `balance` of that date, and none of the other amounts.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Account {
     ledger: LedgerId,
     name: AccountName,
@@ -440,7 +454,8 @@ impl From<books::Account> for Account {
 }
 
 /// A transfer that is reserved.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Hold {
     /// The transaction to capture or release, if it has a name that the user may see.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -478,7 +493,8 @@ impl From<OpenHold> for Hold {
 }
 
 /// A page of an account's statement.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Statement {
     /// The balance at the start of the period.
     opening: Amount,
@@ -489,7 +505,7 @@ pub(crate) struct Statement {
     /// The entries, in the order of posting or its reverse.
     data: Vec<Entry>,
     /// The `cursor` for the next page. Only null ends the list.
-    #[schema(value_type = Option<String>, required)]
+    #[cfg_attr(test, schema(value_type = Option<String>, required))]
     next: Option<Cursor>,
 }
 
@@ -501,7 +517,8 @@ impl From<books::Statement> for Statement {
 }
 
 /// A posted transfer in a statement.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Entry {
     /// When it was posted.
     at: DateTime,
@@ -540,7 +557,8 @@ impl From<books::Entry> for Entry {
 }
 
 /// One consistent snapshot, in the order of the request.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReadsResponse {
     /// The accounts.
     pub(crate) accounts: Vec<Account>,
@@ -551,7 +569,8 @@ pub(crate) struct ReadsResponse {
 }
 
 /// A key with its value.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct KeyValue {
     /// The key.
     key: String,
@@ -573,12 +592,13 @@ impl KeyValue {
 }
 
 /// The keys of a range, in order.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ScanPage {
     /// The keys and their values.
     data: Vec<KeyValue>,
     /// The `from` of a scan that continues this one; null at the end of the range.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     next: Option<String>,
     /// `true` if `next` is in hexadecimal digits.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -594,7 +614,8 @@ impl ScanPage {
 }
 
 /// The user of a token, and its rights. A missing list means all.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Whoami {
     /// Missing in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -603,7 +624,7 @@ pub(crate) struct Whoami {
     roles: Vec<String>,
     /// The numbers of its ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<u64>>)]
+    #[cfg_attr(test, schema(value_type = Option<Vec<u64>>))]
     ledgers: Option<Vec<u32>>,
     /// The parts before the first `/` of its keys.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -632,14 +653,16 @@ impl Whoami {
 }
 
 /// The state of this server.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Health {
     /// Always `ok`.
     pub(crate) status: &'static str,
 }
 
 /// A session of `drachma console`.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Session {
     /// A bearer token, valid until the command ends.
     pub(crate) token: String,

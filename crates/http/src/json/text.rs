@@ -7,7 +7,6 @@ use drachma_client::books::{self, AccountRef, Date, LedgerRef, PAGE_LIMIT, Pagin
 use drachma_formats::date;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use utoipa::ToSchema;
 
 /// Visits a string: what is expected, and its parser.
 struct Text<T>(&'static str, fn(&str) -> Result<T, String>);
@@ -68,23 +67,23 @@ shown!(TransactionId, LedgerId, AccountName, Amount, Cursor);
 
 /// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in its home account,
 /// as in `order-4711@978:customer:alice`.
-#[derive(ToSchema)]
-#[schema(
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(
     value_type = String,
     pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*(@((0|[1-9][0-9]*):[A-Za-z0-9][A-Za-z0-9_.:=@-]*|~[1-9][0-9]*))?$",
     max_length = 255,
     example = "order-4711"
-)]
+))]
 pub(crate) struct TransactionId(pub(crate) TxnName);
 
 /// The name of a ledger. It is not all digits.
-#[derive(ToSchema)]
-#[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
 pub(crate) struct LedgerName(pub(crate) books::LedgerName);
 
 /// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
-#[derive(ToSchema)]
-#[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
 pub(crate) struct LedgerId(pub(crate) LedgerRef);
 
 fn ledger_id(text: &str) -> Result<LedgerRef, String> {
@@ -101,25 +100,25 @@ impl From<books::Ledger> for LedgerId {
 }
 
 /// The name of an account within its ledger. `42` is a name; the account with the number 42 is `~42`.
-#[derive(ToSchema)]
-#[schema(
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(
     value_type = String,
     pattern = "^([A-Za-z0-9][A-Za-z0-9_.:=@-]*|~[0-9]+)$",
     max_length = 255,
     example = "customer:alice"
-)]
+))]
 pub(crate) struct AccountName(pub(crate) AccountRef);
 
 /// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but not `50` or
 /// `0.001`. Responses have exactly the ledger's scale.
-#[derive(ToSchema)]
-#[schema(value_type = String, pattern = "^-?[0-9]+(\\.[0-9]+)?$", example = "20.00")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^-?[0-9]+(\\.[0-9]+)?$", example = "20.00"))]
 pub(crate) struct Amount(pub(crate) books::Amount);
 
 /// An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other transfers
 /// from it. Only accounts with the rule `no_overdraft` allow `all`.
-#[derive(ToSchema)]
-#[schema(value_type = String, pattern = "^(all|[0-9]+(\\.[0-9]+)?)$", example = "20.00")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^(all|[0-9]+(\\.[0-9]+)?)$", example = "20.00"))]
 pub(crate) struct Quantity(pub(crate) books::Quantity);
 
 fn quantity(text: &str) -> Result<books::Quantity, String> {
@@ -127,8 +126,8 @@ fn quantity(text: &str) -> Result<books::Quantity, String> {
 }
 
 /// A date and time by RFC 3339, from 1970 on. Responses are in UTC, with microseconds.
-#[derive(ToSchema)]
-#[schema(value_type = String, format = DateTime, example = "2026-11-01T00:00:00Z")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, format = DateTime, example = "2026-11-01T00:00:00Z"))]
 pub(crate) struct DateTime(pub(crate) Date);
 
 impl Serialize for DateTime {
@@ -154,8 +153,8 @@ fn date_time(text: &str) -> Result<Date, String> {
 }
 
 /// Your own text to search by, such as an invoice number: 1 to 255 bytes of UTF-8. It need not be unique.
-#[derive(ToSchema)]
-#[schema(value_type = String, min_length = 1, max_length = 255, example = "inv-88")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, min_length = 1, max_length = 255, example = "inv-88"))]
 pub(crate) struct Reference(pub(crate) String);
 
 fn reference(text: &str) -> Result<String, String> {
@@ -166,28 +165,28 @@ fn reference(text: &str) -> Result<String, String> {
 }
 
 /// `next` of the previous page. It contains the list's filter, which need not be repeated, and must not change.
-#[derive(ToSchema)]
-#[schema(value_type = String)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String))]
 pub(crate) struct Cursor(pub(crate) books::Cursor);
 
 /// Maximum number of rows; 100 by default.
-#[derive(ToSchema)]
-#[schema(minimum = 1, maximum = 1000)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(minimum = 1, maximum = 1000))]
 pub(crate) struct Limit(u32);
 
 /// Maximum number of transactions; 1,000 by default.
-#[derive(ToSchema)]
-#[schema(minimum = 1, maximum = 10000)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(minimum = 1, maximum = 10000))]
 pub(crate) struct ChangeLimit(pub(crate) u32);
 
 /// Only those with this code.
-#[derive(ToSchema)]
-#[schema(maximum = 65535)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(maximum = 65535))]
 pub(crate) struct CodeFilter(pub(crate) u16);
 
 /// A number of seconds.
-#[derive(ToSchema)]
-#[schema(maximum = 600)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(maximum = 600))]
 pub(crate) struct Seconds(pub(crate) u32);
 
 fn number<T: FromStr + PartialOrd + Display>(text: &str, least: T, most: T) -> Result<T, String> {

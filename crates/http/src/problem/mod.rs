@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use drachma_client::books::{Code, Error, Receipt, Refusal, TxnName};
 use drachma_client::{Outcome, Status};
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use crate::call::{response, to_json};
 use crate::json::responses::Transaction;
@@ -75,7 +74,8 @@ fn cut(text: &str) -> &str {
 /// - `conflict`: the key belongs to another request, which may have moved money.
 /// - `refused`: this request had no effect, and left the key free. An earlier one may have committed.
 /// - `unknown`: money may have moved, or may still do so. Repeat the request with the same key, or cancel it.
-#[derive(Clone, Copy, Serialize, ToSchema)]
+#[derive(Clone, Copy, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum ProblemOutcome {
     Rejected,
@@ -89,19 +89,20 @@ enum ProblemOutcome {
 pub(crate) struct Problem(Box<Members>);
 
 /// An error, by RFC 9457.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Problem)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(as = Problem))]
 pub(crate) struct Members {
     /// The path of a page that explains the code.
     #[serde(rename = "type")]
-    #[schema(example = "/problems/exceeds_credits")]
+    #[cfg_attr(test, schema(example = "/problems/exceeds_credits"))]
     page: String,
     /// A short summary of the code, for people.
     title: &'static str,
     /// The HTTP status.
     status: u16,
     /// A stable word for programs. Later versions may add codes.
-    #[schema(example = "exceeds_credits")]
+    #[cfg_attr(test, schema(example = "exceeds_credits"))]
     code: &'static str,
     /// What is wrong and what to do, for people.
     detail: String,
@@ -117,7 +118,7 @@ pub(crate) struct Members {
     at: Option<DateTime>,
     /// The part of the body that is at fault, as a JSON pointer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(example = "#/transfers/0")]
+    #[cfg_attr(test, schema(example = "#/transfers/0"))]
     pointer: Option<String>,
     /// The parameter or header that is at fault.
     #[serde(skip_serializing_if = "Option::is_none")]
