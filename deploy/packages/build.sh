@@ -190,5 +190,6 @@ for part in "${parts[@]}"; do
   done
 done
 # It also covers the parts of earlier runs.
-(cd "$out" && sha256sum drachma*"$version"* >SHA256SUMS)
+# Python writes 1.0.0-dev as 1.0.0.dev0.
+(cd "$out" && sha256sum drachma*"${version%-*}"* >SHA256SUMS)
 echo "$out/SHA256SUMS"

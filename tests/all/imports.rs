@@ -203,7 +203,7 @@ fn libraries_neither_print_nor_know_exit_statuses() {
 fn clients_and_manifests_have_the_version_of_the_workspace() {
     let version = env!("CARGO_PKG_VERSION");
     for (file, text) in [
-        ("clients/python/pyproject.toml", format!("\nversion = \"{version}\"")),
+        ("clients/python/pyproject.toml", format!("\nversion = \"{}\"", version.replace("-dev", ".dev0"))),
         ("clients/typescript/package.json", format!("\"version\": \"{version}\"")),
         ("deploy/kubernetes/drachma.yaml", format!("localhost/drachma:{version}\n")),
         ("docs/guides/install.md", format!("localhost/drachma:{version}`")),
