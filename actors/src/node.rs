@@ -38,7 +38,7 @@ use crate::clock::{Clock, duration};
 use crate::disk;
 use crate::doors::{self, Doors};
 use crate::factory::{self, RealRoles, RoleFactory};
-use crate::gateway::{About, Clients, Ingress, GatewayActor, TransferAllLeaders};
+use crate::gateway::{About, Clients, GatewayActor, Ingress, TransferAllLeaders};
 use crate::group::Environment;
 use crate::host::{self, Host};
 use crate::keeper::MapKeeper;
@@ -332,7 +332,8 @@ async fn assemble(
     let seeker = Seeker { identity: identity.clone(), links, security: security.clone() };
     seeds.into_iter().for_each(|seed| tasks.spawn(seeker.clone().run(seed)));
     let groups = registry.groups().into_iter().filter(|group| !view.map().is_placement(*group)).count();
-    let ingress = Ingress { registry, clients, gateway: gateway.clone(), gauge, bells, keeper, counters: counters.clone() };
+    let ingress =
+        Ingress { registry, clients, gateway: gateway.clone(), gauge, bells, keeper, counters: counters.clone() };
     let server = ServerState::new(identity, limits, counters, clock, Box::new(ingress), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
     tasks.spawn(admission::dismiss_removed(server.clone()));

@@ -73,7 +73,9 @@ impl RequestKind {
                 CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce => RequestKind::TransfersAcross,
                 CommandKind::CreateAccounts => RequestKind::CreateAccounts,
                 CommandKind::Transaction | CommandKind::TransactionsAtOnce => RequestKind::Transaction,
-                CommandKind::TransactionAcross | CommandKind::TransactionsAcrossAtOnce => RequestKind::TransactionAcross,
+                CommandKind::TransactionAcross | CommandKind::TransactionsAcrossAtOnce => {
+                    RequestKind::TransactionAcross
+                }
             },
             Call::Write(write) if write.command.kind == CommandKind::Transfers => RequestKind::Transfer,
             Call::Write(_) => RequestKind::Transaction,

@@ -129,7 +129,8 @@ fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
     };
     let transfers = to_vec(&Vec::from_iter((0..BATCH_LIMIT).map(transfer)));
     let of = |kind, operations: Vec<Operation>| Costly::Transactions(kind, to_vec(&operations));
-    let [batch, one, across] = [CommandKind::TransactionsAtOnce, CommandKind::Transaction, CommandKind::TransactionAcross];
+    let [batch, one, across] =
+        [CommandKind::TransactionsAtOnce, CommandKind::Transaction, CommandKind::TransactionAcross];
     let kinds = vec![
         ("batches of rejected appends", of(batch, appends)),
         ("batches of rejected scans", of(batch, vec![scan("r", SCAN_LIMIT); 8])),

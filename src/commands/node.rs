@@ -18,7 +18,8 @@ use drachma_protocol::ids::NodeId;
 use drachma_tls::Certificate;
 use drachma_tls::files::{self, Protection};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use super::join::{Applicant, cannot_listen, missing, wait_for_name};
 use super::{block_on, data_dir};
@@ -176,11 +177,12 @@ fn die_with(parent: u32) -> Result<(), Failure> {
 }
 
 pub(super) fn start_logging(log: &LogSettings) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(&log.level).map_err(Failure::usage)?;
+    let filter = LogSettings::filter(&log.level).map_err(Failure::usage)?;
     let ansi = std::io::stderr().is_terminal();
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| logging::Stderr).with_ansi(ansi);
+    let lines = tracing_subscriber::fmt::layer().with_writer(|| logging::Stderr).with_ansi(ansi);
     // The subscriber would write its own errors to standard error directly, and panic if that fails.
-    let builder = builder.log_internal_errors(false);
-    let started = if log.json { builder.json().try_init() } else { builder.try_init() };
+    let lines = lines.log_internal_errors(false);
+    let filtered = tracing_subscriber::registry().with(filter);
+    let started = if log.json { filtered.with(lines.json()).try_init() } else { filtered.with(lines).try_init() };
     started.map_err(Failure::usage)
 }

@@ -10,12 +10,12 @@ use drachma_admin::Admin;
 use drachma_backup::{Backup, moment};
 use drachma_formats::date;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_protocol::ledger::{Copies, Obstacle, ShardMessage, Restore};
+use drachma_protocol::ledger::{Copies, Obstacle, Restore, ShardMessage};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
 use drachma_protocol::model::{Change, TxnName};
-use drachma_protocol::stream::{Replay, ChangeCursor};
+use drachma_protocol::stream::{ChangeCursor, Replay};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
 
@@ -263,7 +263,12 @@ pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Resul
 }
 
 /// Moves every shard from the backup into the cluster. Returns what [`replay`] does.
-async fn copy(args: &RestoreArgs, backup: &Backup, cut: Timestamp, context: &Context) -> Result<(Replay, u64), Failure> {
+async fn copy(
+    args: &RestoreArgs,
+    backup: &Backup,
+    cut: Timestamp,
+    context: &Context,
+) -> Result<(Replay, u64), Failure> {
     let mut sender = Sender::open(&args.url, context).await?;
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {

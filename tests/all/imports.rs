@@ -133,19 +133,13 @@ fn libraries() -> Vec<PathBuf> {
     fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Everything that `cargo build` with this selection builds for each selected package: lines such as
+const BUILD: &str = "--edges=normal,build";
+
+/// Everything that cargo builds with this selection and these edges, for each selected package: lines such as
 /// `bytes v1.12.0 default,std`, with the enabled features.
-fn dependencies(selection: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn dependencies(selection: &str, edges: &str) -> BTreeMap<String, BTreeSet<String>> {
     let output = Command::new(env!("CARGO"))
-        .args([
-            "tree",
-            selection,
-            "--locked",
-            "--edges=normal,build",
-            "--no-dedupe",
-            "--prefix=none",
-            "--format={p} {f}",
-        ])
+        .args(["tree", selection, "--locked", edges, "--no-dedupe", "--prefix=none", "--format={p} {f}"])
         .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
         .current_dir(root())
         .output()
@@ -162,7 +156,7 @@ fn name(line: &str) -> &str {
 
 #[test]
 fn crates_depend_only_on_what_is_below_them() {
-    let trees = dependencies("--workspace");
+    let trees = dependencies("--workspace", BUILD);
     let uses = |package: &str, other: &str| trees[package].iter().any(|line| name(line) == other);
     assert!(uses("drachma-bench", "drachma") && uses("drachma", "tokio"), "the dependencies are found");
     for library in libraries() {
@@ -212,11 +206,12 @@ fn clients_and_manifests_have_the_version_of_the_workspace() {
     }
 }
 
-/// Otherwise `cargo build --workspace` after `cargo run` would rebuild that dependency and everything above it.
+/// Otherwise `cargo test --workspace` after `cargo run` would rebuild that dependency and everything above it.
 #[test]
-fn the_tools_add_no_features_to_dependencies_of_the_root_package() {
-    let (alone, with_tools) = (&dependencies("--package=drachma")["drachma"], &dependencies("--workspace")["drachma"]);
+fn tools_and_tests_add_no_features_to_dependencies_of_the_root_package() {
+    let alone = &dependencies("--package=drachma", BUILD)["drachma"];
     assert!(alone.iter().any(|line| name(line) == "serde" && line.contains("derive")), "the features are found");
-    let changed: Vec<_> = with_tools.symmetric_difference(alone).collect();
-    assert!(changed.is_empty(), "enable the same features for the root package: {changed:#?}");
+    let with_tests = &dependencies("--workspace", "--edges=normal,build,dev")["drachma"];
+    let changed: Vec<_> = alone.difference(with_tests).collect();
+    assert!(changed.is_empty(), "enable the features of tools and tests for the root package, too: {changed:#?}");
 }

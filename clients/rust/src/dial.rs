@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use drachma_framing::{ReadError, greet};
+use drachma_tls::{Credentials, Purpose};
 use drachma_types::ids::NodeId;
 use drachma_types::message::hello::Hello;
 use drachma_types::wire::frame::{self, Kind, LIMIT_PEER};
-use drachma_tls::{Credentials, Purpose};
 use futures_util::StreamExt;
 use tokio::io::{AsyncWriteExt, BufReader, Join, join};
 use tokio::net::{TcpStream, lookup_host};

@@ -17,7 +17,6 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;
 use drachma_protocol::time::Span;
 use toml::Spanned;
-use tracing_subscriber::EnvFilter;
 
 use super::raw::{self, Number, Raw, Value};
 use super::{
@@ -426,7 +425,7 @@ fn initial_balance(source: &Source<'_>, raw: &raw::DataSet, accounts: u64) -> Re
 
 fn log(source: &Source<'_>, raw: &raw::Log) -> Result<LogSettings, SettingsError> {
     let level = raw.level.as_ref().map_or("info", |level| level.get_ref()).to_owned();
-    if let Err(error) = EnvFilter::try_new(&level) {
+    if let Err(error) = LogSettings::filter(&level) {
         let at = raw.level.as_ref().map_or(0..0, Spanned::span);
         let allowed = "error, warn, info, debug, trace, off or a filter such as `info,drachma_actors=debug`";
         return Err(source.error(at, format!("level must be {allowed}, got `{level}` ({error})")));

@@ -49,6 +49,7 @@ pub use http::HttpConfig;
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
 pub use tls::TlsMode;
+use tracing_subscriber::filter::{ParseError, Targets};
 pub use zones::zone;
 
 /// An invalid configuration.
@@ -109,6 +110,17 @@ pub struct LogSettings {
     pub level: String,
     /// JSON lines instead of text.
     pub json: bool,
+}
+
+impl LogSettings {
+    /// Parses a level, or a list such as `info,audit=debug`.
+    ///
+    /// # Errors
+    /// If a level is unknown, or an item has several `=`.
+    pub fn filter(level: &str) -> Result<Targets, ParseError> {
+        // An empty item, as after a last comma, would count as `error`.
+        Vec::from_iter(level.split(',').map(str::trim).filter(|item| !item.is_empty())).join(",").parse()
+    }
 }
 
 /// A checked configuration.

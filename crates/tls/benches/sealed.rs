@@ -5,8 +5,8 @@
 use std::error::Error;
 use std::time::Instant;
 
-use drachma_types::ids::NodeId;
 use drachma_tls::{Authority, Credentials, Domain, Incoming, Purpose, Records, connect};
+use drachma_types::ids::NodeId;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {

@@ -228,7 +228,8 @@ impl Words {
                 let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
                 transfers.iter().for_each(|transfer| self.add(transfer.id, self::transfer(transfer)));
             }
-            CommandKind::Transaction | CommandKind::TransactionAcross => match from_slice::<Transaction>(&command.body) {
+            CommandKind::Transaction | CommandKind::TransactionAcross => match from_slice::<Transaction>(&command.body)
+            {
                 Ok(transaction) => self.add(transaction.id, self::transaction(&transaction)),
                 Err(error) => self.part(format!("no transaction: {error}")),
             },

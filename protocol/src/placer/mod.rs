@@ -46,7 +46,8 @@ use std::sync::Arc;
 pub use driver::{Driver, Work, detail, summary};
 pub use reports::{Ask, Outgoing, Report, Reports};
 pub use steps::{
-    GoalRefusal, Next, Surroundings, Veto, cancel_reason, check_members_zones, judge_members, members_order, members_refusal, next_steps, skip_reason,
+    GoalRefusal, Next, Surroundings, Veto, cancel_reason, check_members_zones, judge_members, members_order,
+    members_refusal, next_steps, skip_reason,
 };
 
 use crate::balancer::assess;

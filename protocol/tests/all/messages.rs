@@ -373,7 +373,9 @@ fn the_limits_are_the_codes() {
     assert!(section.contains("| transfers, transactions or accounts in a command | 8,190 |") && BATCH_LIMIT == 8190);
     let operations = "| conditions and operations in a transaction, together | 1,024 |";
     assert!(section.contains(operations) && OPERATIONS_LIMIT == 1024);
-    assert!(section.contains("| transactions in a `TransactionsAcrossAtOnce` | 512 |") && SMALL_TRANSACTIONS_LIMIT == 512);
+    assert!(
+        section.contains("| transactions in a `TransactionsAcrossAtOnce` | 512 |") && SMALL_TRANSACTIONS_LIMIT == 512
+    );
     assert!(section.contains("| a key | 1 to 1,024 bytes |") && KEY_LIMIT == 1024);
     assert!(section.contains("| a value | 256 KiB |") && VALUE_LIMIT == 256 << 10);
     assert!(section.contains("| the replies to a transaction | 2 MiB |") && REPLIES_LIMIT == 2 << 20);

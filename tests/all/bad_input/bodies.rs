@@ -98,7 +98,9 @@ fn a_deadline_of_zero_is_over_at_once() {
     let (local, across) = (to_vec(&vec![transfer(1, 1, 2, 1)]), to_vec(&vec![transfer(2, 1, 1001, 1)]));
     let before = rig.settled();
     assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), Why::Expired);
-    let Response::Transfers(done) = line.answer(1, command(CommandKind::TransfersAcross, across)) else { panic!("no batch") };
+    let Response::Transfers(done) = line.answer(1, command(CommandKind::TransfersAcross, across)) else {
+        panic!("no batch")
+    };
     assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [TransferResult::Unknown]);
     assert_eq!(rig.settled(), before);
     rig.assert_unharmed();

@@ -185,7 +185,8 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
     let mut rig = Rig::small("small-transactions");
     let leader = rig.leader(1);
     let mut line = rig.caller(leader);
-    let call = |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
+    let call =
+        |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
     let whole = |all: Vec<Transaction>| call(all.len(), to_vec(&all));
     let payments = |count: usize| Vec::from_iter((1..=count as u128).map(|n| of(n, vec![pay(n, 1000 + n, 1)])));
     let beside = |operations| whole([payments(1), vec![of(2, operations)]].concat());

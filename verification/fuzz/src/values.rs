@@ -183,7 +183,9 @@ impl Draw<'_> {
             | CommandKind::TransfersAcross
             | CommandKind::TransfersAcrossAtOnce => self.array(Draw::transfer),
             CommandKind::CreateAccounts => self.array(Draw::new_account),
-            CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => self.array(Draw::raw_transaction),
+            CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
+                self.array(Draw::raw_transaction)
+            }
             CommandKind::Transaction | CommandKind::TransactionAcross => (1, to_vec(&self.raw_transaction()).into()),
             CommandKind::Register => (0, to_vec(&SessionId(u128::from(self.below(6)))).into()),
         };

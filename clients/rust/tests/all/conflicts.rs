@@ -36,7 +36,11 @@ fn taken(question: Question) -> Reply {
             let told = WriteResult::Transfers(TransfersDone { items: vec![item(0, CONFLICT)] });
             Response::Written(WriteDone { result: told, slot: Default::default(), level_met: true })
         }
-        _ if matches!(question.command().kind, CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce) => {
+        _ if matches!(
+            question.command().kind,
+            CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce
+        ) =>
+        {
             return question.transacted(&transaction);
         }
         _ if matches!(question.command().kind, CommandKind::Transaction | CommandKind::TransactionAcross) => {

@@ -7,9 +7,7 @@ use std::time::Duration;
 use crate::fake::{CLUSTER, Fake, Question, Reply, SHORT, committed, refused, transfer};
 use drachma_client::{Level, LevelError, Linked, OtherCluster, ReadError, Recorder, SessionToken, Status};
 use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId, Slot};
-use drachma_types::message::client::{
-    Call, Found, QueryDone, Refused, Response, TransactionDone, TransfersDone, Why,
-};
+use drachma_types::message::client::{Call, Found, QueryDone, Refused, Response, TransactionDone, TransfersDone, Why};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::level::{PositionDone, ReplicaReadCall, ReplicaReadDone, WriteDone, WriteResult};
 use drachma_types::model::{Operation, Outcome, Reply as Yielded, TransferResult, Value};

@@ -178,7 +178,10 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
     let counts: Arc<Mutex<Vec<usize>>> = Arc::default();
     let seen = Arc::clone(&counts);
     let fake = Fake::start(&[&[1], &[2], &[3]], &[], move |question| {
-        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransactionsAcrossAtOnce));
+        assert_eq!(
+            (question.request.group, question.command().kind),
+            (GroupId(1), CommandKind::TransactionsAcrossAtOnce)
+        );
         let needs_g3 = Vec::from_iter(question.transactions().iter().map(|it| it.id.0 <= 100));
         assert!(needs_g3.iter().all(|it| *it == needs_g3[0]), "{needs_g3:?}");
         if needs_g3[0] {

@@ -276,13 +276,13 @@ wire_tags!(CommandKind {
 impl CommandKind {
     /// Whether it is for the coordinator; the leader handles all others.
     pub fn is_coordinated(self) -> bool {
-        use CommandKind::{TransfersAcross, TransfersAcrossAtOnce, TransactionAcross, TransactionsAcrossAtOnce};
+        use CommandKind::{TransactionAcross, TransactionsAcrossAtOnce, TransfersAcross, TransfersAcrossAtOnce};
         matches!(self, TransfersAcross | TransfersAcrossAtOnce | TransactionAcross | TransactionsAcrossAtOnce)
     }
 
     /// Whether the response has the results that exist at once, and the others follow one by one.
     pub fn is_answered_at_once(self) -> bool {
-        use CommandKind::{TransfersAcrossAtOnce, TransactionsAcrossAtOnce, TransactionsAtOnce, TransfersAtOnce};
+        use CommandKind::{TransactionsAcrossAtOnce, TransactionsAtOnce, TransfersAcrossAtOnce, TransfersAtOnce};
         matches!(self, TransfersAtOnce | TransactionsAtOnce | TransfersAcrossAtOnce | TransactionsAcrossAtOnce)
     }
 }

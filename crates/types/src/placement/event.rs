@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::cluster::GroupFact;
 use super::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
 use crate::ids::{GroupId, NodeId, ShardId};
-use crate::model::{MemberRole, Members, Standing, REPLICAS_LIMIT, UserName, are_distinct};
+use crate::model::{MemberRole, Members, REPLICAS_LIMIT, Standing, UserName, are_distinct};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct, wire_tags};
 

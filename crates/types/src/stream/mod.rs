@@ -4,16 +4,16 @@
 //! whole transactions. A [`ChangeCursor`] names a place in that order. [`Replay`] replays the changes, and checks them.
 //! `docs/internals/cut.md` says why the order is right.
 
-mod replay;
 pub mod chain;
 mod cursor;
 mod reader;
+mod replay;
 mod verifier;
 mod window;
 
-pub use replay::{Replay, ReplayError};
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
+pub use replay::{Replay, ReplayError};
 pub use verifier::{LedgerSums, Verifier};
 pub use window::rank;
 pub use window::{Opening, Window};

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Opening;
-use crate::table::Table;
 use crate::ids::{AccountId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::message::cut::Check;
@@ -12,6 +11,7 @@ use crate::model::{
     UserName, Value, checksum,
 };
 use crate::planted::{Bug, planted};
+use crate::table::Table;
 use crate::time::Timestamp;
 
 /// What is wrong with a stream.

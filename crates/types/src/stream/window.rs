@@ -6,8 +6,9 @@ use std::ops::RangeInclusive;
 use super::ChangeCursor;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
-use crate::model::{OPENING, 
-    Change, ChangeFilter, Changed, NewAccount, Outcome, PendingState, Posting, PostingKind, Sides, Transfer, Transition,
+use crate::model::{
+    Change, ChangeFilter, Changed, NewAccount, OPENING, Outcome, PendingState, Posting, PostingKind, Sides, Transfer,
+    Transition,
 };
 use crate::placement::map::ShardMap;
 use crate::time::{Date, Moment, Timestamp};

@@ -27,7 +27,9 @@ use crate::message::changes::{
 };
 use crate::message::client::Why;
 use crate::message::moves::HistoryCursor;
-use crate::model::{OPENING, Change, Changed, Grant, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition, UserRole};
+use crate::model::{
+    Change, Changed, Grant, OPENING, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition, UserRole,
+};
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
 use crate::wire::codec::{Decode, Encode, from_slice, wire_struct};

@@ -9,7 +9,7 @@ use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::shards::accounts::{self, Lookup};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::{Found, Wanted, look};
-use crate::model::{OPENING, Account, Grant, LIST_LIMIT, Label, List, ListedRows, NewAccount, Transition};
+use crate::model::{Account, Grant, LIST_LIMIT, Label, List, ListedRows, NewAccount, OPENING, Transition};
 use crate::wire::codec::wire_enum;
 
 /// Where a list of accounts continues.

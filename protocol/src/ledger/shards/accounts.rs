@@ -9,7 +9,7 @@ use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::Genesis;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::Fault;
-use crate::model::{OPENING, Account, Flags};
+use crate::model::{Account, Flags, OPENING};
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
@@ -439,8 +439,6 @@ impl Shards {
         self.own.get(place.shard).is_some_and(|shard| (place.position as usize) < shard.accounts.len())
     }
 }
-
-
 
 /// The greatest id of an opening account. They have no creation in the history.
 pub(crate) fn opening(shards: &Shards) -> u64 {

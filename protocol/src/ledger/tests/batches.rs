@@ -46,7 +46,9 @@ fn a_malformed_body_is_refused_as_a_whole() {
 #[test]
 fn garbage_of_every_kind_is_refused() {
     let mut world = World::new(G1);
-    for kind in [CommandKind::Register, CommandKind::Transfers, CommandKind::TransfersAcross, CommandKind::CreateAccounts] {
+    for kind in
+        [CommandKind::Register, CommandKind::Transfers, CommandKind::TransfersAcross, CommandKind::CreateAccounts]
+    {
         for body in [vec![], vec![0xc1], vec![0xff; 40], vec![0x91, 0x91, 0x91]] {
             let outputs = world.one(raw(kind, 1, body));
             let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };

@@ -13,7 +13,7 @@ use crate::message::changes::StreamOrigin;
 use crate::message::client::Response;
 use crate::message::moves::{CopyState, MoveCommand, MoveOutput};
 use crate::model::{ChangeFilter, Flags, List, ListOf};
-use crate::stream::{Replay, Question, Reader, Step, Window};
+use crate::stream::{Question, Reader, Replay, Step, Window};
 use crate::time::Timestamp;
 
 const CUT: Timestamp = Timestamp(50_000);

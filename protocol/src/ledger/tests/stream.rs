@@ -12,7 +12,7 @@ use crate::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use crate::message::client::{Response, Why};
 use crate::message::cut::{Check, CutAnswer, CutQuestion};
 use crate::model::{Change, ChangeFilter, Changed, Operation, Reply, Sides, Transition, UserRole};
-use crate::stream::{Replay, ReplayError, ChangeCursor, Opening, Question, Reader, Step, StreamError, Window};
+use crate::stream::{ChangeCursor, Opening, Question, Reader, Replay, ReplayError, Step, StreamError, Window};
 use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 

@@ -26,7 +26,11 @@ pub enum GoalRefusal {
 ///
 /// # Errors
 /// Why the group cannot have these members, or not now.
-pub fn members_order(goal: &MembersGoal, members: &Members, is_up: impl Fn(NodeId) -> bool) -> Result<Option<MembersCall>, GoalRefusal> {
+pub fn members_order(
+    goal: &MembersGoal,
+    members: &Members,
+    is_up: impl Fn(NodeId) -> bool,
+) -> Result<Option<MembersCall>, GoalRefusal> {
     if goal.is_ordered(members) {
         return Ok(None);
     }
@@ -177,7 +181,9 @@ impl Change<'_> {
 
     /// The members are those of the order, so this is the call that every placer sends for it.
     fn send(&self, order: Order, cx: &mut Context<'_>) -> Decision {
-        let Ok(Some(call)) = members_order(self.goal, self.members, |_| true) else { return Ok(Progress::To(Stage::PLANNED)) };
+        let Ok(Some(call)) = members_order(self.goal, self.members, |_| true) else {
+            return Ok(Progress::To(Stage::PLANNED));
+        };
         let OperatorAnswer::ChangeMembers(done) = cx.ask_leader(order.group, OperatorCall::ChangeMembers(call))? else {
             return Err(no_leader(order.group));
         };

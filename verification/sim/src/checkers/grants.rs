@@ -93,7 +93,10 @@ fn role_of(operation: &Operation) -> UserRole {
 pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
     let alone = |id, operation| Transaction::new(id, Vec::new(), vec![operation]);
     match command.kind {
-        CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce => {
+        CommandKind::Transfers
+        | CommandKind::TransfersAtOnce
+        | CommandKind::TransfersAcross
+        | CommandKind::TransfersAcrossAtOnce => {
             let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
             transfers.into_iter().map(|transfer| alone(transfer.id, Operation::Transfer(transfer))).collect()
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{AccountId, Origin, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Request, Response, TransactionDone};
 use drachma_protocol::message::command::CommandKind::{
-    TransactionAcross, TransactionsAcrossAtOnce, Transaction as Alone, TransactionsAtOnce,
+    Transaction as Alone, TransactionAcross, TransactionsAcrossAtOnce, TransactionsAtOnce,
 };
 use drachma_protocol::model::{
     Account, Blame, Condition, Decision, Flags, Operation, Outcome, Posted, Reason, Record, RecordReply,

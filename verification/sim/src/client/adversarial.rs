@@ -380,7 +380,8 @@ impl Client {
             }
             // To another group, or with the kind for the other type of transfer.
             _ if found && (owner == other || !across) => {
-                let kind = if owner == other && !across { CommandKind::Transfers } else { CommandKind::TransfersAcross };
+                let kind =
+                    if owner == other && !across { CommandKind::Transfers } else { CommandKind::TransfersAcross };
                 let call = self.command(kind, None, 1, to_vec(&vec![transfer]));
                 Some(("transfers elsewhere", call, vec![transfer], Vec::new()))
             }

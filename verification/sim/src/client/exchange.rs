@@ -212,7 +212,8 @@ impl Exchange {
                 command(*kind, *session, *sequence, 1, to_vec(transaction))
             }
             Ask::Transactions { across, asked, session, sequence } => {
-                let kind = if *across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce };
+                let kind =
+                    if *across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce };
                 let batch: Vec<Transaction> = asked.iter().map(|(_, transaction)| transaction.clone()).collect();
                 command(kind, *session, *sequence, batch.len() as u32, to_vec(&batch))
             }

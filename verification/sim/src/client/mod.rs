@@ -484,8 +484,10 @@ impl Client {
                 rest.push(*transfer);
             }
         }
-        let across =
-            matches!(exchange.ask, Ask::Transfers { kind: CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce, .. });
+        let across = matches!(
+            exchange.ask,
+            Ask::Transfers { kind: CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce, .. }
+        );
         let group = exchange.group;
         exchange.over = true;
         self.add_part(part.job);

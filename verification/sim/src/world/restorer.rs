@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{ClusterId, GroupId, ShardId, TxnId};
-use drachma_protocol::ledger::{Copies, Obstacle, ShardMessage, Limits, Restore};
+use drachma_protocol::ledger::{Copies, Limits, Obstacle, Restore, ShardMessage};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -227,8 +227,11 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
         Vec::from_iter(old.transactions.iter().chain(&old.pending_accounts).filter_map(|(id, record)| {
             let (it, told) = (&record.transaction, record.answers.first()?.outcome);
             let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
-            let kind =
-                if it.participants(map).are_several() { CommandKind::TransactionAcross } else { CommandKind::Transaction };
+            let kind = if it.participants(map).are_several() {
+                CommandKind::TransactionAcross
+            } else {
+                CommandKind::Transaction
+            };
             let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
             (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
         }));
