@@ -45,7 +45,7 @@ def programs(configured: Cluster, tmp_path_factory: pytest.TempPathFactory) -> P
             sources[language] = driver.read_text()
         commands = build(tmp_path_factory.mktemp(language), list(sources.values()))
         programs |= dict(zip(sources, commands, strict=False))
-    return programs
+    return programs | {"python-blocking": [*programs["python"], "--blocking"]}
 
 
 def write(project: Path, name: str, sources: list[str]) -> list[Path]:

@@ -47,6 +47,7 @@ PAGES = {
         "docs/guides/generate-*.md",
         "clients/typescript/README.md",
         "clients/go/README.md",
+        "clients/python/README.md",
     ]
     for page in sorted(str(file.relative_to(ROOT)) for file in ROOT.glob(pattern) if file.name != "index.md")
 }

@@ -22,7 +22,7 @@ else:
     import tomli as tomllib
 
 CASES = tomllib.loads(Path(__file__).with_name("cases.toml").read_text())["case"]
-CLIENTS = ["ts", "go", "rs", "python"]
+CLIENTS = ["ts", "go", "rs", "python", "python-blocking"]
 ACCOUNTS = ["alice", "bob", "fees"]
 # How long a client tries in a step that cannot succeed.
 HOPELESS_MS = 300

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from rig import PROXY, TIMEOUT, Cluster, Programs
 
-CLIENTS = ["ts", "go", "python"]
+CLIENTS = ["ts", "go", "python", "python-blocking"]
 
 Json = dict[str, Any]
 

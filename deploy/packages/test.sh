@@ -169,16 +169,13 @@ if begin wheel; then
   if works "${PYTHON:-python3}" -c 'import ensurepip'; then
     "${PYTHON:-python3}" -m venv venv
     PATH=$PWD/venv/bin:$PATH follow "Python"
-    venv/bin/python -I - "$DRACHMA_ENDPOINTS" <<'END'
-import asyncio, sys
+    DRACHMA_TOKEN=$(cat "$work/cluster/data/tls/owner.token") venv/bin/python -I - "http://127.0.0.1:$http_port" <<'END'
+import os, sys
 import drachma
 from drachma.books import Leg
 
-async def main():
-    async with await drachma.connect(sys.argv[1], timeout=20) as client:
-        await client.books.pay("wheel", [Leg("EUR", "source", "wheel", "1.00")])
-
-asyncio.run(main())
+with drachma.Client(sys.argv[1], os.environ["DRACHMA_TOKEN"]) as client:
+    client.books.pay("wheel", [Leg("EUR", "source", "wheel", "1.00")])
 END
     paid wheel
     licensed venv/lib/*/site-packages/drachma-*.dist-info/licenses

@@ -107,7 +107,7 @@ def main() -> None:
     options = parser.parse_args()
     logging.basicConfig(format="%(asctime)s %(message)s")
     try:
-        stream = ChangeStream(options.endpoints, os.environ.get("DRACHMA_TOKEN", ""), limit=options.limit)
+        stream = drachma.Client(options.endpoints, os.environ.get("DRACHMA_TOKEN", "")).changes(limit=options.limit)
         while True:
             try:
                 follow(stream, options.database)

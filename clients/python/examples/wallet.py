@@ -1,11 +1,11 @@
 """A wallet in euros: top-up, payment with a fee, card hold and capture, refund, payout and statement.
 
-`python wallet.py HOST:PORT[,HOST:PORT...]`. Every payment has a name, so running it again moves no money.
+`DRACHMA_TOKEN=... python wallet.py URL[,URL...]`. Every payment has a name, so running it again moves no money.
 """
 
 from __future__ import annotations
 
-import asyncio
+import os
 import sys
 
 import drachma
@@ -16,44 +16,44 @@ ALICE, SHOP = "wallet:alice", "wallet:shop"
 BANK, FEES = "wallet:bank", "wallet:fees"
 
 
-async def main(endpoints: str) -> None:
+def main(endpoints: str) -> None:
     """A day in the life of a customer and a shop."""
-    async with await drachma.connect(endpoints) as client:
+    with drachma.Client(endpoints, os.environ["DRACHMA_TOKEN"]) as client:
         books = client.books
-        await books.define("EUR", number=978, scale=2)
-        await books.create("EUR", BANK, rule="none")
+        books.define("EUR", number=978, scale=2)
+        books.create("EUR", BANK, rule="none")
         for name in (ALICE, SHOP, FEES):
-            await books.create("EUR", name)
+            books.create("EUR", name)
 
         # Take each name from your own data, such as the number of the bank transfer. After a crash, or after
         # `drachma.NotFinal`, make the same call again: it pays once.
-        top_up = await books.pay("wallet:top-up-1", [Leg("EUR", BANK, ALICE, "50.00")])
+        top_up = books.pay("wallet:top-up-1", [Leg("EUR", BANK, ALICE, "50.00")])
         print("top-up: committed", "before" if top_up.replayed else "now")
 
         # A payment with a fee: both, or neither.
         order = [Leg("EUR", ALICE, SHOP, "20.00"), Leg("EUR", ALICE, FEES, "0.35")]
-        await books.pay("wallet:order-1", order, reference="invoice 88")
+        books.pay("wallet:order-1", order, reference="invoice 88")
 
         # Card payment: 10 euros are held for a week at most; 8.50 are captured, and the rest is released.
-        await books.pay("wallet:auth-1", [Leg("EUR", ALICE, SHOP, "10.00")], hold=Hold(seconds=7 * 86_400))
-        await books.capture("wallet:capture-1", "wallet:auth-1", ["8.50"])
+        books.pay("wallet:auth-1", [Leg("EUR", ALICE, SHOP, "10.00")], hold=Hold(seconds=7 * 86_400))
+        books.capture("wallet:capture-1", "wallet:auth-1", ["8.50"])
 
         # A refund of a part of the price. All refunds together can never exceed it.
-        await books.reverse("wallet:refund-1", "wallet:order-1", ["5.00", "0.00"])
+        books.reverse("wallet:refund-1", "wallet:order-1", ["5.00", "0.00"])
 
         try:
-            await books.pay("wallet:order-2", [Leg("EUR", ALICE, SHOP, "1000.00")])
+            books.pay("wallet:order-2", [Leg("EUR", ALICE, SHOP, "1000.00")])
         except PaymentRejected as rejected:
             print(rejected)
 
-        payout = await books.pay("wallet:payout-1", [Leg("EUR", SHOP, BANK, "all")])
+        payout = books.pay("wallet:payout-1", [Leg("EUR", SHOP, BANK, "all")])
         print("paid out:", payout.transfers[0].amount)
 
-        statement = await books.statement("EUR", ALICE)
+        statement = books.statement("EUR", ALICE)
         for entry in statement.entries:
             print(f"  {entry.at:%Y-%m-%d %H:%M}  {entry.transaction!s:18} {entry.amount:+8}")
         print("balance:", statement.closing)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1]))
+    main(sys.argv[1])

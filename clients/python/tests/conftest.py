@@ -1,168 +1,141 @@
-"""Real clusters: processes of the binary `DRACHMA_BIN`, started and stopped by the tests that use them."""
+"""A real node, which runs the binary `DRACHMA_BIN`, and a fake one."""
 
 from __future__ import annotations
 
-import asyncio
+import json
 import os
 import random
-import shutil
 import socket
 import subprocess
-from collections.abc import Iterable, Iterator
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import TypeVar
+from typing import Any
 
 import pytest
 
-R = TypeVar("R")
 ROOT = Path(__file__).resolve().parents[3]
-# Further ports of each cluster, for nodes that join it.
-SPARE = 4
-os.environ.pop("DRACHMA_IDENTITY", None)
+BINARY = Path(os.environ.get("DRACHMA_BIN", ROOT / "target/debug/drachma")).absolute()
+for variable in [name for name in os.environ if name.startswith("DRACHMA_")]:
+    del os.environ[variable]
 
-
-def binary() -> Path:
-    """The binary under test."""
-    named = os.environ.get("DRACHMA_BIN")
-    path = Path(named) if named else ROOT / "target" / "release" / "drachma"
-    if not path.is_file():
-        if named:
-            pytest.fail(f"DRACHMA_BIN is {named}, and there is no such file")
-        pytest.skip("no binary: set DRACHMA_BIN, or build it with cargo build --release")
-    return path
+Json = dict[str, Any]
 
 
 def free_ports(count: int) -> int:
     """The first of several free ports in a row, below those of outgoing connections."""
     while True:
         base = random.randrange(10240, 32000)
-        sockets: list[socket.socket] = []
-        try:
+        with suppress(OSError), ExitStack() as sockets:
             for port in range(base, base + count):
-                one = socket.socket()
-                sockets.append(one)
-                one.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        finally:
-            for one in sockets:
-                one.close()
-        return base
+                sockets.enter_context(socket.socket()).bind(("", port))
+            return base
 
 
-class RealCluster:
-    """A cluster of node processes, in its own directory."""
+class Node:
+    """A cluster of one node that serves HTTPS."""
 
-    def __init__(
-        self, directory: Path, groups: int, replicas: int, name: str, mode: str = "range", files: int | None = None
-    ) -> None:
-        self.directory = directory
-        self.files = files
-        self.nodes = groups * replicas
-        self.groups = {
-            f"g{group + 1}": [f"n{group * replicas + replica + 1}" for replica in range(replicas)]
-            for group in range(groups)
-        }
-        self.base = free_ports(self.nodes + SPARE)
-        self.config = directory / "cluster.toml"
-        nodes = "".join(f'[[node]]\nid = "n{node + 1}"\n' for node in range(self.nodes))
-        listed = "".join(f'[[group]]\nid = "{group}"\nnodes = {of!r}\n' for group, of in self.groups.items())
-        self.config.write_text(
-            f'[cluster]\nname = "{name}"\nbase_port = {self.base}\n{nodes}{listed}'
-            f'[placement]\nmode = "{mode}"\n'
-            "[data_set]\naccounts = 9000\ninitial_balance = 1000\n"
+    def __init__(self, directory: Path) -> None:
+        port = free_ports(2)
+        self.directory, self.url, self.ca = directory, f"https://127.0.0.1:{port}", directory / "ca.pem"
+        openssl = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 90"
+            " -addext subjectAltName=IP:127.0.0.1 -keyout https.pem -out ca.pem"
+        )
+        subprocess.run(f"umask 077 && {openssl} && cat ca.pem >>https.pem", shell=True, cwd=directory, check=True)
+        (directory / "cluster.toml").write_text(
+            f'[cluster]\nbase_port = {port + 1}\n[[node]]\nid = "n1"\n[[group]]\nid = "g1"\nnodes = ["n1"]\n[tls]\n'
+            f'[http]\naddress = "127.0.0.1:{port}"\ncertificate = "{directory}/https.pem"\n'
         )
 
     @property
-    def endpoints(self) -> list[str]:
-        """The addresses of all nodes."""
-        return [f"127.0.0.1:{self.base + node}" for node in range(self.nodes)]
+    def token(self) -> str:
+        return (self.directory / "data/tls/owner.token").read_text()
 
-    def run(self, *words: str, check: bool = True) -> str:
-        """Runs a command line."""
-        command = [str(binary()), *words, "--config", str(self.config), "--data", str(self.directory / "data")]
-        if self.files is not None:
-            command = ["sh", "-c", f'ulimit -n {self.files} && exec "$@"', "sh", *command]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-        if check and done.returncode != 0:
-            raise AssertionError(f"{words}: {done.returncode}\n{done.stdout}{done.stderr}")
-        return done.stdout
-
-    def leader(self, group: str) -> str:
-        """The node that leads a group."""
-        for line in self.run("leader").splitlines():
-            words = line.split()
-            if words[:1] == [group]:
-                return words[1]
-        raise AssertionError(f"{group} has no leader")
-
-    def kill(self, node: str) -> None:
-        """Kills a node with SIGKILL."""
-        self.run("fail", node)
-
-    def start(self, node: str) -> None:
-        """Starts a node that was killed."""
-        self.run("start", node, "--timeout", "30s")
+    def run(self, *words: str) -> None:
+        subprocess.run([BINARY, *words], cwd=self.directory, timeout=120, check=True)
 
 
-def started(
-    directory: Path,
-    groups: int,
-    replicas: int,
-    name: str,
-    mode: str = "range",
-    files: int | None = None,
-    more: str = "",
-) -> Iterator[RealCluster]:
-    """A running cluster, whose nodes may open only this number of `files`, with `more` configuration."""
-    binary()
-    cluster = RealCluster(directory, groups, replicas, name, mode, files)
-    cluster.config.write_text(cluster.config.read_text() + more)
+@pytest.fixture(scope="session")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    assert BINARY.is_file(), f"there is no {BINARY}: run cargo build, or set DRACHMA_BIN"
+    node = Node(tmp_path_factory.mktemp("node"))
     try:
-        cluster.run("up", "--detach")
-        yield cluster
+        node.run("up", "--detach")
+        yield node
     finally:
-        cluster.run("down", check=False)
-        shutil.rmtree(directory, ignore_errors=True)
+        node.run("down")
 
 
-@pytest.fixture(scope="session")
-def single(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
-    """One node, one group, accounts by a hash of their id: any account can be created."""
-    yield from started(tmp_path_factory.mktemp("single"), 1, 1, "python-single", "hash")
+@dataclass
+class Seen:
+    """A request that the fake node has received."""
+
+    path: str
+    headers: dict[str, str]
+    body: Any
+    port: int
 
 
-@pytest.fixture(scope="session")
-def nine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
-    """Three groups of three nodes, accounts 1 to 9000 by ranges."""
-    yield from started(tmp_path_factory.mktemp("nine"), 3, 3, "python-nine")
+class Fake(ThreadingHTTPServer):
+    """A node with the endpoints a and b. Responses have the form of those in clients/tests/retries.json."""
 
-
-# For everything that must happen eventually.
-PATIENCE = 60.0
-
-
-class Grown(list[R]):
-    """A list of events that can be awaited."""
+    request_queue_size = 256
 
     def __init__(self) -> None:
-        super().__init__()
-        self._more = asyncio.Event()
+        super().__init__(("127.0.0.1", 0), Handler)
+        url = f"http://127.0.0.1:{self.server_port}"
+        self.urls = [f"{url}/a", f"{url}/b/v1/"]
+        self.seen: list[Seen] = []
+        self.respond: Callable[[Seen], Json] = lambda _: {"fault": "cut"}
 
-    def extend(self, more: Iterable[R]) -> None:
-        super().extend(more)
-        self._more.set()
+    def give(self, *responses: Json) -> None:
+        """Gives these responses in turn, and repeats the last."""
+        self.respond = lambda _: responses[min(len(self.seen), len(responses)) - 1]
 
-    def append(self, one: R) -> None:
-        self.extend([one])
+    def handle_error(self, *_: object) -> None:
+        """Clients hang up at any time."""
 
-    async def by(self, count: int) -> None:
-        """Waits for this number of further events."""
-        wanted = len(self) + count
 
-        async def enough() -> None:
-            while len(self) < wanted:
-                self._more.clear()
-                await self._more.wait()
+class Handler(BaseHTTPRequestHandler):
+    protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
+    server: Fake
 
-        await asyncio.wait_for(enough(), PATIENCE)
+    def do_GET(self) -> None:
+        content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        given: Json = {"status": 200, "body": {}}
+        if not self.path.endswith("/health"):
+            seen = Seen(self.path, dict(self.headers), json.loads(content or "null"), self.client_address[1])
+            self.server.seen.append(seen)
+            given = self.server.respond(seen)
+        if fault := given.get("fault"):
+            if fault == "half":
+                self.wfile.write(b"HTTP/1.1 201 Created\r\nDrachma-Cluster: c1\r\nContent-Length: 9\r\n\r\n{")
+            if fault == "silence":
+                self.rfile.read()
+            self.close_connection = True
+            return
+        body = given["body"]
+        # The scenarios leave out the members that they do not depend on.
+        rest = {"at": "2026-01-01T00:00:00.000000Z", "transfers": [], "detail": ""}
+        content = (body if isinstance(body, str) else json.dumps(rest | body)).encode()
+        self.send_response_only(given["status"])
+        for name, value in given.get("headers", {"Drachma-Cluster": "c1"}).items():
+            self.send_header(name, value)
+        self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+
+@pytest.fixture
+def fake() -> Iterator[Fake]:
+    with Fake() as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        yield server
+        server.shutdown()

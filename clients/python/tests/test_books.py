@@ -1,4 +1,4 @@
-"""Payments by name on a real cluster of three groups."""
+"""The calls of `client.books` on a real node, over HTTPS. clients/tests has the cases that all clients share."""
 
 from __future__ import annotations
 
@@ -11,14 +11,28 @@ from decimal import Decimal
 import pytest
 
 import drachma
-from conftest import PATIENCE, RealCluster
-from drachma import PendingState, Reason
-from drachma.books import AlreadyCommitted, Books, Bound, Conflict, Create, Hold, Leg, PaymentRejected, Receipt, Refused
+from conftest import Node
+from drachma import Add, Append, Delete, Is, IsNot, PendingState, Put, Reason, Scan
+from drachma.books import (
+    AlreadyCommitted,
+    Books,
+    Bound,
+    Conflict,
+    Create,
+    HasCommitted,
+    Hold,
+    Leg,
+    Payment,
+    PaymentRejected,
+    Range,
+    Receipt,
+    Refused,
+)
 
 
 @pytest.fixture
-async def books(nine: RealCluster) -> AsyncIterator[Books]:
-    async with await drachma.connect(nine.endpoints, timeout=PATIENCE) as client:
+async def books(node: Node) -> AsyncIterator[Books]:
+    async with drachma.AsyncClient(node.url, node.token, tls=node.ca, timeout=60) as client:
         await client.books.define("CHF", number=756, scale=2)
         await client.books.create("CHF", "bank", rule="none", code=7)
         yield client.books
@@ -126,5 +140,57 @@ async def test_lists(books: Books) -> None:
     assert await books.ledger(756) in await books.ledgers()
     sums = await books.trial_balance("CHF")
     assert (sums.total.balance, sums.codes[7].balance) == (Decimal(0), (await books.account("CHF", "bank")).balance)
-    with pytest.raises(Refused, match="other content"):
+    with pytest.raises(Refused, match="exists_different"):
         await books.define("CHF", number=756, scale=3)
+
+
+async def test_keys_change_with_the_money_and_are_read_in_one_snapshot(books: Books) -> None:
+    await open_accounts(books, "fan", "band")
+    await books.pay("stock", writes=[Put("show/a", b"\xff"), Put(b"show/b", "ü"), Put("show/c", ""), Add("sold", 2)])
+    await books.pay(
+        "ticket",
+        legs("fan band 30.00"),
+        conditions=[Is("show/a", b"\xff"), IsNot("show/b", "u"), Is("show/d"), IsNot("show/c"), HasCommitted("stock")],
+        writes=[Append("show/a", "!"), Delete("show/b"), Add("sold", -3)],
+    )
+    unmet: list[Is | IsNot] = [Is("show/c"), IsNot("show/b"), Is("show/c", "x"), IsNot("show/c", "")]
+    for index, condition in enumerate(unmet):
+        sale = books.pay(f"sale-{index}", legs("fan band 1.00"), conditions=[condition])
+        assert await told(sale) == "condition /conditions/0"
+    scans = [Scan("show/"), Scan("show/", limit=1), Scan("show/b", "show/c")]
+    seen = await books.read(accounts=[("CHF", "band")], keys=["sold", "show/b", b"show/c"], scans=scans)
+    assert (seen.accounts[0].balance, seen.values) == (Decimal(30), (b"-1", None, b""))
+    assert (seen.scans[0], seen.scans[2]) == (Range({b"show/a": b"\xff!", b"show/c": b""}, None), Range({}, None))
+    assert seen.scans[1].next is not None
+    assert (await books.read(scans=[Scan(seen.scans[1].next)])).scans[0].items == {b"show/c": b""}
+
+
+async def test_a_batch_has_a_result_for_each_payment(books: Books) -> None:
+    await open_accounts(books, "boss", "clerk")
+    amounts = {"wage-1": "1.00", "wage-2": "500.00", "wage-3": "1", "open-boss": "1.00"}
+    results = await books.batch([Payment(name, legs(f"boss clerk {it}")) for name, it in amounts.items()])
+    assert list(map(type, results)) == [Receipt, PaymentRejected, Refused, Conflict]
+    assert (await books.pay("wage-1", legs("boss clerk 1.00"))).replayed
+
+
+def test_the_blocking_client_iterates(node: Node) -> None:
+    with drachma.Client(node.url, node.token, tls=node.ca, timeout=60) as client:
+        client.books.define("SEK", number=752, scale=2)
+        create, stream = [Create("SEK", f"a{one}", "none") for one in range(100)], client.changes(ledger="SEK")
+        client.books.pay("many", create=create)
+        client.books.pay("large", [Leg("SEK", "a0", "z", Decimal("1" * 35 + ".01"))], create=[Create("SEK", "z")])
+        assert len({it.name for it in client.books.accounts("SEK")}) == 101
+        posted = next(it for it in stream.transactions() if it.name == "large").changes[-1]
+        assert (posted.credit, posted.amount) == (client.books.number(752, "z"), int("1" * 35 + "01"))
+        assert str(client.books.account("SEK", "z").balance) == "1" * 35 + ".01"
+        assert client.whoami()["user"] == "owner"
+
+
+def test_an_untrusted_certificate_and_a_wrong_token_are_named(node: Node) -> None:
+    with (
+        drachma.Client(node.url, node.token, timeout=2) as client,
+        pytest.raises(drachma.Unavailable, match="CERTIFICATE_VERIFY"),
+    ):
+        client.whoami()
+    with drachma.Client(node.url, "drm_wrong", tls=node.ca) as client, pytest.raises(Refused, match="unauthenticated"):
+        client.whoami()

@@ -2,29 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
 
-from conftest import ROOT, RealCluster
+from conftest import ROOT, Node
 
 
-def run(example: str, *words: str) -> str:
-    path = ROOT / "clients" / "python" / "examples" / example
-    done = subprocess.run([sys.executable, str(path), *words], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+def run(node: Node, program: Path) -> str:
+    environment = os.environ | {"DRACHMA_TOKEN": node.token, "SSL_CERT_FILE": str(node.ca)}
+    command = [sys.executable, str(program), node.url]
+    return subprocess.check_output(command, cwd=node.directory, env=environment, text=True, timeout=60)
 
 
-def test_the_tour(nine: RealCluster) -> None:
-    said = run("tour.py", ",".join(nine.endpoints[:2]))
-    assert "its outcome: committed" in said
-    assert "too much: exceeds_credits" in said
-
-
-def test_the_wallet(single: RealCluster) -> None:
+def test_the_wallet(node: Node) -> None:
     for when in ("now", "before"):
-        said = run("wallet.py", single.endpoints[0])
+        said = run(node, ROOT / "clients/python/examples/wallet.py")
         assert f"top-up: committed {when}" in said
         assert "wallet:order-2 was rejected: exceeds_credits, wallet:alice" in said
         rows = [line.split()[-1] for line in said.splitlines() if line.startswith("  ")]
@@ -33,11 +27,11 @@ def test_the_wallet(single: RealCluster) -> None:
         assert "balance: 26.15" in said
 
 
-def test_the_code_in_the_main_readme(single: RealCluster, tmp_path: Path) -> None:
+def test_the_code_in_the_main_readme(node: Node, tmp_path: Path) -> None:
     code = (ROOT / "README.md").read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
     program = tmp_path / "readme.py"
-    program.write_text(code.replace("127.0.0.1:7101", single.endpoints[0]))
-    single.run("ledger", "define", "EUR", "--number", "978", "--scale", "2")
-    single.run("account", "create", "alice", "bob", "--ledger", "EUR", "--rule", "none")
+    program.write_text(code.replace("http://127.0.0.1:7100", node.url))
+    node.run("ledger", "define", "EUR", "--number", "978", "--scale", "2")
+    node.run("account", "create", "alice", "bob", "--ledger", "EUR", "--rule", "none")
     for _ in range(2):
-        assert run(str(program)) == "2.50\n"
+        assert run(node, program) == "2.50\n"

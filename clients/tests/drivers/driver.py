@@ -1,15 +1,31 @@
-"""Makes the calls of test_cases.py and test_changes.py with the Python client."""
+"""Makes the calls of the tests in clients/tests with the asyncio client; with `--blocking`, with the other one."""
 
 import asyncio
 import json
 import sys
+from collections import Counter
+from functools import partial
 from typing import Any
 
 import drachma
-from drachma.books import AlreadyCommitted, Books, Conflict, Hold, Leg, PaymentRejected, Receipt, Refused
-from drachma.changes import ChangeStream, StreamRefused
+from drachma.books import AlreadyCommitted, Conflict, Hold, Leg, PaymentRejected, Receipt, Refused
 
 Json = dict[str, Any]
+Client = drachma.Client | drachma.AsyncClient
+
+
+class InThreads:
+    """Runs the methods of a blocking object in threads, so that the same code drives both clients."""
+
+    def __init__(self, inner: object) -> None:
+        self.inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        return partial(asyncio.to_thread, getattr(self.inner, name))
+
+
+IS_BLOCKING = "--blocking" in sys.argv
+awaitable = InThreads if IS_BLOCKING else lambda inner: inner
 
 
 def shown(receipt: Receipt) -> Json:
@@ -19,9 +35,25 @@ def shown(receipt: Receipt) -> Json:
     return outcome | {"replayed": receipt.replayed, "amounts": amounts, "account": receipt.account}
 
 
-async def call(books: Books, line: Json) -> Json:
-    key, body, timeout = line["key"], line["body"], line["timeout_ms"] / 1000
+async def changes(stream: Any, cursor: str, last: str) -> Json:
+    transactions = []
+    while True:
+        page = await stream.page(cursor)
+        cursor = page.cursor
+        for it in page.transactions:
+            rows = [f"{change.type} {change.amount or ''}" for change in it.changes]
+            transactions.append({"cursor": it.cursor, "name": it.name, "changes": rows})
+            if it.name == last:
+                return {"transactions": transactions}
+
+
+async def call(client: Client, line: Json) -> Json:
+    books = awaitable(client.books)
+    key, body, timeout = line["key"], dict(line.get("body", {})), line["timeout_ms"] / 1000
     match line["call"]:
+        case "changes":
+            stream = client.changes(ledger="STREAM", keys="stream/", limit=2, timeout=timeout)
+            return await changes(awaitable(stream), line["of"], key)
         case "get":
             return shown((await books.get(key, timeout=timeout)).receipt)
         case "cancel":
@@ -39,47 +71,38 @@ async def call(books: Books, line: Json) -> Json:
     return shown(await getattr(books, line["call"])(key, line["of"], **body, timeout=timeout))
 
 
-async def answer(books: Books, line: Json) -> Json:
+async def answer(client: Client, line: Json) -> Json:
     try:
-        return await call(books, line)
+        return await call(client, line)
     except PaymentRejected as rejected:
         return shown(rejected.receipt)
     except Conflict:
         return {"outcome": "conflict"}
     except AlreadyCommitted:
         return {"outcome": "already_committed"}
-    except Refused as refused:
+    except (Refused, drachma.Denied) as refused:
         return {"outcome": "refused", "code": refused.code}
-    except drachma.Denied:
-        return {"outcome": "refused", "code": "denied"}
-    except drachma.NotFinal:
-        return {"outcome": "unknown"}
-
-
-def changes(line: Json) -> Json:
-    stream, transactions = ChangeStream(line["urls"], line["token"], ledger="STREAM", keys="stream/", limit=2), []
-    try:
-        for it in stream.transactions(line["of"]):
-            rows = [f"{change.type} {change.amount or ''}" for change in it.changes]
-            transactions.append({"cursor": it.cursor, "name": it.name, "changes": rows})
-            if it.name == line["key"]:
-                break
-    except StreamRefused as refused:
-        return {"outcome": "refused", "code": refused.code}
-    return {"transactions": transactions}
+    except drachma.NotFinal as error:
+        return {"outcome": "unknown", "code": error.code, "message": str(error)}
 
 
 async def main() -> None:
-    clients: dict[str, drachma.Client] = {}
+    clients: dict[str, Client] = {}
+    running: list[asyncio.Task[Json]] = []
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
-        if line["call"] == "changes":
-            print(json.dumps(changes(line)), flush=True)
-            continue
-        identity = line["identity"]
-        if identity not in clients:
-            clients[identity] = await drachma.connect(line["endpoints"], timeout=60, identity=identity)
-        print(json.dumps(await answer(clients[identity].books, line)), flush=True)
+        if line["token"] not in clients:
+            kind = drachma.Client if IS_BLOCKING else drachma.AsyncClient
+            clients[line["token"]] = kind(line["urls"], line["token"])
+        client, result = clients[line["token"]], {}
+        if "copies" in line:
+            copies = (line | {"key": f"{line['key']}{index}"} for index in range(line["copies"]))
+            running += [asyncio.create_task(answer(client, copy)) for copy in copies]
+        elif line["call"] == "join":
+            result, running = Counter(it.get("outcome", "") for it in await asyncio.gather(*running)), []
+        else:
+            result = await answer(client, line)
+        print(json.dumps(result), flush=True)
 
 
 asyncio.run(main())

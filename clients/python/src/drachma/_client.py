@@ -1,59 +1,84 @@
-"""The client: use one per process, shared by all of its tasks."""
+"""The two clients."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import cached_property
-from types import TracebackType
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-from ._cluster import Seconds
-from ._identity import Identity, discover
-from ._levels import Session
-from ._rows import RowReader
-from .books import Books
+from . import api
+from ._io import AsyncIo, BlockingIo, run
+from ._transport import Options, Request, Timeout, Transport
+from .books import BlockingBooks, Books
+from .changes import AsyncChangeStream, ChangeStream, Selection
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+_WHOAMI: Request[api.Whoami] = Request("GET", "/whoami", lambda body, _: body)
 
 
-class Client(RowReader):
-    """A client of one cluster. Use it as an asynchronous context manager, or `close` it."""
+class Client:
+    """A blocking client of one cluster. One serves all threads of a process, and survives a `fork`.
 
-    @cached_property
-    def books(self) -> Books:
-        """Ledgers, accounts and payments by name, with decimal amounts: see `drachma.books`."""
-        return Books(self)
+    Every call is repeated until it has an answer or its time is up, and raises a `DrachmaError` unless it succeeds.
+    """
 
-    def session(self, token: str | None = None) -> Session:
-        """A new session, or the one of a token: it sees its own writes, and supports consistency levels."""
-        return Session(self, token)
+    def __init__(self, endpoints: str | Sequence[str], token: str, **options: Unpack[Options]) -> None:
+        """Takes the URLs of some nodes, as a list or with commas, and a token from `drachma token create`.
 
-    async def __aenter__(self) -> Client:
-        """Returns the client itself."""
+        It sends nothing, and raises `InvalidRequest` for a malformed argument. The options are:
+
+        - `cluster`: the only cluster id to accept. Default: that of the first response.
+        - `tls`: a file with the CA certificates to trust, or an `ssl.SSLContext`. Default: those of the system.
+        - `timeout`: the seconds for a call with all its attempts, unless the call has its own. Default: 30.
+        - `attempt_timeout`: the seconds for a call's first attempt. It doubles after a slow one. Default: 6.
+        - `concurrency`: the most first attempts in flight; further calls wait. Retries and change streams each get
+          a quarter as many on top. Default: 128.
+        """
+        self._transport = Transport(BlockingIo(), endpoints, token, options)
+        self.books = BlockingBooks(Books(self._transport))
+
+    def changes(self, **selection: Unpack[Selection]) -> ChangeStream:
+        """The stream of the changes that the user may read, or of a `drachma.changes.Selection` of them."""
+        return ChangeStream(AsyncChangeStream(self._transport, **selection))
+
+    def whoami(self, timeout: Timeout = None) -> api.Whoami:
+        """The token's user and rights, and the cluster's id."""
+        return run(self._transport.send(_WHOAMI, timeout))
+
+    def close(self) -> None:
+        """Closes the connections. Calls in progress make no further attempt."""
+        run(self._transport.close())
+
+    def __enter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        """Closes all connections."""
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncClient:
+    """As `Client`, for all tasks of one asyncio event loop. Cancelling a task ends the wait, not the payment."""
+
+    def __init__(self, endpoints: str | Sequence[str], token: str, **options: Unpack[Options]) -> None:
+        """Takes the arguments of `Client`, and sends nothing."""
+        self._transport = Transport(AsyncIo(), endpoints, token, options)
+        self.books = Books(self._transport)
+
+    def changes(self, **selection: Unpack[Selection]) -> AsyncChangeStream:
+        """The stream of the changes that the user may read, or of a `drachma.changes.Selection` of them."""
+        return AsyncChangeStream(self._transport, **selection)
+
+    async def whoami(self, timeout: Timeout = None) -> api.Whoami:
+        """The token's user and rights, and the cluster's id."""
+        return await self._transport.send(_WHOAMI, timeout)
+
+    async def close(self) -> None:
+        """Closes the connections. Calls in progress make no further attempt."""
+        await self._transport.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-async def connect(
-    endpoints: str | Iterable[str],
-    timeout: Seconds | None = 10.0,
-    cluster: int | None = None,
-    identity: Identity = None,
-) -> Client:
-    """Connects to a cluster by the addresses (`host:port`) of some of its nodes.
-
-    `timeout` is the default deadline of requests, in seconds or as a `timedelta`; `None` means no deadline. With
-    `cluster`, the id of a cluster, the client refuses any other one.
-
-    `identity` is a file from `drachma cert user`; by default that of `DRACHMA_IDENTITY`, or `data/tls/owner.pem` if it
-    exists. With a file the client uses only TLS; without one, or with `False`, only plain connections.
-    """
-    if isinstance(endpoints, str):
-        endpoints = [one.strip() for one in endpoints.split(",") if one.strip()]
-    client = Client(endpoints, timeout)
-    client.cluster = cluster
-    client.identity = discover(identity)
-    await client._start()
-    return client

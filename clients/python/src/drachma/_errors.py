@@ -1,146 +1,123 @@
-"""Errors that requests may raise."""
+"""The errors of all calls, and the reasons of rejections."""
 
 from __future__ import annotations
 
-from ._base import DrachmaError, InvalidRequest
-from ._messages import Refusal
-from ._model import Outcome, Reason
+from enum import Enum
+from typing import Any
 
-__all__ = [
-    "ConnectionLost",
-    "Denied",
-    "Differ",
-    "DrachmaError",
-    "IdConflict",
-    "IdentityError",
-    "InvalidRequest",
-    "NotFinal",
-    "Rejected",
-    "SaidGoodbye",
-    "TooSlow",
-    "Unavailable",
-    "Unknown",
-]
+from . import api
 
-_ADVICE = {
-    Reason.EXCEEDS_CREDITS: "the debit account has too little available",
-    Reason.EXCEEDS_DEBITS: "the credit account may not have more credits than debits",
-    Reason.NO_SUCH_ACCOUNT: "create both accounts first, with `create_accounts`",
-    Reason.SAME_ACCOUNT: "debit and credit must be two accounts",
-    Reason.ZERO_AMOUNT: "the amount must be at least 1",
-    Reason.LEDGER_MISMATCH: "both accounts must be in the transfer's `ledger`",
-    Reason.CLOSED: "an account is closed; `open_account` opens it",
-    Reason.ZERO_ID: "give each payment its own id, from `new_id`",
-    Reason.CANCELLED: "the id was cancelled; a new payment needs a new id",
-}
+
+class Word(str, Enum):
+    """An enumeration whose members equal their text, and print as it."""
+
+    __str__ = str.__str__
+
+
+class Reason(Word):
+    """Why a payment was rejected. docs/reference/http-errors.md explains each."""
+
+    ACCOUNTS_LIMIT = "accounts_limit"
+    CANCELLED = "cancelled"
+    CLOSED = "closed"
+    CONDITION = "condition"
+    EXCEEDS_CREDITS = "exceeds_credits"
+    EXCEEDS_DEBITS = "exceeds_debits"
+    EXCEEDS_PENDING_AMOUNT = "exceeds_pending_amount"
+    EXCEEDS_REVERSIBLE = "exceeds_reversible"
+    EXISTS_DIFFERENT = "exists_different"
+    KEY_BYTES_LIMIT = "key_bytes_limit"
+    LEDGER_MISMATCH = "ledger_mismatch"
+    NO_SUCH_ACCOUNT = "no_such_account"
+    NO_SUCH_TRANSACTION = "no_such_transaction"
+    NOT_A_HOLD = "not_a_hold"
+    NOT_A_NUMBER = "not_a_number"
+    NOT_REVERSIBLE = "not_reversible"
+    OVERFLOW = "overflow"
+    PENDING_ALREADY_POSTED = "pending_already_posted"
+    PENDING_ALREADY_VOIDED = "pending_already_voided"
+    PENDING_EXPIRED = "pending_expired"
+    PENDING_NOT_FOUND = "pending_not_found"
+    SAME_ACCOUNT = "same_account"
+    TOO_LARGE = "too_large"
+    # Also any reason of a later version. The error's `code` has its text.
+    OTHER = "rejected"
+
+    @classmethod
+    def _missing_(cls, value: object) -> Reason:
+        return cls.OTHER
+
+
+class DrachmaError(Exception):
+    """The base of all errors. `code` is a stable word for programs; `problem` is the node's response, if any."""
+
+    def __init__(self, message: str, code: str, problem: api.Problem | None = None) -> None:
+        """Stores the code and the problem."""
+        super().__init__(message)
+        self.code = code
+        self.problem = problem
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Lets task queues and process pools pickle it, although subclasses take other arguments."""
+        return _blank, (type(self), *self.args), self.__dict__
+
+
+def _blank(kind: type[DrachmaError], *arguments: object) -> DrachmaError:
+    return kind.__new__(kind, *arguments)
 
 
 class Rejected(DrachmaError):
-    """Final: it did not take effect, and never will."""
+    """Final: it did not take effect, and never will. `replayed` says that the rejection existed before."""
 
-    def __init__(self, reason: Reason, replayed: bool = False) -> None:
-        """Stores the reason, and whether it was rejected before this request arrived."""
-        advice = _ADVICE.get(reason)
-        super().__init__(f"rejected: {reason}" + (f" ({advice})" if advice else ""))
-        self.reason = reason
-        self.replayed = replayed
+    reason: Reason
+    replayed: bool
 
 
-class IdConflict(DrachmaError):
-    """The id belongs to another transfer or transaction. Final for this one, which did not take effect.
+class InvalidRequest(DrachmaError):
+    """This call had no effect, and repeating it does not help."""
 
-    `outcome` is that of the other one, or `None` if it was not known in time. Money may have moved under this id: if
-    the other one was an earlier attempt of the same payment, do not send the payment under a new id.
+
+class Refused(InvalidRequest):
+    """This call had no effect, and left the name free. An earlier call may have committed.
+
+    `code` is one of docs/reference/http-errors.md, such as `invalid_amount`, `no_such_account` or `unauthenticated`.
+    `field` is the parameter at fault, or points to the part of the request, as in `/transfers/0/amount`.
     """
 
-    def __init__(self, id: int, outcome: Outcome | None = None) -> None:  # noqa: A002
-        """Stores the id, and the outcome of the other transfer."""
-        self.id = id
-        self.outcome = outcome
-
-    def __str__(self) -> str:
-        """Includes what to do."""
-        if self.outcome is None:
-            became = "its outcome is not known yet: look it up"
-        elif isinstance(self.outcome, Reason):
-            became = f"it was rejected: {self.outcome}"
-        else:
-            became = "it was committed"
-        return (
-            f"id {self.id:032x} was used before, with other content; {became}. If this is the same payment, send it "
-            "with the same content, ids within it included; only a new payment needs a new id"
-        )
-
-
-class OtherAccount(DrachmaError):
-    """An id was looked up or cancelled under the wrong account: money has moved under it, and it belongs to `account`.
-
-    Nothing was cancelled.
-    """
-
-    def __init__(self, id: int, account: int) -> None:  # noqa: A002
-        """Stores the id, and the account under which it has committed."""
-        super().__init__(
-            f"id {id:032x} has committed under account {account}: an id belongs to the account that is debited"
-        )
-        self.id = id
-        self.account = account
-
-
-class NotFinal(DrachmaError):
-    """No response in time: it may have taken effect, or still may. Repeat it under the same id, or cancel the id."""
-
-
-class Unavailable(NotFinal):
-    """Fewer than a majority of a group's nodes could be reached."""
-
-
-class Unknown(NotFinal):
-    """The deadline passed for another reason."""
+    def __init__(self, code: str, detail: str, field: str | None = None, problem: api.Problem | None = None) -> None:
+        """Stores the code and the field."""
+        super().__init__(f"{code} at {field}: {detail}" if field else f"{code}: {detail}", code, problem)
+        self.field = field
 
 
 class Denied(DrachmaError):
-    """The user lacks a right, so this attempt had no effect, and the id is not used up.
-
-    It is not final: an earlier attempt, made while the user had other rights, may have taken effect.
-    """
-
-    def __str__(self) -> str:
-        """Includes what to do."""
-        return "denied: the user lacks the role, a ledger or a part of keys; `drachma whoami` shows its rights"
+    """The user lacks a right, so this call had no effect. An earlier call, with other rights, may have committed."""
 
 
-class Differ(DrachmaError):
-    """Replicas have different values at the same version: `drachma audit` shows which."""
+class NotFinal(DrachmaError):
+    """It may have taken effect, or still may. Repeat the call with the same name, or cancel the name."""
 
 
-class ConnectionLost(DrachmaError):
-    """The connection failed, broke, or fell silent."""
+class Unavailable(NotFinal):
+    """No node responded in time, or a group has no quorum."""
 
 
-class IdentityError(ConnectionLost):
-    """The identity file is unusable, a node refuses it, or a node cannot prove that it belongs to the cluster."""
+class Unknown(NotFinal):
+    """There is no final answer for another reason, such as overload, or a refusal after a lost response."""
 
 
-class TooSlow(ConnectionLost):
-    """There was no response in time."""
+def describe(problem: api.Problem) -> str:
+    """A problem in one line."""
+    return f"{problem['code']}: {problem['detail']}"
 
 
-class SaidGoodbye(ConnectionLost):
-    """The node closed the connection, and said why."""
+def field_of(problem: api.Problem | api.Transaction) -> str | None:
+    """The part of the request that is at fault."""
+    return problem.get("pointer", "").removeprefix("#") or None
 
-    def __init__(self, refusal: Refusal, text: str) -> None:
-        """Stores the node's reason."""
-        super().__init__(f"goodbye: {refusal}: {text}")
-        self.refusal = refusal
-        self.text = text
 
-    @property
-    def fault(self) -> bool:
-        """Whether this client is at fault, so that repeating the request does not help."""
-        return self.refusal in (Refusal.TOO_LARGE, Refusal.MALFORMED)
-
-    @property
-    def forever(self) -> bool:
-        """Whether this node will never serve this client."""
-        return self.refusal in (Refusal.VERSION, Refusal.CLUSTER, Refusal.STRANGER)
+def refusal(problem: api.Problem, kind: type[Refused] = Refused) -> DrachmaError:
+    """The error for a problem that had no effect."""
+    if problem["code"] == "denied":
+        return Denied(describe(problem), "denied", problem)
+    return kind(problem["code"], problem["detail"], field_of(problem) or problem.get("parameter"), problem)

@@ -1,26 +1,50 @@
-"""The change stream: every transaction of the cluster, in one order, through the HTTP API.
+"""The change stream: every transaction of a cluster in one order.
 
-    stream = ChangeStream("http://127.0.0.1:7100", token)
-    for transaction in stream.transactions(stored_cursor or "start"):
-        ...  # store the results and `transaction.cursor` together, and each change takes effect exactly once
+    for transaction in client.changes(ledger="EUR").transactions(cursor):
+        ...
 
-The calls block. With asyncio, use `await asyncio.to_thread(stream.page, cursor)`.
+Store `transaction.cursor` together with your results, and each change takes effect exactly once.
 """
 
 from __future__ import annotations
 
-import ssl
 from base64 import b64decode
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, fields
-from typing import Any
-from urllib.parse import urlencode
+from typing import Any, TypedDict
 
-from ._base import DrachmaError, MalformedError
-from ._errors import Denied
-from ._http import Json, Transport
+from . import api
+from ._errors import DrachmaError, Refused, refusal
+from ._io import Blocking, blocking, iterating
+from ._transport import Request, Timeout, Transport
 
-__all__ = ["Change", "ChangeStream", "CursorDiverged", "KeysTrimmed", "Page", "StreamRefused", "Transaction"]
+__all__ = [
+    "AsyncChangeStream",
+    "Change",
+    "ChangeStream",
+    "CursorDiverged",
+    "KeysTrimmed",
+    "Page",
+    "Selection",
+    "StreamRefused",
+    "Transaction",
+]
+
+
+class Selection(TypedDict, total=False):
+    """The arguments of `client.changes`. Continue a cursor with the selection that it came from.
+
+    `ledger`, `account` and `code` select changes; an account's name needs the name of its ledger. `keys` adds the
+    changes of the keys with this prefix; `""` means all keys. `limit` is the most transactions in a page, and
+    `timeout` the seconds for a page with all its attempts: at least 2.
+    """
+
+    ledger: int | str | None
+    account: int | str | None
+    code: int | None
+    keys: str | None
+    limit: int | None
+    timeout: Timeout
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,14 +108,8 @@ class Page:
     has_more: bool
 
 
-class StreamRefused(DrachmaError):
+class StreamRefused(Refused):
     """A node refused the request, as for a malformed or foreign cursor. Repeating it does not help."""
-
-    def __init__(self, problem: Json) -> None:
-        """Stores the node's response, and its stable `code`."""
-        super().__init__(f"{problem['code']}: {problem.get('detail')}")
-        self.code: str = problem["code"]
-        self.problem = problem
 
 
 class KeysTrimmed(StreamRefused):
@@ -102,61 +120,44 @@ class CursorDiverged(StreamRefused):
     """The cluster was restored to a moment before the cursor. Undo the later changes, or read from the start."""
 
 
-class ChangeStream:
-    """Reads the change stream. It keeps no cursor, and the cluster keeps nothing for it."""
+class AsyncChangeStream:
+    """The result of `AsyncClient.changes`. It keeps no cursor, and the cluster keeps nothing for it."""
 
-    def __init__(
-        self,
-        endpoints: str | Sequence[str],
-        token: str,
-        *,
-        ledger: int | str | None = None,
-        account: int | str | None = None,
-        code: int | None = None,
-        keys: str | None = None,
-        limit: int | None = None,
-        timeout: float = 30,
-        cluster: str | None = None,
-        tls: ssl.SSLContext | None = None,
-    ) -> None:
-        """Takes the URLs of some nodes, and a token from `drachma token create`. Sends nothing.
+    def __init__(self, transport: Transport, timeout: Timeout = None, **query: object) -> None:
+        """Sends nothing."""
+        self._transport, self._timeout, self._query = transport, timeout, query
 
-        `ledger`, `account` and `code` select changes; an account's name needs the name of its ledger. `keys` adds the
-        changes of the keys with this prefix; `""` means all keys. `limit` is the most transactions in a page, and
-        `timeout` the seconds for a page with all its attempts: at least 2.
-        `cluster` is the only cluster id to accept; by default, that of the first response.
-        """
-        self._transport, self._timeout = Transport(endpoints, token, cluster, tls), timeout
-        query = {"ledger": ledger, "account": account, "code": code, "keys": keys, "limit": limit}
-        self._query = {name: value for name, value in query.items() if value is not None}
-
-    def page(self, cursor: str = "start") -> Page:
+    async def page(self, cursor: str = "start") -> Page:
         """The page after a cursor, `"start"` or `"now"`. If there is nothing new, it waits a few seconds for it.
 
-        Raises `StreamRefused` or `drachma.Denied`, and `drachma.Unavailable` if no node has answered in time.
+        Raises `StreamRefused` or `drachma.Denied`, and `drachma.NotFinal` if no node has answered in time.
         """
-        is_ok, body = self._transport.get(f"/changes?{urlencode(self._query | {'from': cursor})}", self._timeout)
-        if not is_ok:
-            raise Denied() if body["code"] == "denied" else _REFUSALS.get(body["code"], StreamRefused)(body)
-        try:
-            return Page(tuple(map(_transaction, body["transactions"])), body["cursor"], body["has_more"])
-        except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise MalformedError(f"the response is not a page of the change stream: {error!r}") from error
+        request = Request("GET", "/changes", _page, self._query | {"from": cursor}, error=_error)
+        return await self._transport.send(request, self._timeout)
 
-    def pages(self, cursor: str = "start") -> Iterator[Page]:
+    async def pages(self, cursor: str = "start") -> AsyncIterator[Page]:
         """All pages after a cursor, without end. Empty ones advance the cursor, too. Raises like `page`."""
         while True:
-            page = self.page(cursor)
+            page = await self.page(cursor)
             yield page
             cursor = page.cursor
 
-    def transactions(self, cursor: str = "start") -> Iterator[Transaction]:
+    async def transactions(self, cursor: str = "start") -> AsyncIterator[Transaction]:
         """All transactions after a cursor, without end. Raises like `page`."""
-        for page in self.pages(cursor):
-            yield from page.transactions
+        async for page in self.pages(cursor):
+            for transaction in page.transactions:
+                yield transaction
 
 
-_REFUSALS = {"keys_trimmed": KeysTrimmed, "cursor_diverged": CursorDiverged}
+class ChangeStream(Blocking):
+    """The result of `Client.changes`. It keeps no cursor, and the cluster keeps nothing for it."""
+
+    page = blocking(AsyncChangeStream.page)
+    pages = iterating(AsyncChangeStream.pages)
+    transactions = iterating(AsyncChangeStream.transactions)
+
+
+_REFUSALS: dict[str, type[Refused]] = {"keys_trimmed": KeysTrimmed, "cursor_diverged": CursorDiverged}
 _NUMBERS = ["account", "debit", "credit", "amount", "posted", "user_data_128", "user_data_64", "user_data_32"]
 _PARSERS: dict[str, Callable[[Any], Any]] = {
     **{field.name: lambda value: value for field in fields(Change)},
@@ -167,12 +168,20 @@ _PARSERS: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def _change(body: Json) -> Change:
+def _change(body: api.Change) -> Change:
     return Change(**{name: _PARSERS[name](it) for name, it in body.items() if name in _PARSERS and it is not None})
 
 
-def _transaction(body: Json) -> Transaction:
+def _transaction(body: api.ChangeTransaction) -> Transaction:
     changes = tuple(map(_change, body["changes"]))
     return Transaction(
         body["cursor"], int(body["timestamp"]), body["date"], body["id"], body.get("name"), body.get("by"), changes
     )
+
+
+def _page(body: api.ChangePage, _: bool) -> Page:
+    return Page(tuple(map(_transaction, body["transactions"])), body["cursor"], body["has_more"])
+
+
+def _error(problem: api.Problem, _: bool) -> DrachmaError:
+    return refusal(problem, _REFUSALS.get(problem["code"], StreamRefused))

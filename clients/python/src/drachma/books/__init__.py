@@ -1,18 +1,19 @@
 """Ledgers, accounts and payments by name, with decimal amounts.
 
     books = client.books
-    await books.define("EUR", number=978, scale=2)
-    await books.create("EUR", "bank", rule="none")
-    await books.create("EUR", "customer:alice")
-    await books.pay("deposit-1", [Leg("EUR", "bank", "customer:alice", "100.00")])
+    books.define("EUR", number=978, scale=2)
+    books.create("EUR", "bank", rule="none")
+    books.create("EUR", "customer:alice")
+    books.pay("deposit-1", [Leg("EUR", "bank", "customer:alice", "100.00")])
 
 The name of a payment is unique in the cluster, and never expires. The same request under it gets the same receipt,
 through any client and through HTTP. So take the name from your own data, and repeat the call until it returns, or
-raises `PaymentRejected`. See `help(drachma.books.Books)` for all calls.
+raises `PaymentRejected`. `Books` has all calls for asyncio, and `BlockingBooks` the same without it.
 """
 
-from .._model import HasCommitted
-from ._books import Books
+from .._errors import Refused
+from ._books import BlockingBooks, Books
+from ._requests import with_home
 from ._types import (
     Account,
     AlreadyCommitted,
@@ -21,24 +22,27 @@ from ._types import (
     Create,
     Details,
     Entry,
+    HasCommitted,
     Hold,
     HoldState,
     Ledger,
     Leg,
     Line,
     OpenHold,
+    Payment,
     PaymentRejected,
+    Range,
     Receipt,
-    Refused,
+    Snapshot,
     Statement,
     Sums,
     TrialBalance,
 )
-from ._values import with_home
 
 __all__ = [
     "Account",
     "AlreadyCommitted",
+    "BlockingBooks",
     "Books",
     "Bound",
     "Conflict",
@@ -52,9 +56,12 @@ __all__ = [
     "Leg",
     "Line",
     "OpenHold",
+    "Payment",
     "PaymentRejected",
+    "Range",
     "Receipt",
     "Refused",
+    "Snapshot",
     "Statement",
     "Sums",
     "TrialBalance",

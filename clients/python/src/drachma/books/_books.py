@@ -1,63 +1,59 @@
-"""Sends, cancels and looks up payments."""
+"""One method for each request about payments, ledgers, accounts and keys."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, TypedDict
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from .. import _model as o
-from .._cluster import Backoff, Deadline
-from .._errors import Denied, NotFinal, Unknown
-from .._ledger import Default, Timeout
-from .._messages import CancelCall
-from .._store import Whole
-from ._note import Kind, Stored, record_of
-from ._plan import REVERSALS_LIMIT, Check, Payment, Plan, Slots, Write
-from ._reads import Reads
+from .. import api
+from .._errors import DrachmaError, NotFinal, Reason
+from .._io import Blocking, blocking, iterating
+from .._transport import Call, Request, Timeout, Transport
+from . import _requests as requests
+from . import _responses as responses
+from ._requests import account_path, checked_name, ledger_path
 from ._types import (
-    AlreadyCommitted,
+    Account,
     Amount,
-    Bound,
-    Conflict,
-    Create,
+    Data,
     Details,
-    Hold,
-    HoldState,
+    Extras,
     Ledger,
-    LedgerRef,
     Leg,
-    PaymentRejected,
+    OpenHold,
+    Payment,
     Receipt,
-    Refused,
+    Scan,
+    Snapshot,
+    Statement,
+    TrialBalance,
 )
-from ._values import checked, number_of
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+R = TypeVar("R")
 
-class Extras(TypedDict, total=False):
-    """The optional parts of a payment: see `Books.pay`."""
-
-    create: Sequence[Create]
-    hold: Hold | None
-    conditions: Sequence[Check]
-    writes: Sequence[Write]
-    reference: str | None
-    metadata: Mapping[str, str]
-    effective_at: datetime | None
+_ACTIONS = {"capture": "capture", "release": "release", "reversal": "reverse"}
 
 
-class Books(Reads):
-    """The named calls of a client: `client.books`.
+class Books:
+    """The calls of `AsyncClient.books`.
 
-    Every call may raise `Refused`, `drachma.Denied` and `drachma.NotFinal`. None of these ends a payment.
+    Every call may raise `Refused`, `drachma.Denied` and `drachma.NotFinal`. None of these ends a payment. `timeout`
+    replaces that of the client; in a list, it applies to each page. Reads also take a ledger's number for its name.
     """
 
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    # Payments
+
     async def pay(
-        self, name: str, transfers: Sequence[Leg] = (), *, timeout: Timeout = Default.TIMEOUT, **extras: Unpack[Extras]
+        self, name: str, transfers: Sequence[Leg] = (), *, timeout: Timeout = None, **extras: Unpack[Extras]
     ) -> Receipt:
         """Makes a payment, exactly once under its name. Raises `PaymentRejected` or `Conflict`, which are final.
 
@@ -70,7 +66,7 @@ class Books(Reads):
         - `metadata`: up to 4 KiB of text. It can never be erased, so keep personal data out of it.
         - `effective_at`: the date for which it counts; needs the role `importer`.
         """
-        return await self._pay(Payment(name, transfers, **extras), timeout)
+        return await self._pay(name, "payment", None, requests.payment(transfers, extras), timeout)
 
     async def capture(
         self,
@@ -79,23 +75,17 @@ class Books(Reads):
         amounts: Sequence[Amount] | None = None,
         transfers: Sequence[Leg] = (),
         *,
-        timeout: Timeout = Default.TIMEOUT,
+        timeout: Timeout = None,
         **extras: Unpack[Extras],
     ) -> Receipt:
         """Posts the hold `of`, in full or with one amount for each held transfer, and releases the rest. As `pay`."""
-        return await self._pay(Payment(name, transfers, Kind.CAPTURE, of, amounts, **extras), timeout)
+        return await self._pay(name, "capture", of, requests.payment(transfers, extras, amounts), timeout)
 
     async def release(
-        self,
-        name: str,
-        of: str,
-        transfers: Sequence[Leg] = (),
-        *,
-        timeout: Timeout = Default.TIMEOUT,
-        **extras: Unpack[Extras],
+        self, name: str, of: str, transfers: Sequence[Leg] = (), *, timeout: Timeout = None, **extras: Unpack[Extras]
     ) -> Receipt:
         """Releases the hold `of`. As `pay`."""
-        return await self._pay(Payment(name, transfers, Kind.RELEASE, of, **extras), timeout)
+        return await self._pay(name, "release", of, requests.payment(transfers, extras), timeout)
 
     async def reverse(
         self,
@@ -104,152 +94,215 @@ class Books(Reads):
         amounts: Sequence[Amount] | None = None,
         transfers: Sequence[Leg] = (),
         *,
-        timeout: Timeout = Default.TIMEOUT,
+        timeout: Timeout = None,
         **extras: Unpack[Extras],
     ) -> Receipt:
         """Pays back the payment or capture `of`: all that is left, or one amount for each posted transfer. As `pay`.
 
         All reversals of a transfer together never exceed it.
         """
-        return await self._pay(Payment(name, transfers, Kind.REVERSAL, of, amounts, **extras), timeout)
+        return await self._pay(name, "reversal", of, requests.payment(transfers, extras, amounts), timeout)
 
-    async def _pay(self, payment: Payment, timeout: Timeout) -> Receipt:
-        payment.check()
-        client, deadline, backoff = self._client, self._client._deadline(timeout), Backoff.of_moves()
-        ledgers: dict[LedgerRef, Ledger] = {}
-        for wanted, field in payment.ledgers():
-            ledgers[wanted] = ledgers.get(wanted) or await self._ledger(wanted, deadline, field)
-        original = None
-        if payment.of is not None:
-            original = Stored((await self._shown(payment.of, deadline)).record)
-            ledgers |= {number: await self._ledger(number, deadline) for number in original.record.ledgers}
-            if payment.of == payment.name:
-                return await self._existing(original, False, deadline)
-        plan = Plan(payment, ledgers, original)
-        await self._check_raw_bounds(payment, ledgers, deadline)
-        for round_ in range(REVERSALS_LIMIT):
-            await self._read_slots(plan.slots, deadline)
-            swept = await asyncio.gather(*(client._read(one, deadline) for one in plan.sweeps.values()))
+    async def _pay(self, name: str, kind: str, of: Any, body: api.AmountsRequest, timeout: Timeout) -> Receipt:
+        path = "/transactions" + (f"/{checked_name(of, 'of')}/{_ACTIONS[kind]}" if kind in _ACTIONS else "")
+        parse, error = partial(responses.committed, name), partial(responses.failed, name, kind, of)
+        request = Request("POST", path, parse, body=body, key=checked_name(name), error=error)
+        return await self._transport.send(request, timeout)
+
+    async def batch(self, payments: Sequence[Payment], timeout: Timeout = None) -> list[Receipt | DrachmaError]:
+        """Makes up to 1,000 independent payments, in any order. That is much faster than a `pay` for each.
+
+        Returns the receipt or the error of each, in order. **Check each: a failed payment does not raise.** It raises
+        only if the batch is refused as a whole, so that none of it had an effect.
+        """
+        names = [checked_name(it.name) for it in payments]
+        items = [{"id": it.name, **requests.payment(it.transfers, it.extras)} for it in payments]
+        call, unsettled = Call(self._transport, timeout), list(range(len(items)))
+        results: dict[int, Receipt | DrachmaError] = {}
+        while unsettled:
+            parse = partial(responses.batch, [names[index] for index in unsettled])
+            body = {"transactions": [items[index] for index in unsettled]}
             try:
-                transaction = plan.transaction(swept, round_)
-            except Refused:
-                # The state may have been another when the name got its outcome.
-                reply = await self._record(payment.name, deadline) if swept else None
-                if isinstance(reply, o.Hidden):
-                    raise Conflict(None) from None
-                if not isinstance(reply, o.Shown):
-                    raise
-                stored = Stored(reply.record)
-                return await self._existing(stored, plan.is_answered_by(stored), deadline)
-            done = await client._carry_out(Whole.of(transaction), deadline)
-            if done.decision is not None:
-                by_number = {one.number: one for one in ledgers.values()}
-                return _ended(Stored(record_of(transaction, done.decision)).receipt(by_number, done.replayed))
-            try:
-                reply = await self._record(payment.name, deadline)
-                if isinstance(reply, o.Shown):
-                    stored = Stored(reply.record)
-                    return await self._existing(stored, plan.is_answered_by(stored), deadline)
-            except Denied:
-                raise Unknown("denied after an attempt that may have committed") from None
-            if isinstance(reply, o.Hidden):
-                raise Conflict(None)
-            # The name is free, so another transaction has taken a slot.
-            await backoff.wait(deadline)
-        raise Unknown("other transactions keep taking its ids")
+                answers = dict(
+                    zip(unsettled, await call.send(Request("POST", "/batch", parse, body=body)), strict=True)
+                )
+            except NotFinal as error:
+                results |= dict.fromkeys(unsettled, error)
+                break
+            results |= {index: it if isinstance(it, Receipt) else call.doubted(it) for index, it in answers.items()}
+            unsettled = [index for index, it in answers.items() if isinstance(it, NotFinal)]
+            call.in_doubt = True
+            if unsettled and not await call.pause():
+                break
+        return [results[index] for index in range(len(items))]
 
-    async def _existing(self, stored: Stored, is_own: bool, deadline: Deadline) -> Receipt:
-        """The result of a payment whose name has a record."""
-        if is_own or stored.record.decision.outcome is o.Reason.CANCELLED:
-            return _ended(await self._render(stored, True, deadline))
-        try:
-            existing = await self._render(stored, True, deadline)
-        except NotFinal:
-            existing = None
-        raise Conflict(existing)
-
-    async def _check_raw_bounds(
-        self, payment: Payment, ledgers: Mapping[LedgerRef, Ledger], deadline: Deadline
-    ) -> None:
-        """The engine compares smallest units, so it cannot tell that a raw account is in another ledger."""
-        for index, check in enumerate(payment.conditions):
-            if isinstance(check, Bound) and check.account.startswith("~"):
-                account = await self._client._read(number_of(check.account, 0), deadline)
-                if account is not None and account.ledger != ledgers[check.ledger].number:
-                    detail = f"{check.account} is not in ledger {check.ledger}"
-                    raise Refused("invalid", detail, f"/conditions/{index}/account")
-
-    async def _read_slots(self, all_slots: Sequence[Slots], deadline: Deadline) -> None:
-        """Reads the slots of each transfer up to the first free one. A taken slot never changes."""
-        count, unread = 2, list(all_slots)
-        while unread := [slots for slots in unread if slots.left and slots.next < REVERSALS_LIMIT]:
-            reads = [o.ReadOutcome(slots.id(slots.next + more)) for slots in unread for more in range(count)]
-            found, full = await self._client._read_rows(reads, deadline), []
-            for place, slots in enumerate(unread):
-                for used in found[place * count : (place + 1) * count]:
-                    if used is None:
-                        break
-                    slots.take(used)
-                else:
-                    full.append(slots)
-            count, unread = min(count * 4, 128), full
-
-    async def _record(self, name: str, deadline: Deadline) -> object:
-        checked(o.TxnName, name, "/name")
-        return (await self._client._read_rows([o.ReadRecord(self._client._map.txn_of_name(name))], deadline))[0]
-
-    async def _shown(self, name: str, deadline: Deadline) -> o.Shown:
-        reply = await self._record(name, deadline)
-        if not isinstance(reply, o.Shown):
-            raise Refused("no_such_transaction", f"{name} has no record that this user may see; it may still arrive")
-        return reply
-
-    async def cancel(self, name: str, timeout: Timeout = Default.TIMEOUT) -> o.Reason:
+    async def cancel(self, name: str, timeout: Timeout = None) -> Reason:
         """Makes sure that nothing ever commits under a name. Returns `CANCELLED`, or the earlier rejection.
 
         Raises `AlreadyCommitted` if it is too late: this is no refund.
         """
-        checked(o.TxnName, name, "/name")
-        client = self._client
-        outcome = await client._settled(CancelCall, client._map.txn_of_name(name), client._deadline(timeout), name)
-        if outcome is None:
-            raise Unknown("a cancelled name without an outcome")
-        if isinstance(outcome, o.Verdict):
-            raise AlreadyCommitted(f"{name} has committed, and nothing was undone; to undo it, release or reverse it")
-        return outcome
+        path = f"/transactions/{checked_name(name)}/cancel"
+        request = Request("POST", path, responses.cancelled, error=responses.not_cancelled)
+        return await self._transport.send(request, timeout)
 
-    async def get(self, name: str, timeout: Timeout = Default.TIMEOUT) -> Details:
+    async def get(self, name: str, timeout: Timeout = None) -> Details:
         """The record of a name, also of a rejected one, with the state of its hold and its reversals.
 
         `Refused` with `no_such_transaction` is not final: only `cancel` makes sure that a name never commits.
         """
-        deadline = self._client._deadline(timeout)
-        shown = await self._shown(name, deadline)
-        stored = Stored(shown.record)
-        slots = {leg: Slots(name, leg, step) for leg, step in stored.reversible.items()}
-        await self._read_slots(list(slots.values()), deadline)
-        reads = {leg: o.ReadHold(step.hold(name)) for leg, step in stored.held.items() if step.amount}
-        holds: list[o.PendingTransfer] = await self._client._read_rows(list(reads.values()), deadline)
-        captured = dict.fromkeys(stored.held, 0) | {leg: it.posted for leg, it in zip(reads, holds, strict=True)}
-        reversals = [txn for _, txn in sorted({one for it in slots.values() for one in it.by}, key=lambda it: it[0])]
-        ended_by = next((it.ended_by for it in holds if it.ended_by), None)
-        names = {txn: it.record.name for txn, it in (await self._records([*reversals, ended_by], deadline)).items()}
-        receipt = await self._render(stored, False, deadline)
-        order = (o.PendingState.POSTED, o.PendingState.EXPIRED, o.PendingState.VOIDED, o.PendingState.OPEN)
-        state = min((it.state for it in holds), key=order.index, default=None)
-        expires_at = min((it.expires_at for it in holds if it.expires_at), default=None)
-        lines = list(enumerate(receipt.transfers))
-        return Details(
-            receipt,
-            None if state is None else HoldState(state, expires_at, names.get(ended_by)),
-            tuple(line.ledger.amount(captured[leg]) if leg in captured else None for leg, line in lines),
-            tuple(line.ledger.amount(slots[leg].reversed) if leg in slots else None for leg, line in lines),
-            tuple(names[txn] for txn in reversals if txn in names),
-            shown.by,
-        )
+        return await self._send("GET", f"/transactions/{checked_name(name)}", responses.details, timeout)
+
+    def search(self, reference: str, timeout: Timeout = None) -> AsyncIterator[Receipt]:
+        """The transactions with a reference that have posted or held money, each once, in no order.
+
+        Raises `Refused` with `cursor_expired` if a shard moves meanwhile: begin again.
+        """
+        return self._list("/transactions", responses.receipt, timeout, reference=reference)
+
+    # Ledgers
+
+    async def define(self, name: str, *, number: int, scale: int, timeout: Timeout = None) -> Ledger:
+        """Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless."""
+        body: api.LedgerRequest = {"number": number, "scale": scale}
+        return await self._send("PUT", ledger_path(name), responses.ledger, timeout, body)
+
+    async def ledger(self, ledger: str | int, timeout: Timeout = None) -> Ledger:
+        """A ledger's definition."""
+        return await self._send("GET", ledger_path(ledger), responses.ledger, timeout)
+
+    async def ledgers(self, timeout: Timeout = None) -> list[Ledger]:
+        """The defined ledgers that the user may read, by name."""
+        return sorted([it async for it in self._list("/ledgers", responses.ledger, timeout)], key=str)
+
+    async def trial_balance(self, ledger: str | int, timeout: Timeout = None) -> TrialBalance:
+        """The posted debits and credits of a ledger by account code, at one moment. Reads all its accounts."""
+        return await self._send("GET", f"{ledger_path(ledger)}/trial-balance", responses.trial_balance, timeout)
+
+    # Accounts
+
+    async def create(
+        self,
+        ledger: str,
+        name: str,
+        *,
+        rule: api.Rule = "no_overdraft",
+        code: int = 1,
+        history: bool = True,
+        timeout: Timeout = None,
+    ) -> Account:
+        """Creates an account. Needs a manager. Repeating it is harmless."""
+        body: api.AccountRequest = {"rule": rule, "code": code, "history": history}
+        return await self._send("PUT", account_path(ledger, name), responses.account, timeout, body)
+
+    async def account(
+        self, ledger: str | int, name: str, *, at: datetime | None = None, timeout: Timeout = None
+    ) -> Account:
+        """An account, linearizably; with `at`, only the balance of everything that was posted before that date."""
+        path = account_path(ledger, name)
+        return await self._send("GET", path, responses.account, timeout, at=requests.date(at, "at"))
+
+    async def number(self, ledger: str | int, name: str, timeout: Timeout = None) -> int:
+        """The number by which the change stream knows an account."""
+        return (await self.account(ledger, name, timeout=timeout)).number
+
+    async def set_closed(self, ledger: str, name: str, closed: bool, timeout: Timeout = None) -> Account:
+        """Closes an account with a balance of zero and no holds, or opens it again. Needs a manager."""
+        body: api.AccountChange = {"closed": closed}
+        return await self._send("PATCH", account_path(ledger, name), responses.account, timeout, body)
+
+    def accounts(
+        self, ledger: str | int, *, code: int | None = None, timeout: Timeout = None
+    ) -> AsyncIterator[Account]:
+        """The accounts of a ledger, or those with a code, in no order. Raises like `search`."""
+        return self._list(f"{ledger_path(ledger)}/accounts", responses.account, timeout, code=code)
+
+    def holds(self, ledger: str | int, name: str, timeout: Timeout = None) -> AsyncIterator[OpenHold]:
+        """The open holds from and for an account, oldest first."""
+        return self._list(f"{account_path(ledger, name)}/holds", partial(responses.open_hold, str(ledger)), timeout)
+
+    async def statement(
+        self,
+        ledger: str | int,
+        name: str,
+        *,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        effective: bool = False,
+        newest: bool = False,
+        cursor: str | None = None,
+        limit: int = 1000,
+        timeout: Timeout = None,
+    ) -> Statement:
+        """Up to 1,000 of an account's posted transfers from `since` to before `until`, with the balances at both ends.
+
+        `effective` selects by effective dates. For the next page, pass the same arguments, and `next` as `cursor`.
+        """
+        path, period = f"{account_path(ledger, name)}/entries", {"since": since, "until": until}
+        query: dict[str, object] = {field: requests.date(moment, field) for field, moment in period.items()}
+        query |= {"dates": "effective" if effective else None, "order": "desc" if newest else None}
+
+        async def page(cursor: str | None, limit: int) -> Statement:
+            request = Request("GET", path, responses.statement, query | {"cursor": cursor, "limit": limit})
+            return await self._transport.send(request, timeout)
+
+        # A node may end a page early. Only the last one of the caller is short.
+        result = await page(cursor, limit)
+        while result.next is not None and len(result.entries) < limit:
+            more = await page(result.next, limit - len(result.entries))
+            closing = result.closing if newest else more.closing
+            result = replace(result, closing=closing, entries=result.entries + more.entries, next=more.next)
+        return result
+
+    async def read(
+        self,
+        *,
+        accounts: Sequence[tuple[str, str]] = (),
+        keys: Sequence[Data] = (),
+        scans: Sequence[Scan] = (),
+        timeout: Timeout = None,
+    ) -> Snapshot:
+        """Reads accounts, each as (ledger, name), keys and ranges of keys at one moment: at most 1,000 together."""
+        request = Request("POST", "/reads", responses.snapshot, body=requests.reads(accounts, keys, scans))
+        return await self._transport.send(request, timeout)
+
+    async def _send(
+        self, method: str, path: str, parse: Callable[[Any], R], timeout: Timeout, body: object = None, **query: object
+    ) -> R:
+        return await self._transport.send(Request(method, path, lambda it, _: parse(it), query, body), timeout)
+
+    async def _list(self, path: str, parse: Callable[[Any], R], timeout: Timeout, **query: object) -> AsyncIterator[R]:
+        def page(body: Any) -> tuple[list[R], str | None]:
+            return list(map(parse, body["data"])), body["next"]
+
+        cursor = None
+        while True:
+            rows, cursor = await self._send("GET", path, page, timeout, None, **query, cursor=cursor)
+            for row in rows:
+                yield row
+            if cursor is None:
+                return
 
 
-def _ended(receipt: Receipt) -> Receipt:
-    if isinstance(receipt.outcome, o.Reason):
-        raise PaymentRejected(receipt.outcome, receipt)
-    return receipt
+class BlockingBooks(Blocking):
+    """The calls of `Client.books`: those of `Books`, without `await`."""
+
+    pay = blocking(Books.pay)
+    capture = blocking(Books.capture)
+    release = blocking(Books.release)
+    reverse = blocking(Books.reverse)
+    batch = blocking(Books.batch)
+    cancel = blocking(Books.cancel)
+    get = blocking(Books.get)
+    search = iterating(Books.search)
+    define = blocking(Books.define)
+    ledger = blocking(Books.ledger)
+    ledgers = blocking(Books.ledgers)
+    trial_balance = blocking(Books.trial_balance)
+    create = blocking(Books.create)
+    account = blocking(Books.account)
+    number = blocking(Books.number)
+    set_closed = blocking(Books.set_closed)
+    accounts = iterating(Books.accounts)
+    holds = iterating(Books.holds)
+    statement = blocking(Books.statement)
+    read = blocking(Books.read)

@@ -1,23 +1,38 @@
-"""The requests, results and errors of the named layer."""
+"""The requests, results and errors of `client.books`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from decimal import Decimal
-from typing import Literal
+from typing import TYPE_CHECKING, TypedDict
 
-from .. import _model as o
-from .._errors import DrachmaError, InvalidRequest, Rejected
+from .. import api
+from .._errors import DrachmaError, Reason, Rejected, Word
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 # An amount in a request. It has a point if its ledger has a scale; a `float` is refused.
 Amount = str | Decimal | int
-# A ledger's name; or its number, and then amounts in requests are whole smallest units.
-LedgerRef = str | int
-Rule = Literal["no_overdraft", "no_credit_balance", "always_zero", "none"]
-# Each rule at the index of its flags.
-RULES: tuple[Rule, ...] = ("none", "no_overdraft", "no_credit_balance", "always_zero")
+# A key or a value in a request. Text stands for its UTF-8 bytes.
+Data = bytes | str
+
+
+class Verdict(Word):
+    """The outcome of a payment that took effect."""
+
+    COMMITTED = "committed"
+
+
+class PendingState(Word):
+    """The state of a hold. A captured one is `POSTED`, and a released one `VOIDED`."""
+
+    OPEN = "open"
+    POSTED = "posted"
+    VOIDED = "voided"
+    EXPIRED = "expired"
 
 
 @dataclass(frozen=True)
@@ -28,7 +43,7 @@ class Leg:
     have the rule `no_overdraft`. An amount of zero is accepted, and posts nothing.
     """
 
-    ledger: LedgerRef
+    ledger: str
     from_: str
     to: str
     amount: Amount
@@ -39,9 +54,9 @@ class Leg:
 class Create:
     """An account that a payment creates first, unless it exists with the same content."""
 
-    ledger: LedgerRef
+    ledger: str
     name: str
-    rule: Rule = "no_overdraft"
+    rule: api.Rule = "no_overdraft"
     code: int = 1
     history: bool = True
 
@@ -57,12 +72,95 @@ class Hold:
 class Bound:
     """A condition on an account before the payment. Give either `at_least` or `at_most`."""
 
-    ledger: LedgerRef
+    ledger: str
     account: str
     _: KW_ONLY
     at_least: Amount | None = None
     at_most: Amount | None = None
-    of: Literal["balance", "available", "held"] = "balance"
+    of: api.Measure = "balance"
+
+
+@dataclass(frozen=True)
+class Is:
+    """A condition: the key has this value. With `None`, it does not exist."""
+
+    key: Data
+    value: Data | None = None
+
+
+@dataclass(frozen=True)
+class IsNot:
+    """A condition: the key has another value, or none. With `None`, it exists."""
+
+    key: Data
+    value: Data | None = None
+
+
+@dataclass(frozen=True)
+class HasCommitted:
+    """A condition: the payment with this name has committed."""
+
+    name: str
+
+
+@dataclass(frozen=True)
+class Put:
+    """Sets a key of up to 1,024 bytes to a value of up to 256 KiB."""
+
+    key: Data
+    value: Data
+
+
+@dataclass(frozen=True)
+class Append:
+    """Appends to a key's value."""
+
+    key: Data
+    value: Data
+
+
+@dataclass(frozen=True)
+class Add:
+    """Adds to the whole number in a key's value. A missing key counts as 0."""
+
+    key: Data
+    delta: int
+
+
+@dataclass(frozen=True)
+class Delete:
+    """Deletes a key."""
+
+    key: Data
+
+
+@dataclass(frozen=True)
+class Scan:
+    """Reads keys in order, from `from_` to before `to`, that have the same part before the first `/`."""
+
+    from_: Data
+    to: Data | None = None
+    limit: int = 1000
+
+
+class Extras(TypedDict, total=False):
+    """The optional parts of a payment: see `Books.pay`."""
+
+    create: Sequence[Create]
+    hold: Hold | None
+    conditions: Sequence[Bound | Is | IsNot | HasCommitted]
+    writes: Sequence[Put | Append | Add | Delete]
+    reference: str | None
+    metadata: Mapping[str, str]
+    effective_at: datetime | None
+
+
+class Payment:
+    """A payment of a batch, with the arguments of `Books.pay`."""
+
+    def __init__(self, name: str, transfers: Sequence[Leg] = (), **extras: Unpack[Extras]) -> None:
+        """Stores the arguments."""
+        self.name, self.transfers, self.extras = name, transfers, extras
 
 
 @dataclass(frozen=True)
@@ -74,7 +172,7 @@ class Ledger:
     scale: int
 
     def amount(self, units: int) -> Decimal:
-        """So many smallest units, with exactly this ledger's scale."""
+        """An amount in smallest units, as in the change stream, with exactly this ledger's scale."""
         # Arithmetic would round to the precision of the current context.
         return Decimal(f"{units}e-{self.scale}")
 
@@ -85,56 +183,55 @@ class Ledger:
 
 @dataclass(frozen=True)
 class Account:
-    """An account with its amounts. `raw` has its number, and its totals in smallest units."""
+    """An account. `held` is reserved by holds from it, and `incoming` by holds for it.
 
-    ledger: Ledger
+    For a past date there is only the `balance`, and the other amounts are `None`.
+    """
+
+    ledger: str
     name: str
-    rule: Rule
+    number: int
+    rule: api.Rule
     code: int
     history: bool
     closed: bool
     balance: Decimal
-    available: Decimal
-    held: Decimal
-    raw: o.Account
-
-    @classmethod
-    def of(cls, ledger: Ledger, name: str, raw: o.Account) -> Account:
-        """The view of a raw account."""
-        flags = bool(raw.flags & o.HISTORY), bool(raw.flags & o.CLOSED)
-        amounts = ledger.amount(raw.balance), ledger.amount(raw.available), ledger.amount(raw.held)
-        return cls(ledger, name, RULES[raw.flags & 3], raw.code, *flags, *amounts, raw)
+    available: Decimal | None
+    held: Decimal | None
+    incoming: Decimal | None
+    debits: Decimal | None
+    credits: Decimal | None
 
 
 @dataclass(frozen=True)
 class Line:
     """A transfer of a receipt. `effect` is `posted`, `held`, `captured`, `released` or `reversed`."""
 
-    ledger: Ledger
+    ledger: str
     from_: str
     to: str
     amount: Decimal
     code: int
-    effect: str
+    effect: api.Effect
 
 
 @dataclass(frozen=True)
 class Receipt:
     """The stored record of a name. Apart from `replayed`, it is the same every time.
 
-    `kind` is `payment`, or the `capture`, `release` or `reversal` of the payment `of`; or `other` for a cancelled name
-    and a foreign transaction. For a rejection, `field` points to the part of the request, such as `/transfers/1`, and
-    `account` is the account at fault.
+    `kind` is `payment`, or the `capture`, `release` or `reversal` of the payment `of`. For a rejection, `field` points
+    to the part of the request, such as `/transfers/1`, and `account` is the account at fault.
     """
 
     name: str
-    outcome: o.Outcome
+    outcome: Verdict | Reason
     at: datetime
     replayed: bool
     kind: str
     of: str | None
     transfers: tuple[Line, ...]
-    created: tuple[Create, ...]
+    # The ledger and name of each account in `create`.
+    created: tuple[tuple[str, str], ...]
     hold: Hold | None
     reference: str | None
     metadata: Mapping[str, str]
@@ -147,7 +244,7 @@ class Receipt:
 class HoldState:
     """The state of a hold, when it expires, and the name of its capture or release."""
 
-    state: o.PendingState
+    state: PendingState
     expires_at: datetime | None
     ended_by: str | None
 
@@ -198,7 +295,7 @@ class Statement:
     closing: Decimal
     complete: bool
     entries: tuple[Entry, ...]
-    next: bytes | None
+    next: str | None
 
 
 @dataclass(frozen=True)
@@ -219,42 +316,46 @@ class TrialBalance:
     total: Sums
 
 
+@dataclass(frozen=True)
+class Range:
+    """The keys and values of a `Scan`, in order. Unless `next` is `None`, a scan from there finds more."""
+
+    items: Mapping[bytes, bytes]
+    next: bytes | None
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """The state at one moment, in the order of the request. The value of a missing key is `None`."""
+
+    accounts: tuple[Account, ...]
+    values: tuple[bytes | None, ...]
+    scans: tuple[Range, ...]
+
+
 class PaymentRejected(Rejected):
-    """Final: no money moved. That is recorded under the name, so another attempt needs a new name."""
+    """Final: no money moved. That is recorded under the name, so another attempt needs a new name.
 
-    def __init__(self, reason: o.Reason, receipt: Receipt) -> None:
+    `receipt` has the date and the cause, but not the content of the request. `Books.get` has that, too.
+    """
+
+    def __init__(self, problem: api.Problem, receipt: Receipt) -> None:
         """Stores the record of the rejection."""
-        super().__init__(reason, receipt.replayed)
-        self.receipt = receipt
-
-    def __str__(self) -> str:
-        """Includes the cause, and what to do."""
-        cause = ", ".join(filter(None, [str(self.reason), self.receipt.account, self.receipt.field]))
-        return f"{self.receipt.name} was rejected: {cause}. No money moved. Another attempt needs a new name"
+        cause = ", ".join(filter(None, [problem["code"], receipt.account, receipt.field]))
+        message = f"{receipt.name} was rejected: {cause}. No money moved. Another attempt needs a new name"
+        super().__init__(message, problem["code"], problem)
+        self.reason, self.replayed, self.receipt = Reason(self.code), receipt.replayed, receipt
 
 
 class Conflict(DrachmaError):
     """The name has the record of another request, which may have moved money. Do not just take a new name."""
 
-    def __init__(self, existing: Receipt | None) -> None:
-        """Stores that record, if the user may see it."""
-        super().__init__("the name belongs to another request, which may have moved money; look it up first")
+    def __init__(self, name: str, problem: api.Problem, existing: Receipt | None) -> None:
+        """Stores that record, if the user may see it. A batch never has it."""
+        message = f"{name} belongs to another request, which may have moved money; look it up first"
+        super().__init__(message, problem["code"], problem)
         self.existing = existing
 
 
 class AlreadyCommitted(DrachmaError):
     """A cancel came too late, and nothing was undone. To undo a payment, release or reverse it."""
-
-
-class Refused(InvalidRequest):
-    """This call had no effect, and left the name free. An earlier call may have committed.
-
-    `code` is `invalid`, `invalid_amount`, `no_such_ledger`, `no_such_account`, `no_such_transaction`,
-    `exists_different`, `not_empty` or `accounts_limit`. `field` points to the part of the request.
-    """
-
-    def __init__(self, code: str, detail: str, field: str | None = None) -> None:
-        """Stores the code and the field."""
-        super().__init__(detail if field is None else f"{field}: {detail}")
-        self.code = code
-        self.field = field

@@ -1,0 +1,182 @@
+"""Turns arguments into the JSON of the HTTP API. Nodes check it; this checks only what would lose its meaning."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import datetime, timezone
+from decimal import Decimal
+
+from .. import api
+from .._errors import Refused
+from ._types import Add, Amount, Append, Bound, Data, Delete, Extras, HasCommitted, Is, IsNot, Leg, Put, Scan
+
+_NAME = re.compile(r"[A-Za-z0-9][\w.:=-]*(@((0|[1-9]\d*):[A-Za-z0-9][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
+_SEGMENT = re.compile(r"[A-Za-z0-9~][\w.:=@-]{0,254}", re.ASCII)
+
+
+def _invalid(rule: str, value: object, field: str) -> Refused:
+    return Refused("invalid_request", f"{rule}; got {value!r:.80}", field)
+
+
+def checked_name(name: str, field: str = "name") -> str:
+    """A payment's name. A header would lose the spaces or quotes around one, and so name another payment."""
+    if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name):
+        return name
+    rule = "a name has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit"
+    raise _invalid(f"{rule}. It may end in its home, as in @978:alice or @~42", name, field)
+
+
+def with_home(name: str, ledger: int, account: str) -> str:
+    """A name that says its home, such as `order-4711@978:customer:alice`. Raises `Refused` if it is not valid.
+
+    Its outcome is recorded in the group of that account, wherever the account moves. With several groups that makes a
+    payment cheaper. Choose the payer: by its name, or a raw account such as `~42`. `ledger` is the ledger's number.
+
+    The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and
+    cancel.
+    """
+    if "@" in checked_name(name):
+        raise _invalid("a name has only one home", name, "name")
+    if type(ledger) is not int or not 0 <= ledger < 1 << 32:
+        raise _invalid("a home needs the ledger's number, such as 978", ledger, "ledger")
+    if not _segment(account, "account").startswith("~"):
+        return checked_name(f"{name}@{ledger}:{account}")
+    result = checked_name(f"{name}@{account}")
+    if int(account[1:]) >> 96:
+        raise _invalid("a raw account as a home is below 2^96", account, "account")
+    return result
+
+
+def _segment(text: object, field: str) -> str:
+    """A part of a path. With a slash, or as `..`, it would lead to another resource."""
+    if isinstance(text, str) and _SEGMENT.fullmatch(text):
+        return text
+    raise _invalid("a name has 1 to 255 letters, digits and -_.:=@, and begins with a letter or digit", text, field)
+
+
+def ledger_path(ledger: str | int) -> str:
+    return f"/ledgers/{_segment(str(ledger) if type(ledger) is int else ledger, 'ledger')}"
+
+
+def account_path(ledger: str | int, name: str) -> str:
+    return f"{ledger_path(ledger)}/accounts/{_segment(name, 'name')}"
+
+
+def date(moment: datetime | None, field: str) -> str | None:
+    if moment is None:
+        return None
+    if not isinstance(moment, datetime) or moment.utcoffset() is None:
+        raise _invalid("expected a datetime with a time zone", moment, field)
+    return moment.astimezone(timezone.utc).isoformat()
+
+
+def _amount(amount: Amount, field: str) -> str:
+    """Nothing is ever rounded. The bounds keep the text short; nodes have tighter ones."""
+    if isinstance(amount, str):
+        return amount
+    if type(amount) is int and amount.bit_length() <= 256:
+        return str(amount)
+    if isinstance(amount, Decimal) and amount.is_finite() and abs(amount.adjusted()) <= 80:
+        return format(amount, "f")
+    shown = "a huge int" if type(amount) is int else f"{amount!r:.80}"
+    raise Refused("invalid_amount", f'an amount is a str or Decimal such as "12.50"; got {shown}', field)
+
+
+def _hex(data: Data, field: str) -> str:
+    if not isinstance(data, str | bytes | bytearray):
+        raise _invalid("keys and values are bytes or str", data, field)
+    return (data.encode() if isinstance(data, str) else data).hex()
+
+
+def _condition(it: Bound | Is | IsNot | HasCommitted, field: str) -> api.Condition:
+    match it:
+        case Bound():
+            bound: api.Condition = {"ledger": it.ledger, "account": it.account, "of": it.of}
+            if it.at_least is not None:
+                bound["at_least"] = _amount(it.at_least, f"{field}/at_least")
+            if it.at_most is not None:
+                bound["at_most"] = _amount(it.at_most, f"{field}/at_most")
+            return bound
+        case Is() | IsNot():
+            key: api.Condition = {"key": _hex(it.key, field), "hex": True}
+            if it.value is None:
+                key["exists"] = isinstance(it, IsNot)
+            elif isinstance(it, Is):
+                key["equals"] = _hex(it.value, field)
+            else:
+                key["not_equals"] = _hex(it.value, field)
+            return key
+        case HasCommitted():
+            return {"committed": it.name}
+    raise _invalid("a condition is a Bound, Is, IsNot or HasCommitted", it, field)
+
+
+def _write(it: Put | Append | Add | Delete, field: str) -> api.Write:
+    match it:
+        case Put():
+            return {"key": _hex(it.key, field), "hex": True, "put": _hex(it.value, field)}
+        case Append():
+            return {"key": _hex(it.key, field), "hex": True, "append": _hex(it.value, field)}
+        case Add():
+            return {"key": _hex(it.key, field), "hex": True, "add": it.delta}
+        case Delete():
+            return {"key": _hex(it.key, field), "hex": True, "delete": True}
+    raise _invalid("a write is a Put, Append, Add or Delete", it, field)
+
+
+def _transfer(it: Leg, field: str) -> api.NewTransfer:
+    if not isinstance(it, Leg):
+        raise _invalid("a transfer is a Leg", it, field)
+    amount = _amount(it.amount, f"{field}/amount")
+    return {"ledger": it.ledger, "from": it.from_, "to": it.to, "amount": amount, "code": it.code}
+
+
+def payment(transfers: Sequence[Leg], extras: Extras, amounts: Sequence[Amount] | None = None) -> api.AmountsRequest:
+    """The body of a payment, capture, release or reversal."""
+    # A misspelt `hold` or `conditions` must not pay without them.
+    if unknown := extras.keys() - Extras.__annotations__.keys():
+        raise TypeError(f"unknown argument {min(unknown)}; expected any of {', '.join(Extras.__annotations__)}")
+    body: api.AmountsRequest = {}
+    if transfers:
+        body["transfers"] = [_transfer(it, f"/transfers/{index}") for index, it in enumerate(transfers)]
+    if isinstance(amounts, str):
+        raise _invalid("expected a list with one amount for each transfer", amounts, "/amounts")
+    if amounts is not None:
+        body["amounts"] = [_amount(it, f"/amounts/{index}") for index, it in enumerate(amounts)]
+    if create := extras.get("create"):
+        body["create"] = [
+            {"ledger": it.ledger, "name": it.name, "rule": it.rule, "code": it.code, "history": it.history}
+            for it in create
+        ]
+    if (hold := extras.get("hold")) is not None:
+        body["hold"] = {} if hold.seconds is None else {"seconds": hold.seconds}
+    if conditions := extras.get("conditions"):
+        body["conditions"] = [_condition(it, f"/conditions/{index}") for index, it in enumerate(conditions)]
+    if writes := extras.get("writes"):
+        body["writes"] = [_write(it, f"/writes/{index}") for index, it in enumerate(writes)]
+    if (reference := extras.get("reference")) is not None:
+        body["reference"] = reference
+    if metadata := extras.get("metadata"):
+        body["metadata"] = dict(metadata)
+    if effective_at := date(extras.get("effective_at"), "/effective_at"):
+        body["effective_at"] = effective_at
+    return body
+
+
+def reads(accounts: Sequence[tuple[str, str]], keys: Sequence[Data], scans: Sequence[Scan]) -> api.ReadsRequest:
+    """The body of a snapshot."""
+
+    def scan(it: Scan) -> api.ScanRead:
+        read: api.ScanRead = {"from": _hex(it.from_, "/scans"), "hex": True, "limit": it.limit}
+        if it.to is not None:
+            read["to"] = _hex(it.to, "/scans")
+        return read
+
+    if isinstance(keys, str):
+        raise _invalid("expected a list of keys", keys, "/keys")
+    return {
+        "accounts": [{"ledger": ledger, "name": name} for ledger, name in accounts],
+        "keys": [{"key": _hex(key, "/keys"), "hex": True} for key in keys],
+        "scans": [scan(it) for it in scans],
+    }

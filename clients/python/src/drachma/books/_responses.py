@@ -1,0 +1,170 @@
+"""Turns the JSON of the HTTP API into results and errors. Members of later versions are ignored."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from decimal import Decimal
+
+from .. import api
+from .._errors import DrachmaError, Reason, Unavailable, Unknown, describe, field_of, refusal
+from ._types import (
+    Account,
+    AlreadyCommitted,
+    Conflict,
+    Details,
+    Entry,
+    Hold,
+    HoldState,
+    Ledger,
+    Line,
+    OpenHold,
+    PaymentRejected,
+    PendingState,
+    Range,
+    Receipt,
+    Snapshot,
+    Statement,
+    Sums,
+    TrialBalance,
+    Verdict,
+)
+
+_STATES: dict[api.HoldState, PendingState] = {
+    "open": PendingState.OPEN,
+    "captured": PendingState.POSTED,
+    "released": PendingState.VOIDED,
+    "expired": PendingState.EXPIRED,
+}
+
+
+def _date(text: str) -> datetime:
+    # Python 3.10 does not know the Z.
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))
+
+
+def _date_or_none(text: str | None) -> datetime | None:
+    return None if text is None else _date(text)
+
+
+def _amount_or_none(text: str | None) -> Decimal | None:
+    return None if text is None else Decimal(text)
+
+
+def ledger(it: api.Ledger) -> Ledger:
+    return Ledger(None if it["name"].isdecimal() else it["name"], it["number"], it["scale"])
+
+
+def account(it: api.Account) -> Account:
+    amounts = it.get("available"), it.get("held"), it.get("incoming"), it.get("debits"), it.get("credits")
+    terms = it["rule"], it["code"], it["history"], it["closed"]
+    return Account(
+        it["ledger"], it["name"], int(it["number"]), *terms, Decimal(it["balance"]), *map(_amount_or_none, amounts)
+    )
+
+
+def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:
+    earlier = {"capture": it.get("captures"), "release": it.get("releases"), "reversal": it.get("reverses")}
+    kind = next((kind for kind, of in earlier.items() if of), "payment")
+    return Receipt(
+        name=it["id"],
+        outcome=Verdict.COMMITTED if it["outcome"] == "committed" else Reason(it.get("code")),
+        at=_date(it["at"]),
+        replayed=replayed,
+        kind=kind,
+        of=earlier.get(kind),
+        transfers=tuple(
+            Line(leg["ledger"], leg["from"], leg["to"], Decimal(leg["amount"]), leg["code"], leg["effect"])
+            for leg in it["transfers"]
+        ),
+        created=tuple((new["ledger"], new["name"]) for new in it.get("created", ())),
+        hold=Hold(it["hold"].get("seconds")) if "hold" in it else None,
+        reference=it.get("reference"),
+        metadata=it.get("metadata", {}),
+        effective_at=_date_or_none(it.get("effective_at")),
+        field=field_of(it),
+        account=it.get("account"),
+    )
+
+
+def details(it: api.Transaction) -> Details:
+    hold, state = it.get("hold", {}), None
+    if "state" in hold:
+        state = HoldState(_STATES[hold["state"]], _date_or_none(hold.get("expires_at")), hold.get("ended_by"))
+    captured = tuple(_amount_or_none(leg.get("captured")) for leg in it["transfers"])
+    paid_back = tuple(_amount_or_none(leg.get("reversed")) for leg in it["transfers"])
+    return Details(receipt(it), state, captured, paid_back, tuple(it.get("reversals", ())), it.get("by"))
+
+
+def committed(name: str, it: api.Transaction, replayed: bool) -> Receipt:
+    """The receipt of a payment. Only its own record proves a commit."""
+    if (it["id"], it["outcome"]) != (name, "committed"):
+        raise ValueError(f"the response is not the commit of {name}")
+    return receipt(it, replayed)
+
+
+def failed(name: str, kind: str, of: str | None, problem: api.Problem, replayed: bool) -> DrachmaError:
+    """The error of a payment."""
+    match problem["outcome"]:
+        case "rejected":
+            head = name, Reason(problem["code"]), _date(problem["at"]), replayed, kind, of
+            cause = field_of(problem), problem.get("account")
+            return PaymentRejected(problem, Receipt(*head, (), (), None, None, {}, None, *cause))
+        case "conflict":
+            return Conflict(name, problem, receipt(problem["existing"], True) if "existing" in problem else None)
+        case "refused":
+            return refusal(problem)
+    return (Unavailable if problem["code"] == "unavailable" else Unknown)(describe(problem), problem["code"], problem)
+
+
+def batch(names: list[str], body: api.BatchResponse, _: bool) -> list[Receipt | DrachmaError]:
+    if [it["id"] for it in body["results"]] != names:
+        raise ValueError("the response is not that of this batch")
+    return [
+        failed(it["id"], "payment", None, it["problem"], it["replayed"])
+        if "problem" in it
+        else committed(it["id"], it["transaction"], it["replayed"])
+        for it in body["results"]
+    ]
+
+
+def cancelled(it: api.Cancellation, _: bool) -> Reason:
+    return Reason(it["code"])
+
+
+def not_cancelled(problem: api.Problem, _: bool) -> DrachmaError:
+    is_late = problem["code"] == "already_committed"
+    return AlreadyCommitted(describe(problem), problem["code"], problem) if is_late else refusal(problem)
+
+
+def open_hold(ledger: str, it: api.Hold) -> OpenHold:
+    line = Line(ledger, it["from"], it["to"], Decimal(it["amount"]), it["code"], "held")
+    expires_at = _date_or_none(it.get("expires_at"))
+    return OpenHold(it.get("transaction"), line, _date(it["at"]), expires_at, it.get("reference"))
+
+
+def statement(page: api.Statement, _: bool) -> Statement:
+    def entry(it: api.Entry) -> Entry:
+        dates = _date(it["at"]), _date_or_none(it.get("effective_at"))
+        amounts = Decimal(it["amount"]), Decimal(it["balance"])
+        return Entry(*dates, it.get("transaction"), it["other"], *amounts, it["code"], it.get("reference"))
+
+    entries = tuple(map(entry, page["data"]))
+    return Statement(Decimal(page["opening"]), Decimal(page["closing"]), page["complete"], entries, page["next"])
+
+
+def trial_balance(body: api.TrialBalance) -> TrialBalance:
+    def sums(it: api.CodeSums | api.TrialBalance) -> Sums:
+        return Sums(it["accounts"], Decimal(it["debits"]), Decimal(it["credits"]), Decimal(it["balance"]))
+
+    return TrialBalance({it["code"]: sums(it) for it in body["codes"]}, sums(body))
+
+
+def snapshot(body: api.ReadsResponse, _: bool) -> Snapshot:
+    """The request has asked for hexadecimal digits."""
+
+    def scanned(page: api.ScanPage) -> Range:
+        items = {bytes.fromhex(it["key"]): bytes.fromhex(it["value"]) for it in page["data"]}
+        return Range(items, None if page["next"] is None else bytes.fromhex(page["next"]))
+
+    values = tuple(bytes.fromhex(it["value"]) if "value" in it else None for it in body["keys"])
+    return Snapshot(tuple(map(account, body["accounts"])), values, tuple(map(scanned, body["scans"])))

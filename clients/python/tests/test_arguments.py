@@ -1,0 +1,110 @@
+"""What the client checks without a node."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pickle
+import re
+from collections.abc import Callable
+from datetime import datetime
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+import drachma
+from conftest import ROOT, Fake
+from drachma.books import BlockingBooks, Books, Leg, PaymentRejected, Refused, with_home
+from drachma.changes import AsyncChangeStream, ChangeStream
+
+HOMES = json.loads((ROOT / "clients/tests/homes.json").read_text())
+
+
+def paying(amount: Any) -> Callable[[Any], object]:
+    return lambda books: books.pay("k", [Leg("EUR", "a", "b", amount)])
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        *map(paying, [1.5, True, None, Decimal("NaN"), Decimal("1e999999999"), 10**5000]),
+        *(lambda books, name=name: books.pay(name) for name in [" k", '"k"', "k\n", "é", 7, *HOMES["malformed"]]),
+        lambda books: books.reverse("k", None),
+        lambda books: books.capture("k", "hold", "12"),
+        lambda books: books.cancel("a/../b"),
+        lambda books: books.create("EUR", ".."),
+        lambda books: books.account("EUR", ""),
+        lambda books: books.account("EUR", "a", at=datetime(2026, 1, 1)),
+        lambda books: books.pay("k", [("EUR", "a", "b", "1.00")]),
+        lambda books: books.pay("k", conditions=[drachma.Put("k", "v")]),
+        lambda books: books.pay("k", writes=[drachma.Put("k", 7)]),  # type: ignore[arg-type]
+        lambda books: books.pay("k", metadata={"a": object()}),
+        lambda books: books.pay("k", timeout=0),
+        lambda books: books.read(keys="ab"),
+    ],
+)
+def test_a_mistake_is_refused_and_nothing_is_sent(call: Callable[[Any], object], fake: Fake) -> None:
+    with drachma.Client(fake.urls, "t", timeout=1) as client, pytest.raises(Refused):
+        call(client.books)
+    assert not fake.seen
+
+
+def test_a_misspelt_argument_is_not_ignored(fake: Fake) -> None:
+    with pytest.raises(TypeError, match="condition;"):
+        drachma.Client(fake.urls, "t").books.pay("k", condition=[])  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match="clutser"):
+        drachma.Client(fake.urls, "t", clutser="c1")  # type: ignore[call-arg]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        *({"endpoints": it} for it in [[], "127.0.0.1:7101", "http://me:secret@a", "http://a:b", "http://a:70000"]),
+        *({"token": it} for it in ["", "secret\nb", None]),
+        {"concurrency": 0},
+        {"tls": "/no/such/file"},
+    ],
+)
+def test_a_wrong_option_is_named_without_secrets(wrong: dict[str, Any]) -> None:
+    arguments: dict[str, Any] = {"endpoints": "https://a", "token": "secret"} | wrong
+    with pytest.raises(Refused) as caught:
+        drachma.Client(**arguments)
+    assert [caught.value.field] == list(wrong)
+    assert "secret" not in str(caught.value)
+
+
+def test_an_async_client_refuses_a_second_event_loop() -> None:
+    client = drachma.AsyncClient("http://127.0.0.1:2", "t", timeout=0.01)
+    with pytest.raises(drachma.Unavailable):
+        asyncio.run(client.whoami())
+    with pytest.raises(RuntimeError, match="one event loop"):
+        asyncio.run(client.whoami())
+
+
+def test_homes() -> None:
+    for case in HOMES["formed"]:
+        try:
+            assert with_home(case["name"], case["ledger"], case["account"]) == case["result"]
+        except Refused:
+            assert case["result"] is None
+
+
+def test_both_clients_have_the_same_calls() -> None:
+    for pair in [(drachma.Client, drachma.AsyncClient), (BlockingBooks, Books), (ChangeStream, AsyncChangeStream)]:
+        one, other = ({name for name in vars(kind) if name[0] != "_"} for kind in pair)
+        assert one == other
+
+
+def test_the_reasons_are_those_of_the_api() -> None:
+    rows = re.findall(r"^\| 402 \| ([^|]+)\|", (ROOT / "docs/reference/http-errors.md").read_text(), re.MULTILINE)
+    assert set(re.findall(r"\w+", " ".join(rows))) == {f"{it}" for it in drachma.Reason}
+
+
+def test_a_rejection_of_a_later_version_is_final_and_can_be_pickled(fake: Fake) -> None:
+    fake.give({"status": 402, "body": {"code": "new", "outcome": "rejected"}})
+    with drachma.Client(fake.urls, "t") as client, pytest.raises(PaymentRejected) as caught:
+        client.books.pay("k")
+    copy = pickle.loads(pickle.dumps(caught.value))
+    assert (str(copy), copy.receipt) == (str(caught.value), caught.value.receipt)
+    assert (copy.reason, copy.code) == (drachma.Reason.OTHER, "new")
