@@ -100,6 +100,21 @@ async def test_later_calls_keep_the_endpoint_and_the_connection_that_worked(fake
         await it.pay()
 
 
+async def test_a_group_that_is_down_does_not_turn_new_calls_away_from_a_node(fake: Fake, connect: Connect) -> None:
+    def respond(seen: Seen) -> Json:
+        if seen.headers["Idempotency-Key"] != "down":
+            return committed(seen)
+        time.sleep(0.5)
+        return RESPONSES["unavailable"] | {"headers": {"Drachma-Cluster": "c1", "Retry-After": "3600"}}
+
+    fake.respond = respond
+    async with connect(fake.urls, concurrency=1) as it:
+        with pytest.raises(drachma.Unavailable):
+            await it.pay("down")
+        await it.pay(timeout=1.5)
+    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1")] * 2
+
+
 async def test_waiting_calls_share_one_back_off_and_few_connections(fake: Fake, connect: Connect) -> None:
     fake.give(RESPONSES["gateway 502"])
     async with connect(fake.urls[:1], concurrency=8, timeout=60) as it:

@@ -33,7 +33,7 @@ class Client:
         - `timeout`: the seconds for a call with all its attempts, unless the call has its own. Default: 30.
         - `attempt_timeout`: the seconds for a call's first attempt. It doubles after a slow one. Default: 6.
         - `concurrency`: the most first attempts in flight; further calls wait. Retries and change streams each get
-          a quarter as many on top. Default: 128.
+          a quarter as many on top. Default: 32.
         """
         self._transport = Transport(BlockingIo(), endpoints, token, options)
         self.books = BlockingBooks(Books(self._transport))

@@ -119,7 +119,8 @@ class Transport:
         # The index of the endpoint at which attempts begin.
         self.preferred = 0
         self._tls = _context(options.get("tls"), any(url.startswith("https") for url in urls))
-        self._concurrency = options.get("concurrency", 128)
+        # A request takes over a millisecond of processor time, so more of them in flight would only wait for it.
+        self._concurrency = options.get("concurrency", 32)
         if type(self._concurrency) is not int or self._concurrency < 1:
             raise Refused("invalid_request", f"expected at least 1, got {self._concurrency!r}", "concurrency")
         self.reset()
@@ -199,7 +200,9 @@ class Call:
         self._deadline = time.monotonic() + seconds_of(timeout, transport.timeout)
         self._limit, self._pause = transport.attempt_timeout, FIRST_PAUSE
         self._endpoint = 0
-        self._failed_at: int | None = None
+        self._is_retry = False
+        # The endpoints that have failed in this round.
+        self._tried: set[int] = set()
         # The endpoints that belong to another cluster.
         self._foreign: set[int] = set()
 
@@ -210,13 +213,13 @@ class Call:
         target, content = _encode(request)
         last = _Failure("it waited for earlier calls, which are slow or fail")
         while True:
-            is_first = self._failed_at is None
-            pool = slots.polls if request.path == "/changes" else slots.first if is_first else slots.retries
-            if not await slots.take(pool, self._deadline):
+            pool = slots.polls if request.path == "/changes" else slots.retries if self._is_retry else slots.first
+            # Under overload, the oldest call would otherwise be sent just as its time is up.
+            if not await slots.take(pool, self._deadline - 0.1 * (self._deadline - time.monotonic())):
                 break
             if transport.is_closed:
                 slots.give_back(pool, "neutral")
-                if is_first:
+                if not self._is_retry:
                     raise Refused("client_closed", "this client was closed; create a new one")
                 break
             result = await self._attempt_in(pool, request, target, content)
@@ -238,11 +241,11 @@ class Call:
         return error
 
     async def pause(self, retry_after: float = 0) -> bool:
-        """Turns to the next endpoint, and waits. False means that there is no time for another attempt."""
-        transport, self._failed_at = self._transport, self._endpoint
-        with transport.lock:
-            if transport.preferred == self._endpoint:
-                transport.preferred = (self._endpoint + 1) % len(transport.endpoints)
+        """Waits before a retry at another endpoint. False means that there is no time for one."""
+        transport, self._is_retry = self._transport, True
+        self._tried.add(self._endpoint)
+        if len(self._tried) == len(transport.endpoints):
+            self._tried.clear()
         seconds = retry_after + self._pause * random.uniform(0.5, 1)
         self._pause = min(2 * self._pause, LONGEST_PAUSE)
         if time.monotonic() + seconds >= self._deadline:
@@ -258,13 +261,17 @@ class Call:
         end: End = "failed"
         retry_after = 0.0
         try:
-            preferred = transport.preferred
-            self._endpoint = (preferred + (preferred == self._failed_at)) % len(transport.endpoints)
+            self._endpoint = transport.preferred
+            while self._endpoint in self._tried:
+                self._endpoint = (self._endpoint + 1) % len(transport.endpoints)
             # When slots are scarce, calls for a group that is down must give theirs back soon.
             is_hurried = pool is transport.slots.first and 2 * pool.free < pool.size
             result = await self._attempt(request, target, content, 1 if is_hurried else LONGEST_WAIT)
             if not isinstance(result, _Failure):
                 end = "answered"
+                with transport.lock:
+                    if transport.preferred in self._tried:
+                        transport.preferred = self._endpoint
                 return result
             took, retry_after = time.monotonic() - began, result.retry_after
             if took > self._limit / 2:
@@ -272,6 +279,10 @@ class Call:
             if result.code == "unavailable" and took >= 0.5:
                 # The node works, and has waited for some group that does not.
                 end = "neutral"
+                return result
+            with transport.lock:
+                if transport.preferred == self._endpoint:
+                    transport.preferred = (self._endpoint + 1) % len(transport.endpoints)
             return result
         finally:
             transport.slots.give_back(pool, end, retry_after)
