@@ -2,41 +2,22 @@
 //!
 //! [`options`] determines what to measure, on a new [`cluster`] or a running one. The logical clients of a [`clients`]
 //! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
-//! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
-//! [`figures`] makes all measurements that are published. [`moves`] measures shard moves under load, [`reclaim`] their disk space,
-//! [`growth`] changes of nodes and groups, [`reshard`] moves of accounts, [`balance`] automatic balancing, and [`costly`] the effect
-//! of one user on another; they use the clients of [`transfers`]. [`payments`] measures the HTTP API and [`scale`] the capacity of
-//! several groups, both with the clients of [`payer`]. [`stream`] measures the change stream, backups and restores, and
-//! [`large`] the memory and the restart of a large node. [`upgrade`] replaces the build of a cluster under load.
+//! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep. All other
+//! measurements are [`experiments`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that change them.
 
-mod balance;
 mod calls;
 mod clients;
 mod cluster;
-#[cfg(feature = "compare")]
-mod compare;
 mod cost;
-mod costly;
-mod figures;
-mod growth;
-mod large;
-mod moves;
+mod experiments;
 mod options;
 mod page;
-mod payer;
-mod payments;
-mod reclaim;
-mod reshard;
 mod result;
 mod run;
-mod scale;
 mod stats;
-mod stream;
-mod transfers;
-mod upgrade;
 
 use std::process::ExitCode;
 
@@ -44,6 +25,7 @@ use drachma::exit::Outcome;
 use drachma::output::Format;
 use tokio::task::LocalSet;
 
+use experiments::{balance, costly, figures, growth, large, moves, payments, reclaim, reshard, scale, stream, upgrade};
 use options::{Cli, Command};
 
 // The same allocator as in the nodes.
@@ -81,7 +63,7 @@ fn main() -> ExitCode {
         Command::Page(options) => page::main(&options),
         Command::Figures(options) => figures::main(&options),
         #[cfg(feature = "compare")]
-        Command::Compare(options) => compare::main(&options),
+        Command::Compare(options) => experiments::compare::main(&options),
     };
     outcome.unwrap_or_else(|failure| failure.report(Format::Table)).into()
 }

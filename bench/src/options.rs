@@ -10,6 +10,8 @@ use drachma_protocol::model::BATCH_LIMIT;
 use drachma_workload::play::Name;
 use serde::{Serialize, Serializer};
 
+use crate::experiments;
+
 /// Load tests for Drachma
 #[derive(Clone, Debug, Parser)]
 #[command(name = "drachma-bench", version)]
@@ -25,40 +27,40 @@ pub(crate) enum Command {
     /// Compare results on a web page
     Page(PageOptions),
     /// Measure throughput and latency of many kinds of raw transfers, and print them as tables
-    Figures(crate::figures::FiguresOptions),
+    Figures(experiments::figures::FiguresOptions),
     /// Cap each node at a share of a core, and measure capacity against groups
-    Scale(crate::scale::ScaleOptions),
+    Scale(experiments::scale::ScaleOptions),
     /// Measure named payments over HTTP beside raw transfers
-    Http(crate::payments::HttpOptions),
+    Http(experiments::payments::HttpOptions),
     /// Measure a node's memory while named payments and ended holds accumulate
-    Memory(crate::payments::MemoryOptions),
+    Memory(experiments::payments::MemoryOptions),
     /// Measure a node's memory per account while it writes snapshots under load
-    Large(crate::large::LargeOptions),
+    Large(experiments::large::LargeOptions),
     /// Measure how long a node with a long log takes to restart
-    Restart(crate::large::RestartOptions),
+    Restart(experiments::large::RestartOptions),
     /// Move large shards under load, and measure the impact on clients
-    Move(crate::moves::MoveOptions),
+    Move(experiments::moves::MoveOptions),
     /// Move half of a group's shards away and back, and measure the disk space
-    Reclaim(crate::reclaim::ReclaimOptions),
+    Reclaim(experiments::reclaim::ReclaimOptions),
     /// Send the costliest requests that the limits allow as one user, and time the transfers of another
-    Costly(crate::costly::CostlyOptions),
+    Costly(experiments::costly::CostlyOptions),
     /// Replace nodes under load, and measure the impact on clients
-    Replace(crate::growth::GrowthOptions),
+    Replace(experiments::growth::GrowthOptions),
     /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts
-    Grow(crate::growth::GrowthOptions),
+    Grow(experiments::growth::GrowthOptions),
     /// Upgrade nine nodes to another build under load, go back, upgrade again and finish
-    Upgrade(crate::upgrade::UpgradeOptions),
+    Upgrade(experiments::upgrade::UpgradeOptions),
     /// Skew the load, and measure how automatic balancing spreads it
-    Balance(crate::balance::BalanceOptions),
+    Balance(experiments::balance::BalanceOptions),
     /// Plan account moves for generated workloads, without a cluster, and show the gain and the time
-    Plan(crate::reshard::PlanOptions),
+    Plan(experiments::reshard::PlanOptions),
     /// Plan and apply account moves under load, and measure the gain and the impact on clients
-    Reshard(crate::reshard::ReshardOptions),
+    Reshard(experiments::reshard::ReshardOptions),
     /// Measure the change stream, and the backup, verification and restore of a large cluster
-    Stream(crate::stream::StreamOptions),
+    Stream(experiments::stream::StreamOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
-    Compare(crate::compare::CompareOptions),
+    Compare(experiments::compare::CompareOptions),
 }
 
 /// `drachma-bench page`.

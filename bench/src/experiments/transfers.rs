@@ -15,8 +15,8 @@ use drachma_protocol::rng::Rng;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
+use super::payer::Payer;
 use crate::cluster::Cluster;
-use crate::payer::Payer;
 use crate::stats::histogram;
 
 /// The titles of the columns of [`Load::row`].

@@ -16,9 +16,9 @@ use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::task::JoinSet;
 
+use super::transfers::{self, Load, Shared};
 use crate::cluster::Cluster;
 use crate::cost::Spent;
-use crate::transfers::{self, Load, Shared};
 
 const REPLICAS: u16 = 3;
 /// The numbers of groups at which the capacity is measured.

@@ -27,8 +27,8 @@ use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::task::{JoinSet, spawn_blocking};
 
+use super::transfers::{HEADER, Load, singles, verdict};
 use crate::cluster::{Cluster, configuration};
-use crate::transfers::{HEADER, Load, singles, verdict};
 
 /// The group that gets the costly requests.
 const GROUP: GroupId = GroupId(1);

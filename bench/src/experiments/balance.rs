@@ -22,8 +22,8 @@ use drachma_protocol::rng::Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::transfers::{self, Load};
 use crate::cluster::{Cluster, configuration};
-use crate::transfers::{self, Load};
 
 const GROUPS: u16 = 3;
 const SHARDS: u16 = 48;

@@ -15,8 +15,8 @@ use drachma_config::TlsMode;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
+use super::transfers::{Load, preload, verdict};
 use crate::cluster::{Cluster, configuration};
-use crate::transfers::{Load, preload, verdict};
 
 const NODE: NodeId = NodeId(1);
 /// The shards of g1, and the accounts in each shard.

@@ -22,8 +22,8 @@ use drachma_protocol::placement::plan::reshard::{Effect, PLAN_LIMIT, Present, Sa
 use drachma_workload::communities::{Communities, Settings};
 use tokio::task::JoinSet;
 
+use super::transfers::{self, HEADER, Load};
 use crate::cluster::Cluster;
-use crate::transfers::{self, HEADER, Load};
 
 /// The number of fresh transfers on which a plan is judged.
 const FRESH: usize = 100_000;

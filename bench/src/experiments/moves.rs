@@ -22,8 +22,8 @@ use drachma_protocol::message::operator::{
 };
 use tokio::task::JoinSet;
 
+use super::transfers::{HEADER, Load, batches, preload, singles, verdict};
 use crate::cluster::{Cluster, configuration};
-use crate::transfers::{HEADER, Load, batches, preload, singles, verdict};
 
 const SOURCE: GroupId = GroupId(1);
 const TARGET: GroupId = GroupId(2);

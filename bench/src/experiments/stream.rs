@@ -20,13 +20,13 @@ use drachma_protocol::time::Timestamp;
 use hdrhistogram::Histogram;
 use tokio::time::{sleep, timeout};
 
+use super::transfers::{HEADER, row};
 use crate::clients::{Clients, play};
 use crate::cluster::{Cluster, configuration, output};
 use crate::cost::{Spent, Used, used};
 use crate::options::Options;
 use crate::run::preload;
 use crate::stats::histogram;
-use crate::transfers::{HEADER, row};
 
 /// The interval at which a process, and the end of a backup, are looked at.
 const LOOK: Duration = Duration::from_millis(50);

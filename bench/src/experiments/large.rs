@@ -12,9 +12,9 @@ use drachma_client::Client;
 use drachma_config::TlsMode;
 use drachma_protocol::ids::NodeId;
 
+use super::transfers::{Load, Shared, preload, verdict};
 use crate::cluster::{Cluster, configuration};
 use crate::cost::Spent;
-use crate::transfers::{Load, Shared, preload, verdict};
 
 const EXIT: &str = "Exit status: 0 done; 1 a transfer failed, or the audit found an error; 2 wrong options.";
 /// Transfers between two checks for a complete snapshot.

@@ -15,11 +15,11 @@ use drachma_client::books::Books;
 use drachma_formats::units;
 use tokio::task::JoinSet;
 
+use super::payer::{Draw, Home, NAMED_BATCH, Payer, Work, pair};
+use super::transfers::{Load, verdict};
 use crate::cluster::Cluster;
 use crate::cost::Spent;
-use crate::payer::{Draw, Home, NAMED_BATCH, Payer, Work, pair};
 use crate::stats::histogram;
-use crate::transfers::{Load, verdict};
 
 /// The number of named accounts, and of raw ones.
 const ACCOUNTS: u64 = 10_000;

@@ -22,7 +22,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::payer::{Home, Work};
+use crate::experiments::payer::{Home, Work};
 use cgroup::Parent;
 use report::Record;
 

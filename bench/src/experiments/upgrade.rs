@@ -15,9 +15,9 @@ use drachma_protocol::placement::map::ShardMap;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::payer::{Draw, Home, Payer, Work, pair};
+use super::transfers::{self, Load};
 use crate::cluster::{Cluster, output};
-use crate::payer::{Draw, Home, Payer, Work, pair};
-use crate::transfers::{self, Load};
 
 /// The number of raw accounts, and of named ones.
 const ACCOUNTS: u64 = 10_000;

@@ -24,7 +24,7 @@ use super::cgroup::{Caps, Parent, Quota};
 use super::{Partners, ScaleOptions, Setup};
 use crate::cluster::{self, Cluster};
 use crate::cost::{Spent, threads};
-use crate::payer::{Draw, Payer, pair};
+use crate::experiments::payer::{Draw, Payer, pair};
 
 /// Connections to each node, which the clients share.
 const CONNECTIONS: usize = 2;
