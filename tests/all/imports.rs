@@ -28,9 +28,12 @@ fn sources(folder: &Path, module: &[String], found: &mut BTreeMap<Module, String
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
         let inner = [module, std::slice::from_ref(&name)].concat();
+        if name.split('_').any(|word| word == "tests" || word == "testing") {
+            continue;
+        }
         if path.is_dir() {
             sources(&path, &inner, found);
-        } else if !name.contains("test") && path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).unwrap();
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let code =

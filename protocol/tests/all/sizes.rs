@@ -28,6 +28,11 @@ struct Block<'a> {
     lines: std::ops::Range<usize>,
 }
 
+/// Whether a file holds tests or their helpers. A name such as `contest.rs` does not count.
+fn is_test(file: &str) -> bool {
+    file.split(['/', '_', '.']).any(|word| word == "tests" || word == "testing")
+}
+
 fn word(text: &str) -> &str {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }
@@ -85,7 +90,7 @@ fn functions_and_types_stay_small() {
         sources(&root.join(folder), &mut files);
         for path in files {
             let file = path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned();
-            if file.contains("test") {
+            if is_test(&file) {
                 continue;
             }
             let code = code(&fs::read_to_string(&path).unwrap());
