@@ -1,6 +1,6 @@
 //! Leaders that are killed under load, transfer their leadership, or are shut down gracefully.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId};
@@ -75,54 +75,6 @@ fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request(
     for node in stopped {
         rig.start_node(node);
     }
-    rig.verify(&outcomes(&answers));
-}
-
-/// Prints how long a group is unavailable while its leadership is transferred, and in equally many periods without a
-/// transfer; see docs/reference/performance-under-change.md.
-#[test]
-#[ignore = "a measurement, for a machine of its own"]
-fn measure_moves_under_load() {
-    const PIECE: Duration = Duration::from_millis(200);
-    let mut rig = Rig::by_range("measure_moves_under_load");
-    let (clients, rounds) = (setting("DRACHMA_CLIENTS", 64), setting("DRACHMA_ROUNDS", 100));
-    let load = Load::start(&mut rig, Plan { clients, deadline: DEADLINE, ..Plan::default() });
-    load.wait_committed(2000);
-    let (mut still, mut moved) = (Vec::new(), Vec::new());
-    for round in 0..rounds {
-        let begun = Instant::now();
-        std::thread::sleep(PIECE);
-        let between = Instant::now();
-        let (group, ..) = move_leader(&mut rig, round);
-        std::thread::sleep(PIECE);
-        still.push((group, begun, between));
-        moved.push((group, between, Instant::now()));
-    }
-    let answers = load.stop();
-    let map = rig.cluster.settings().shard_map();
-    let gap = |(group, from, until): &(GroupId, Instant, Instant)| {
-        longest_gap(answers.iter().filter(|answered| {
-            let Transfer { debit, credit, .. } = answered.transfer;
-            let touches = [debit, credit].iter().any(|account| map.owner_of(*account) == Some(*group));
-            touches && (*from..*until).contains(&answered.at)
-        }))
-    };
-    let time: Duration = still.iter().map(|(_, from, until)| *until - *from).sum();
-    let within = |answered: &&Answered| still.iter().any(|(_, from, until)| (*from..*until).contains(&answered.at));
-    let rate = answers.iter().filter(within).count() as f64 / time.as_secs_f64();
-    println!("{clients} clients, {rate:.0} transfers/s between moves");
-    for (what, pieces) in [("without a move", &still), ("with a move", &moved)] {
-        let mut gaps: Vec<Duration> = pieces.iter().map(&gap).collect();
-        gaps.sort_unstable();
-        let [p50, p90, p99] = [50, 90, 99].map(|percent| gaps[(gaps.len() - 1) * percent / 100]);
-        println!(
-            "longest gap of the group {what}: p50 {p50:?}, p90 {p90:?}, p99 {p99:?}, max {:?}",
-            gaps[gaps.len() - 1]
-        );
-    }
-    let (all, failed) = (answers.len(), failed(&answers).len());
-    println!("{rounds} moves, {failed} of {all} transfers without a final answer");
-    assert_eq!(failed, 0);
     rig.verify(&outcomes(&answers));
 }
 

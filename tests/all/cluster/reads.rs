@@ -1,10 +1,7 @@
 //! Reads after responses are never stale, whichever node is asked.
 
-use std::time::Instant;
-
 use drachma_client::{Client, Status};
-use drachma_protocol::ids::{AccountId, GroupId, TransferId};
-use drachma_protocol::model::{Key, Operation, Put, Reply, Transaction, Value};
+use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
 use tokio::task::JoinSet;
 
@@ -59,49 +56,4 @@ async fn bounce(
         assert_eq!((account.debits_posted, account.credits_posted), expected, "step {step} of {left} and {right}");
     }
     sent
-}
-
-#[test]
-#[ignore = "a measurement"]
-fn measure_a_multi_get_against_single_reads() {
-    let rig = Rig::by_range("measure_a_multi_get_against_single_reads");
-    let rounds = setting("DRACHMA_READS", 2000) as usize;
-    let map = rig.cluster.settings().shard_map();
-    let mut left: Vec<(GroupId, usize)> = rig.groups().into_iter().zip([4, 3, 3]).collect();
-    let mut keys = Vec::new();
-    for key in (0..).map(|number| Key::new(format!("k{number}")).unwrap()) {
-        let Some((_, left)) = left.iter_mut().find(|(group, left)| *group == map.owner_of_key(&key) && *left > 0)
-        else {
-            if keys.len() == 10 { break } else { continue }
-        };
-        *left -= 1;
-        keys.push(key);
-    }
-    let operations = keys.iter().map(|key| Operation::Put(Put { key: key.clone(), value: Value::from(7) })).collect();
-    let transaction = Transaction::new(TransferId(1), Vec::new(), operations);
-    assert_eq!(rig.block_on(rig.client.transact(&transaction, None)).status, Status::Committed);
-    let gets: Vec<Operation> = keys.into_iter().map(Operation::Get).collect();
-    // In turn, so that other load on the machine affects all of them.
-    let kinds =
-        [("a read of one account", 0), ("a get of one key", 1), ("a multi-get of ten keys of three groups", 10)];
-    let mut took = kinds.map(|_| Vec::with_capacity(rounds));
-    for round in 0..rounds {
-        for ((_, count), took) in kinds.iter().zip(&mut took) {
-            let begun = Instant::now();
-            rig.block_on(async {
-                if *count == 0 {
-                    return assert!(rig.client.read(AccountId(round as u128 % 9000 + 1), None).await.account.is_ok());
-                }
-                let first = if *count == 1 { round % gets.len() } else { 0 };
-                let found = rig.client.query(&gets[first..first + count], None).await.unwrap();
-                assert!(found.iter().all(|reply| *reply == Reply::Value(Some(Value::from(7)))), "{found:?}");
-            });
-            took.push(begun.elapsed());
-        }
-    }
-    for ((name, _), took) in kinds.iter().zip(&mut took) {
-        took.sort_unstable();
-        let at = |permille: usize| took[(took.len() * permille / 1000).min(took.len() - 1)];
-        println!("{name}: p50 {:?}, p90 {:?}, p99 {:?}", at(500), at(900), at(990));
-    }
 }
