@@ -10,6 +10,7 @@ mod docs;
 mod flood;
 mod http;
 mod imports;
+mod large_run;
 mod links;
 mod releases;
 mod rig;

@@ -342,21 +342,6 @@ fn steps_take_commands_and_go_on() {
     assert_eq!(kinds, ["balance", "balances", "balances", "summary"]);
 }
 
-/// `DRACHMA_LARGE_RUN_FILE` names a `.csv`; its `.expected.json` is beside it.
-#[test]
-fn the_large_run_file_gives_the_expected_result() {
-    let Some(file) = std::env::var_os("DRACHMA_LARGE_RUN_FILE").filter(|path| !path.is_empty()) else {
-        println!("skipped: DRACHMA_LARGE_RUN_FILE is not set");
-        return;
-    };
-    let file = Path::new(&file);
-    let expected = file.with_extension("expected.json").display().to_string();
-    let began = Instant::now();
-    let output = run(&["--embedded", "--isolate-sets", "--expect", &expected, &file.display().to_string()]);
-    assert_exit(&output, 0);
-    println!("took {:?}", began.elapsed());
-}
-
 #[test]
 fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
     let mut rig =

@@ -334,19 +334,6 @@ fn the_samples_are_readable() {
     assert_eq!((plain.len(), plain.row(9).action), (10, transfer(4, 5, 11)));
 }
 
-/// `DRACHMA_LARGE_RUN_FILE` names a `.csv` with ten sets; its `.expected.json` is beside it.
-#[test]
-fn the_large_run_file_is_read_as_its_expectation_says() {
-    let Some(path) = std::env::var_os("DRACHMA_LARGE_RUN_FILE").filter(|path| !path.is_empty()) else {
-        println!("skipped: DRACHMA_LARGE_RUN_FILE is not set");
-        return;
-    };
-    let path = std::path::PathBuf::from(path);
-    let csv = std::fs::read_to_string(&path).expect("the file can be read");
-    let expected = std::fs::read(path.with_extension("expected.json")).expect("the file can be read");
-    assert_eq!(check_expectation(&csv, &expected), 10);
-}
-
 #[test]
 fn two_phases_and_chains_are_read() {
     let text = "1,\"PEND(7, 1, 2, 3)\",\n,\"pend(7, 1, 2, 3, 30s, all)\",\n,\"PEND(8, 1, 2, 3, ALL)\",\n\
