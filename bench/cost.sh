@@ -48,7 +48,7 @@ if command -v valgrind >/dev/null; then
   bench=sealed part sealed 20000 1
   bench=sealed part sealed-batch 40 8189
 else
-  echo "not counting instructions: there is no valgrind on PATH (Debian: apt-get install valgrind)"
+  echo "skipped: counting instructions needs valgrind (Debian: apt-get install valgrind)"
 fi
 
 cargo build --release --quiet --workspace
@@ -58,6 +58,7 @@ for _ in 1 2 3 4 5; do
 done | awk '
   { if (!n++ || $1 < switches) switches = $1; if ($2 != "uncounted" && (!calls || $2 < calls)) calls = $2 }
   END { printf "one-client context-switches %.1f\n", switches; if (calls) printf "one-client system-calls %.1f\n", calls }' >>"$found"
+grep -q system-calls "$found" || echo "skipped: counting system calls needs perf, and the right to use it (Debian: apt-get install linux-perf)"
 
 if [ "${1:-}" = --write ]; then
   { echo "# Cost of the throughput path per transfer: written by bench/cost.sh --write"; echo "toolchain $toolchain"; cat "$found"; } >"$baseline"
@@ -66,7 +67,7 @@ if [ "${1:-}" = --write ]; then
 fi
 
 # Instruction counts depend on the compiler.
-grep -qxF "toolchain $toolchain" "$baseline" || { echo "other toolchain than in $baseline: instructions are shown, not compared"; other=1; }
+grep -qxF "toolchain $toolchain" "$baseline" || { echo "skipped: comparing instructions needs the toolchain in $baseline"; other=1; }
 awk -v other="${other:-0}" '
   FNR == NR { if ($1 != "#" && $1 != "toolchain") before[$1 " " $2] = $3; next }
   {

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+#[path = "../../tests/all/rig/skip.rs"]
+mod skip;
+
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -153,7 +156,7 @@ fn scale(line: &str) -> Option<String> {
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if ["as root", "`cpu` controller"].iter().any(|part| said.contains(part)) {
         assert_eq!(output.status.code(), Some(2), "{said}");
-        eprintln!("skipped: {said}");
+        skip::skip(&said);
         return None;
     }
     // So few clients need not saturate the nodes, and on a busy machine so short a run may look like a collapse.

@@ -132,7 +132,7 @@ if works type -P curl; then
     "transfers":[{"ledger":"EUR","from":"bank","to":"alice","amount":"5.00"}]}'
   prints '"balance":"5.00"' http "$N3_HTTP_PORT" ledgers/EUR/accounts/alice
 else
-  echo "skipped: needs curl"
+  echo "skipped: the HTTP API needs curl"
 fi
 
 step "Kill the leader's container"
@@ -203,7 +203,7 @@ if works type -P prometheus curl; then
   healthy
   echo "Prometheus scrapes all nodes, and notices a stopped one"
 else
-  echo "skipped: needs prometheus and curl"
+  echo "skipped: the metrics need prometheus and curl"
 fi
 
 step "Audit"

@@ -15,7 +15,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::rig::tls::TLS;
-use crate::rig::{Heard, Line, PATIENCE, Rig, command, configuration, raw_frame, transfer, until};
+use crate::rig::{Heard, Line, PATIENCE, Rig, command, configuration, raw_frame, skip, transfer, until};
 
 const CHAOS: &str = "[chaos]\nallowed = true\n";
 const N1: NodeId = NodeId(1);
@@ -98,7 +98,7 @@ impl Outside {
             command
         };
         if !unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
-            println!("skipped: this needs `unshare`, `ip`, and the right to create a network namespace");
+            skip("it needs `unshare`, `ip`, and the right to create a network namespace");
             return false;
         }
         let told = format!("{}\n{}\n{}", rig.scratch.0.display(), rig.address(N1), rig.identity(user).display());

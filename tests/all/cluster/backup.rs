@@ -13,7 +13,7 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use serde_json::Value;
 
 use super::disks::{Mounted, mount};
-use crate::rig::{PATIENCE, Rig, Running, configuration, text, transfer, until};
+use crate::rig::{PATIENCE, Rig, Running, configuration, skip, text, transfer, until};
 
 impl Rig {
     /// Pays 1 from each of these accounts of g1 to one of g2.
@@ -109,7 +109,7 @@ fn b14_every_object_and_its_name_are_synced(rig: &Rig) {
         command
     };
     if !strace().arg("true").output().is_ok_and(|it| it.status.success()) {
-        return eprintln!("skipped the syncs of a backup: strace is missing, or not allowed");
+        return skip("tracing the syncs of a backup needs strace, and the right to use it");
     }
     let backup = rig.command(&["backup", "new/synced", "--timeout", "30s"]);
     let output = strace().arg(backup.get_program()).args(backup.get_args()).output().unwrap();
@@ -133,7 +133,7 @@ fn a_full_store_keeps_what_it_has(rig: &Rig) {
     let directory = rig.scratch.0.join("small");
     fs::create_dir(&directory).unwrap();
     if !mount("size=256k", &directory) {
-        return eprintln!("skipped the full store: mounting a file system needs root");
+        return skip("mounting a small file system for a full store needs root");
     }
     let _mounted = Mounted(directory.clone());
     let before = rig.backup_json("small/b");
@@ -257,7 +257,7 @@ const S3_USER: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_
 #[test]
 fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     if let Err(error) = Command::new("weed").arg("version").output() {
-        return eprintln!("skipped the backup to S3: weed, of SeaweedFS: {error}");
+        return skip(&format!("cannot run weed, the S3 server of SeaweedFS: {error}"));
     }
     let rig = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
     let (taken, directory) = (ports::take(9, drachma::id::random().unwrap() as u64).unwrap(), rig.scratch.0.join("s3"));

@@ -10,7 +10,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
 use crate::cluster::members::{copy_all, put_back};
-use crate::rig::{Rig, text, until};
+use crate::rig::{Rig, skip, text, until};
 
 const G1: GroupId = GroupId(1);
 const N1: NodeId = NodeId(1);
@@ -136,7 +136,7 @@ fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     rig.cluster.stop_all().unwrap();
     let directory = data::directory(rig.cluster.data(), N2);
     if !mount("size=100m,mode=700", &directory) {
-        return println!("skipped: mounting a file system needs root");
+        return skip("mounting a file system needs root");
     }
     let _mounted = Mounted(directory.clone());
     rig.cluster.format_all().unwrap();

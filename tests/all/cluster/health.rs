@@ -15,7 +15,7 @@ use drachma_protocol::rng::Rng;
 use tokio::runtime::{Builder, Runtime};
 
 use super::metrics::ask;
-use crate::rig::{BINARY, PATIENCE, Scratch, configuration, drachma, seed, text};
+use crate::rig::{BINARY, PATIENCE, Scratch, configuration, drachma, seed, skip, text};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -141,7 +141,7 @@ fn fires(directory: &Path, series: &str, alert: &str) {
     std::fs::write(&path, test.to_string()).unwrap();
     match Command::new("promtool").args(["test", "rules"]).arg(&path).output() {
         Ok(output) => assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr)),
-        Err(error) => eprintln!("skipped the alert {alert}: promtool: {error}"),
+        Err(error) => skip(&format!("cannot run promtool for the alert {alert}: {error}")),
     }
 }
 
@@ -155,7 +155,7 @@ impl Disk {
             rmdir "$0/lost+found" && chmod 700 "$0""#;
         let output = Command::new("sh").args(["-c", script]).arg(directory).output().unwrap();
         if !output.status.success() {
-            eprintln!("skipped: cannot mount a disk: {}", text(&output.stderr));
+            skip(&format!("cannot mount a disk: {}", text(&output.stderr)));
         }
         output.status.success().then(|| Disk(directory.to_owned()))
     }

@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::company::Company;
 use crate::rig::tls::{TLS, client_side};
-use crate::rig::{BINARY, PATIENCE, Running, Scratch, command, configuration, content, text, until};
+use crate::rig::{BINARY, PATIENCE, Running, Scratch, command, configuration, content, skip, text, until};
 
 /// A directory with a configuration, whose nodes are formatted and started by hand. `@3` in a command line is the address
 /// with which n3 is configured; there are nine such addresses.
@@ -132,7 +132,7 @@ fn has_namespaces() -> bool {
     let status = Command::new("unshare").args(["-mpf", "true"]).stderr(Stdio::null()).status();
     let has = status.is_ok_and(|status| status.success());
     if !has {
-        println!("skipped: needs root and `unshare`");
+        skip("namespaces need root and `unshare`");
     }
     has
 }

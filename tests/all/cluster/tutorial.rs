@@ -8,7 +8,7 @@ use std::process::Command;
 use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 
-use crate::rig::{Rig, Scratch, text};
+use crate::rig::{Rig, Scratch, skip, text};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// `cargo run` stands for the binary under test, with a deadline that suits a debug build on a busy machine.
@@ -137,7 +137,7 @@ fn the_readme_is_true() {
     }
 
     if Command::new("curl").arg("--version").output().is_err() {
-        return println!("skipped: needs curl");
+        return skip("there is no curl");
     }
     let scratch = Scratch::new("readme");
     std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
 use super::{checks, run, start};
-use crate::rig::{Rig, text};
+use crate::rig::{Rig, skip, text};
 
 #[test]
 fn the_resources_show_what_was_paid() {
@@ -194,7 +194,7 @@ fn a_hold_is_raised_and_released(_: &Rig, api: &Api) {
 
 fn the_commands_of_the_guide_work(rig: &Rig, api: &Api) {
     if Command::new("curl").arg("--version").output().is_err() {
-        return println!("skipped: there is no curl");
+        return skip("there is no curl");
     }
     let blocks = include_str!("../../../docs/guides/http.md").split("```sh\n").skip(1);
     let script: String = blocks.map(|block| block.split("```").next().unwrap()).collect();

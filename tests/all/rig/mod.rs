@@ -5,6 +5,7 @@ pub(crate) mod company;
 mod line;
 pub(crate) mod load;
 mod scratch;
+mod skip;
 pub(crate) mod tls;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use line::{Heard, Line, batch, client_hello, hello_frame, raw_command, raw_frame, seal};
 pub(crate) use scratch::{Scratch, command, content, drachma, read_log, text};
+pub(crate) use skip::skip;
 
 /// Timeout for everything that must happen eventually; reaching it fails the test.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -79,7 +81,9 @@ pub(crate) fn setting(name: &str, usual: u64) -> u64 {
 /// A seed: from the environment, or a new one. Printed with the command that uses it again.
 pub(crate) fn seed(test: &str) -> u64 {
     let seed = setting("DRACHMA_SEED", drachma::id::random().unwrap() as u64);
-    println!("seed {seed}; again: DRACHMA_SEED={seed} cargo test -p drachma --test all {test} -- --nocapture");
+    println!(
+        "seed {seed}; again: DRACHMA_SEED={seed} cargo test --workspace --test all {test} -- --include-ignored --nocapture"
+    );
     seed
 }
 

@@ -12,7 +12,7 @@ use drachma_tls::files;
 use super::commands::Home;
 use super::{N1, assert_refused, one_node};
 use crate::rig::company::{Company, unchecked};
-use crate::rig::{PATIENCE, Rig, Scratch, command, configuration, text, transfer, until};
+use crate::rig::{PATIENCE, Rig, Scratch, command, configuration, skip, text, transfer, until};
 
 /// The response to a request with these headers.
 fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
@@ -127,7 +127,7 @@ fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
     let curl = &said[said.find("curl").unwrap()..said.find("`drachma down`").unwrap()];
     let paid = Command::new("sh").args(["-c", curl]).current_dir(&scratch.0).output().unwrap();
     if paid.status.code() == Some(127) {
-        println!("skipped the payment: there is no curl");
+        skip("there is no curl for the payment");
     } else {
         assert!(text(&paid.stdout).contains(r#""outcome":"committed""#), "{paid:?}");
         assert_eq!(text(&scratch.run(&["balance", "2"]).stdout), "15\n");

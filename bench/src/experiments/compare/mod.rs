@@ -206,7 +206,7 @@ fn there<S>(started: Result<S, Absent>) -> Result<Option<Rc<S>>, Failure> {
     match started {
         Ok(system) => Ok(Some(Rc::new(system))),
         Err(Absent::Missing(how)) => {
-            eprintln!("left out: {how}");
+            eprintln!("skipped: {how}");
             Ok(None)
         }
         Err(Absent::Broken(why)) => Err(Failure::failed(why)),

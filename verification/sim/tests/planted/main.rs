@@ -8,3 +8,5 @@ mod hunt;
 mod model;
 mod page;
 mod shrinking;
+#[path = "../../../../tests/all/rig/skip.rs"]
+mod skip;

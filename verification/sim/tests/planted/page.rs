@@ -13,6 +13,7 @@ use drachma_sim::trace::Keep;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
+use crate::skip::skip;
 
 /// Runs a seed with a bug planted and writes its page; returns the violation, too.
 fn page_of(bug: Bug, seed: u64) -> (PathBuf, String) {
@@ -30,7 +31,7 @@ fn page_of(bug: Bug, seed: u64) -> (PathBuf, String) {
 #[test]
 fn where_a_planted_bug_went_wrong_is_in_view_and_can_be_looked_into() {
     let Some(mut browser) = Browser::start() else {
-        return println!("left out: there is no chromedriver on PATH (Debian: apt-get install chromium-driver)");
+        return skip("there is no chromedriver (Debian: apt-get install chromium-driver)");
     };
     let (path, checker) = page_of(Bug::AcceptedBeforeSync, 0);
     browser.open(&path);
