@@ -3,12 +3,14 @@
 # processes. It changes no files of the repository.
 #
 #   ./check.sh           must pass before a change lands; docs/internals/testing.md says where its time goes
-#   ./check.sh quick     without the simulator and the examples
+#   ./check.sh quick     only format, lints, the tests of `cargo test`, and docs
 #   ./check.sh full      adds slow checks that rarely find anything: run it before a release, and record the result in
 #                        docs/internals/testing.md
 #   ./check.sh STEP...   only these steps, such as `./check.sh cost planted`; `./check.sh list` names them
 #
-# DRACHMA_LARGE_RUN_FILE, the absolute path of a .csv with its .expected.json beside it, adds a large run to the checks.
+# It ends with the time of each step, and a list of all that was skipped for lack of a program or a right. `full` fails if that
+# list is not empty. Tests and scripts get onto it by printing a line that begins with `skipped: `.
+#
 # DRACHMA_VENV, the absolute path of a Python environment, is used for the Python client's checks, which then never skip.
 # DRACHMA_BINARIES, a directory such as target/dist, has the binaries for the steps `packages` and `kubernetes`.
 #
@@ -17,8 +19,16 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
-gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python typescript go clients openapi console)
-full=("${gate[@]}" generated scenarios release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
+# The gate runs these lanes side by side: the first during the build, and the others after it.
+without_build=(format book workflow licences alerts unit typescript go)
+# Cargo locks its directory, so its steps share a lane.
+with_cargo=(tests slow-tests lints docs)
+# They wait for much of their time. Some use fixed ports, so they share a lane, too.
+on_clusters=(faults examples growth python clients openapi console)
+# They run at the lowest priority, in the time that the others leave idle.
+computing=(seeds models scripts)
+gate=(build "${without_build[@]}" "${with_cargo[@]}" "${on_clusters[@]}" "${computing[@]}")
+after_gate=(generated scenarios release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -31,32 +41,44 @@ planted=(--release --workspace --exclude drachma --exclude drachma-client --excl
 # Incremental compilation makes the first build a third slower, and pays from the second one on.
 [ -d "$target/debug/incremental" ] || export CARGO_INCREMENTAL=0
 
-# Only once, so that no later step waits for cargo's lock while the lints run beside it.
+# So that pytest gives the reasons for its skips.
+export PYTEST_ADDOPTS="${PYTEST_ADDOPTS:-} -rfEs"
+
+# Ends a step that this machine cannot run. Scripts use the same exit status.
+skip() { echo "skipped: $1"; exit 77; }
+
+# Only once, so that no step waits for cargo's lock while another lane holds it.
 build_debug() {
-  [ -n "${built:-}" ] || cargo test --workspace --quiet --no-run
-  built=1
+  [ -e "$work/has-debug" ] || cargo test --workspace --quiet --no-run
+  touch "$work/has-debug"
 }
 build_release() { cargo build --release --workspace --quiet; }
 # The release build, and $next_drachma, which also knows the test level.
 next_drachma=$target/next-level/drachma
 build_versions() {
-  [ -z "${has_versions:-}" ] || return 0
+  [ ! -e "$work/has-versions" ] || return 0
   cargo build --release --features next-level --quiet
   install -D "$target/release/drachma" "$next_drachma"
   # Last, so that the other steps find the ordinary build.
   build_release
-  has_versions=1
+  touch "$work/has-versions"
 }
 
 step_format() { cargo fmt --all --check; }
 
 step_lints() { cargo clippy --workspace --all-targets --quiet -- -D warnings; }
 
+step_build() { build_debug; }
+
 step_tests() {
   build_debug
-  echo "built after $SECONDS s"
-  # Most tests of clusters wait for processes, so twice as many run as there are processors.
-  RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo test --workspace --quiet --no-fail-fast
+  cargo test --workspace --quiet --no-fail-fast
+}
+
+# The tests that `cargo test` ignores because they are slow.
+step_slow-tests() {
+  build_debug
+  cargo test --workspace --quiet --no-fail-fast --test all --test measures -- --ignored --skip releases::record
 }
 
 step_docs() {
@@ -65,31 +87,31 @@ step_docs() {
 }
 
 step_book() {
-  command -v mdbook >/dev/null || { echo "skipped: there is no mdbook (cargo install mdbook)"; return; }
+  command -v mdbook >/dev/null || skip "there is no mdbook (cargo install mdbook)"
   mdbook build docs --dest-dir "$target/book"
 }
 
 step_workflow() {
-  command -v actionlint >/dev/null || { echo "skipped: there is no actionlint (conda-forge has it)"; return; }
+  command -v actionlint >/dev/null || skip "there is no actionlint (conda-forge has it)"
   actionlint .github/workflows/*.yml
 }
 
 # Licences, banned crates and sources. Advisories need the internet, so only a hosted workflow checks them.
 step_licences() {
-  command -v cargo-deny >/dev/null || { echo "skipped: there is no cargo-deny (cargo install cargo-deny)"; return; }
+  command -v cargo-deny >/dev/null || skip "there is no cargo-deny (cargo install cargo-deny)"
   # It also reads the crates for other platforms, which no build downloads.
   cargo fetch --locked --quiet
   cargo deny --offline --workspace check bans licenses sources
 }
 
 step_alerts() {
-  command -v promtool >/dev/null || { echo "skipped: there is no promtool (Debian: apt-get install prometheus)"; return; }
+  command -v promtool >/dev/null || skip "there is no promtool (Debian: apt-get install prometheus)"
   promtool check rules --lint-fatal deploy/prometheus/alerts.yml
 }
 
 # The systemd unit: valid, and as hardened as it was.
 step_unit() {
-  [[ $(systemd-analyze --help 2>&1) == *--offline* ]] || { echo "skipped: there is no systemd-analyze 250 or later"; return; }
+  [[ $(systemd-analyze --help 2>&1) == *--offline* ]] || skip "there is no systemd-analyze 250 or later"
   local copy said
   copy=$(mktemp -d)
   # The program must exist, and unknown keys are only warnings.
@@ -149,9 +171,6 @@ step_examples() {
   # Deadlines for a debug build on a busy machine. In the second file, two rows wait until theirs has passed.
   "$drachma" run --embedded --deadline 60s examples/runs/first.csv --expect examples/runs/first.expected.json
   "$drachma" run --embedded --deadline 5s examples/runs/no-majority.csv --expect examples/runs/no-majority.expected.json
-  local large=${DRACHMA_LARGE_RUN_FILE:-}
-  [ -n "$large" ] || { echo "skipped the large run file: DRACHMA_LARGE_RUN_FILE is not set"; return; }
-  "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
 }
 
 # A cluster that grows and shrinks under load, one that is resharded, one that is restored from its backup, and one that loses
@@ -169,15 +188,14 @@ step_growth() {
 step_console() {
   local browser
   browser=$(command -v chromium || command -v google-chrome) && command -v node >/dev/null ||
-    { echo "skipped: there is no chromium or no node (Debian: apt-get install chromium nodejs)"; return; }
+    skip "there is no chromium or no node (Debian: apt-get install chromium nodejs)"
   build_debug
   node tests/console/run.mjs "$drachma" "$browser"
 }
 
 step_python() {
   if [ -z "${DRACHMA_VENV:-}" ] && ! "${PYTHON:-python3}" -c 'import ensurepip' 2>/dev/null; then
-    echo "skipped: there is no python3 with venv"
-    return
+    skip "there is no python3 with venv"
   fi
   build_debug
   DRACHMA_BIN=$(realpath "$drachma") clients/python/check.sh
@@ -186,38 +204,38 @@ step_python() {
 # Schemathesis against a real cluster.
 step_openapi() {
   local schemathesis=${DRACHMA_VENV:+$DRACHMA_VENV/bin/}schemathesis
-  command -v "$schemathesis" >/dev/null || { echo "skipped: there is no schemathesis (pip install -r tests/openapi/requirements.txt)"; return; }
+  command -v "$schemathesis" >/dev/null || skip "there is no schemathesis (pip install -r tests/openapi/requirements.txt)"
   build_debug
   SCHEMATHESIS=$schemathesis tests/openapi/check.sh "$drachma" --seed "$from"
 }
 
 step_typescript() {
-  command -v npm >/dev/null || { echo "skipped: there is no npm (Debian: apt-get install nodejs npm)"; return; }
+  command -v npm >/dev/null || skip "there is no npm (Debian: apt-get install nodejs npm)"
   clients/generate.py --check typescript
   (cd clients/typescript && npm ci --no-audit --no-fund --silent && npm test --silent)
 }
 
 step_go() {
-  command -v go >/dev/null || { echo "skipped: there is no go (conda-forge has it)"; return; }
+  command -v go >/dev/null || skip "there is no go (conda-forge has it)"
   clients/generate.py --check go
-  (cd clients/go && export CGO_ENABLED=0 && diff <(gofmt -d .) /dev/null && go test -count=1)
+  (cd clients/go && export CGO_ENABLED=0 && diff <(gofmt -d .) /dev/null && go test -count=1 -v | grep -vE '^ *(===|--- PASS)')
 }
 
 # The cases that all four clients share, and the code of the recipes. It uses what the steps python and typescript have built.
 step_clients() {
   local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
-  [ -x "$venv/bin/pytest" ] || { echo "skipped: run the step python first"; return; }
+  [ -x "$venv/bin/pytest" ] || skip "run the step python first"
   build_debug
   local scripts=(clients/tests clients/generate.py deploy examples/postgres)
   "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
   "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
-  DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q -rs clients/tests
+  DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k 'not generate'
 }
 
 # The Java client of docs/guides/generate-a-client.md.
 step_generated() {
   local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
-  command -v javac >/dev/null && [ -x "$venv/bin/pytest" ] || { echo "skipped: it needs javac, and the step python"; return; }
+  command -v javac >/dev/null && [ -x "$venv/bin/pytest" ] || skip "it needs javac, and the step python"
   "$venv/bin/pip" install --quiet --disable-pip-version-check openapi-generator-cli==7.26.0
   build_debug
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k generate
@@ -246,10 +264,9 @@ step_upgrade() {
   "$target/release/drachma-bench" upgrade "$target/release/drachma" "$next_drachma"
 }
 
-# Exit status 77 means that there is no container engine.
 step_containers() {
   build_release
-  deploy/docker/test.sh "$target/release/drachma" || [ $? -eq 77 ]
+  deploy/docker/test.sh "$target/release/drachma"
 }
 
 # Release binaries stand in for those of the profile `dist`, which would take a second full build.
@@ -260,21 +277,21 @@ step_packages() {
 
 step_kubernetes() {
   [ -n "${DRACHMA_BINARIES:-}" ] || build_release
-  deploy/kubernetes/test.sh "${DRACHMA_BINARIES:-$target/release}" || [ $? -eq 77 ]
+  deploy/kubernetes/test.sh "${DRACHMA_BINARIES:-$target/release}"
 }
 
-# The comparison with other systems, briefly. It leaves out those that are not installed.
+# The comparison with other systems, briefly. It skips those that are not installed.
 step_compare() {
   cargo clippy --workspace --features drachma-bench/compare --all-targets --quiet -- -D warnings
   cargo run --release -p drachma-bench --features compare --quiet -- compare --clients 4 --duration 1s
 }
 
-# A cluster's whole life, on separate hosts. Exit status 77 means that this machine cannot create them.
+# A cluster's whole life, on separate hosts.
 step_life() {
-  command -v npm >/dev/null || { echo "skipped: there is no npm (Debian: apt-get install nodejs npm)"; return; }
+  command -v npm >/dev/null || skip "there is no npm (Debian: apt-get install nodejs npm)"
   (cd clients/typescript && npm ci --no-audit --no-fund --silent)
   build_versions
-  tests/hosts/life.sh "$target/release/drachma" "$next_drachma" || [ $? -eq 77 ]
+  tests/hosts/life.sh "$target/release/drachma" "$next_drachma"
 }
 
 step_cost() { bench/cost.sh; }
@@ -308,7 +325,7 @@ step_large-models() {
 }
 
 # The random tests at full length.
-step_random-tests() { cargo test "${planted[@]}" --no-fail-fast; }
+step_random-tests() { cargo test "${planted[@]}" --no-fail-fast -- --include-ignored; }
 
 step_planted() {
   cargo build "${planted[@]}"
@@ -316,42 +333,85 @@ step_planted() {
 }
 
 case ${1:-gate} in
-  list) printf '%s\n' "${full[@]}"; exit ;;
+  list) printf '%s\n' "${gate[@]}" "${after_gate[@]}"; exit ;;
   quick) steps=("${quick[@]}") ;;
-  gate) steps=("${gate[@]}") ;;
-  full) steps=("${full[@]}") ;;
+  gate) steps=() ;;
+  full) steps=("${after_gate[@]}") ;;
   *) steps=("$@") ;;
 esac
 for step in "${steps[@]}"; do
   declare -F "step_$step" >/dev/null || { echo "usage: ./check.sh [quick | full | list | STEP...]; there is no step $step" >&2; exit 2; }
 done
 
-run() {
-  local step
-  for step in "$@"; do
-    printf '\n== %s (after %s s)\n' "$step" "$SECONDS"
-    "step_$step"
-  done
+work=$(mktemp -d)
+touch "$work"/{times,skipped,failed}
+
+# run_step STEP: runs it, and records its time, its skips and whether it failed. A failure does not end the check, so that one run
+# shows all of them.
+run_step() {
+  local step=$1 log=$work/$1.log status TIMEFORMAT="$1 %0R %0U %0S"
+  printf '\n== %s (after %s s)\n' "$step" "$SECONDS"
+  # Not `|| status=$?`, which would turn off `set -e` within the step.
+  set +e
+  { time (set -e; "step_$step") 2>&1 | tee "$log"; status=${PIPESTATUS[0]}; } 2>>"$work/times"
+  set -e
+  # Our own lines, and those of pytest, `go test` and `node --test`.
+  sed -nE -e "s/^(skipped:|SKIPPED| *--- SKIP:) /$step: /p" -e "s/^(#|ℹ) skipped ([1-9][0-9]*)/$step: \2 of its tests/p" "$log" >>"$work/skipped"
+  if [ "$status" = 77 ] && grep -q '^skipped: ' "$log"; then return; fi
+  [ "$status" = 0 ] || echo "$step: exit status $status" >>"$work/failed"
 }
 
-if [ "${1:-gate}" = gate ]; then
-  # Steps on real processes leave the processors idle for much of their time. The steps that only compute use that time, at the
-  # lowest priority.
-  beside=(seeds models scripts lints docs)
-  run format
-  build_debug
-  said=$(mktemp)
+# lane NICENESS STEP...: runs these steps in the background, one after the other. The output of each appears when it has ended.
+lane() {
+  # Its own process group, which `clean_up` can end.
   set -m
-  { renice -n 19 -p $BASHPID >/dev/null; run "${beside[@]}"; } >"$said" 2>&1 </dev/null &
-  lane=$!
+  {
+    set +m
+    [ "$1" = 0 ] || renice -n "$1" -p $BASHPID >/dev/null
+    for step in "${@:2}"; do
+      run_step "$step" >"$work/$step.unprinted" 2>&1
+      cat "$work/$step.unprinted" && rm "$work/$step.unprinted"
+    done
+  } </dev/null &
+  lanes+=($!)
   set +m
-  trap 'kill -- -$lane 2>/dev/null || true; cat "$said"; rm -f "$said"' EXIT
-  mapfile -t steps < <(printf '%s\n' "${steps[@]}" | grep -vxFf <(printf '%s\n' format "${beside[@]}"))
-  run "${steps[@]}"
-  wait $lane
-  trap - EXIT
-  cat "$said" && rm "$said"
-else
-  run "${steps[@]}"
+}
+
+wait_for_lanes() {
+  local lane
+  for lane in "${lanes[@]}"; do wait "$lane"; done
+  lanes=()
+}
+
+clean_up() {
+  local lane
+  for lane in "${lanes[@]}"; do kill -- "-$lane" 2>/dev/null || true; done
+  cat "$work"/*.unprinted 2>/dev/null || true
+  rm -rf "$work"
+}
+lanes=()
+trap clean_up EXIT
+
+if [[ ${1:-gate} =~ ^(gate|full)$ ]]; then
+  lane 0 "${without_build[@]}"
+  run_step build
+  wait_for_lanes
+  [ -e "$work/has-debug" ] || { echo "== FAILED: the build" >&2; exit 1; }
+  lane 0 "${with_cargo[@]}"
+  lane 0 "${on_clusters[@]}"
+  lane 19 "${computing[@]}"
+  wait_for_lanes
 fi
-printf '\n== all good (after %s s)\n' "$SECONDS"
+for step in "${steps[@]}"; do run_step "$step"; done
+
+printf '\n%-14s %8s %12s\n' step seconds 'CPU seconds'
+awk '{ printf "%-14s %8d %12d\n", $1, $2, $3 + $4 }' "$work/times"
+for list in skipped failed; do
+  [ ! -s "$work/$list" ] || { printf '\n%s:\n' "$list"; sed 's/^/  /' "$work/$list"; }
+done
+skips=$(grep -c '' "$work/skipped" || true)
+verdict=passed
+[ ! -s "$work/failed" ] || verdict=FAILED
+[ "${1:-}" != full ] || [ "$skips" = 0 ] || verdict="FAILED (the full check may skip nothing)"
+printf '\n== %s, with %s skipped (after %s s)\n' "$verdict" "$skips" "$SECONDS"
+[ "$verdict" = passed ]
