@@ -218,3 +218,41 @@ fn tools_and_tests_add_no_features_to_dependencies_of_the_root_package() {
     let changed: Vec<_> = alone.difference(with_tests).collect();
     assert!(changed.is_empty(), "enable the features of tools and tests for the root package, too: {changed:#?}");
 }
+
+/// Each test program costs a compilation and a link, so targets without tests turn theirs off. A test added there would never run.
+#[test]
+fn no_test_is_in_a_target_whose_tests_are_turned_off() {
+    let arguments = ["metadata", "--no-deps", "--format-version=1"];
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let targets = metadata["packages"].as_array().unwrap().iter().flat_map(|it| it["targets"].as_array().unwrap());
+    let mut files = 0;
+    for target in targets.filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin") {
+        for (path, text) in files_of(Path::new(target["src_path"].as_str().unwrap())) {
+            files += 1;
+            let has_tests = text.contains("#[cfg(test)]") || text.contains("test]\n");
+            assert!(target["test"] == true || !has_tests, "{}: remove `test = false`", path.display());
+            let comments = text.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
+            let fences = comments.filter_map(|comment| Some(comment.split_once("```")?.1));
+            let has_examples = fences.step_by(2).any(|language| language != "text");
+            let runs_examples = target["kind"][0] == "bin" || target["doctest"] == true;
+            assert!(runs_examples || !has_examples, "{}: remove `doctest = false`", path.display());
+        }
+    }
+    assert!(files > 500, "only {files} files were found");
+}
+
+/// A module's file and those of the modules below it, each with its text.
+fn files_of(path: &Path) -> Vec<(PathBuf, String)> {
+    let text = fs::read_to_string(path).unwrap();
+    let owns_folder = ["lib.rs", "main.rs", "mod.rs"].iter().any(|name| path.ends_with(name));
+    let folder = if owns_folder { path.parent().unwrap().to_owned() } else { path.with_extension("") };
+    let mut files = Vec::new();
+    for line in text.lines().filter(|line| line.starts_with("mod ") || line.starts_with("pub")) {
+        let Some((_, name)) = line.strip_suffix(';').and_then(|line| line.split_once("mod ")) else { continue };
+        let places = [folder.join(format!("{name}.rs")), folder.join(name).join("mod.rs")];
+        files.extend(places.iter().filter(|place| place.exists()).flat_map(|place| files_of(place)));
+    }
+    files.push((path.to_owned(), text));
+    files
+}
