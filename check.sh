@@ -41,6 +41,8 @@ planted=(--release --workspace --exclude drachma --exclude drachma-client --excl
 # Incremental compilation makes the first build a third slower, and pays from the second one on.
 [ -d "$target/debug/incremental" ] || export CARGO_INCREMENTAL=0
 
+# Fewer than .cargo/config.toml says on two cores, because other steps run beside the tests.
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))}
 # So that pytest gives the reasons for its skips.
 export PYTEST_ADDOPTS="${PYTEST_ADDOPTS:-} -rfEs"
 
@@ -78,7 +80,8 @@ step_tests() {
 # The tests that `cargo test` ignores because they are slow.
 step_slow-tests() {
   build_debug
-  cargo test --workspace --quiet --no-fail-fast --test all --test measures -- --ignored --skip releases::record
+  # Most of them compute, so each gets a processor.
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record
 }
 
 step_docs() {

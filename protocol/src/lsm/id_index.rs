@@ -516,7 +516,7 @@ impl IdIndex {
 mod tests {
     use super::super::file::MemoryDevice;
     use super::*;
-    use crate::rng::Rng;
+    use crate::rng::{Rng, rounds};
 
     const STRETCH: usize = 64;
 
@@ -571,7 +571,7 @@ mod tests {
 
     #[test]
     fn every_id_is_found_wherever_it_is_stored() {
-        for seed in 0..5 {
+        for seed in 0..rounds(5) {
             let mut rng = Rng::new(seed);
             let mut world = World::new(seed);
             for n in 0..STRETCH as u64 * 160 {

@@ -6,6 +6,7 @@ use std::process::Command;
 use crate::rig::{Rig, text};
 
 #[test]
+#[ignore = "slow: ./check.sh runs it"]
 fn the_example_of_the_client_library_moves_money() {
     let mut rig = Rig::by_range("the_example_of_the_client_library_moves_money");
     let example = build(&rig.cluster.data().join("outside"));

@@ -5,6 +5,7 @@ use drachma_sim::model::{self, Name, Options};
 use drachma_sim::planted::Planting;
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn each_planted_bug_is_found_with_a_shortest_path() {
     let paxos = Options { elections: 1, crashes: 1, doubts: 0, timers: 0, ..Options::of(Name::Paxos) };
     let doubt = Options { doubts: 1, ..paxos.clone() };
