@@ -22,9 +22,9 @@ export class Cluster {
   /** Starts it with some `cluster.toml`, except for the ports. `groups` has the numbers of each group's nodes. */
   async start(name, groups, more) {
     const nodes = [...new Set(groups.flat())];
-    // Below the ports that the system hands out. HTTP counts down from the base, and the nodes count up.
+    // Below the ports that the Rust tests reserve meanwhile. HTTP counts down from the base, and the nodes count up.
     const base = await until('free ports', async () => {
-      const port = randomInt(20_000, 30_000);
+      const port = randomInt(9_500, 10_200);
       return (await Promise.all(nodes.flatMap(node => [port - node, port + node - 1]).map(isFree))).every(Boolean) && port;
     });
     writeFileSync(`${this.directory}/cluster.toml`, [

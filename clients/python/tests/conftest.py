@@ -26,9 +26,9 @@ Json = dict[str, Any]
 
 
 def free_ports(count: int) -> int:
-    """The first of several free ports in a row, below those of outgoing connections."""
+    """The first of several free ports in a row, below those that the Rust tests reserve meanwhile."""
     while True:
-        base = random.randrange(10240, 32000)
+        base = random.randrange(9500, 10200)
         with suppress(OSError), ExitStack() as sockets:
             for port in range(base, base + count):
                 sockets.enter_context(socket.socket()).bind(("", port))
