@@ -39,7 +39,7 @@ pub use members::are_distinct;
 pub use members::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT};
 pub use name::{AccountName, LONGEST_NAME, Label, LedgerDefinition, LedgerName, NameError, SCALE_LIMIT, TxnName};
 pub use operation::{Add, BalanceIs, Condition, HeldIs, KeyIs, Operation, Put, SCAN_LIMIT, Scan, Subject, Swap};
-pub use outcome::{Outcome, Reason};
+pub use outcome::{Outcome, Reason, Status};
 pub use pending::PendingRef;
 pub use pending::{Expire, Pend, PendingState, PendingTransfer, PostPending, VoidPending};
 pub use record::{Blame, Decision, Naming, RECORD_LIMIT, Record, RecordReply, Rejection};

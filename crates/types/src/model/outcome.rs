@@ -131,6 +131,60 @@ pub enum Outcome {
     Rejected(Reason),
 }
 
+/// The status of a request, as its client sees it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Status {
+    /// Final: it took effect.
+    Committed,
+    /// Final: it did not take effect and never will.
+    Rejected(Reason),
+    /// Final: it did not take effect, because its id belongs to another transfer or transaction with different content.
+    /// Money may have moved under this id. The outcome is that of the other one, or `None` if it was not found in time.
+    /// An earlier attempt of the same payment with different content leads to this, too.
+    IdConflict(Option<Outcome>),
+    /// Not final: at level `any`, the write is on the leader's own disk. It may still be rejected, or lost in a
+    /// failover.
+    Accepted,
+    /// Not final: a required group had fewer than a majority of its replicas reachable, or none of those reachable
+    /// found a quorum.
+    Unavailable,
+    /// Not final: the deadline passed for another reason.
+    Unknown,
+    /// Not final: the user may not do this, so this attempt had no effect, and the id is not used up. If the user had other
+    /// rights during an earlier attempt, that one may have taken effect. The client's `grant` returns the rights.
+    Denied,
+}
+
+impl Status {
+    /// Whether the status can no longer change.
+    pub fn is_final(self) -> bool {
+        matches!(self, Status::Committed | Status::Rejected(_) | Status::IdConflict(_))
+    }
+
+    /// Its name in the command line's output, such as `committed` or `id_conflict`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Committed => "committed",
+            Status::Rejected(_) => "rejected",
+            Status::IdConflict(_) => "id_conflict",
+            Status::Accepted => "accepted",
+            Status::Unavailable => "unavailable",
+            Status::Unknown => "unknown",
+            Status::Denied => "denied",
+        }
+    }
+}
+
+impl From<Outcome> for Status {
+    fn from(outcome: Outcome) -> Status {
+        match outcome {
+            Outcome::Committed => Status::Committed,
+            Outcome::Rejected(Reason::IdConflict) => Status::IdConflict(None),
+            Outcome::Rejected(reason) => Status::Rejected(reason),
+        }
+    }
+}
+
 impl Encode for Outcome {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
