@@ -262,6 +262,17 @@ bugs! {
     CancelWithoutRecord = "cancel-without-record", Safety: "A cancelled name gets no record.";
     AvailableIgnoresHolds = "available-ignores-holds", Safety: "A condition on the available amount compares the balance.";
     PosterImports = "poster-imports", Safety: "Every poster may set an effective date.";
+    // The rules of named payments.
+    ReversalIgnoresSlot = "reversal-ignores-slot", Safety:
+        "A reversal counts only the latest of the earlier ones against the payment (hazard H8).";
+    CancelledSlotCounts = "cancelled-slot-counts", Safety: "A slot that a raw client has cancelled counts as a full reversal.";
+    TakenSlotConflicts = "taken-slot-conflicts", Safety: "A taken slot is reported as a reused name (hazard H26).";
+    ReusedNameReplayed = "reused-name-replayed", Safety: "Another request under a used name gets the first one's receipt (hazard H4).";
+    SweepReplayConflicts = "sweep-replay-conflicts", Safety:
+        "A repeated sweep that finds another amount takes its own record for a conflict (hazard H10).";
+    SweepIgnoresHolds = "sweep-ignores-holds", Safety: "A sweep asks for the whole balance, including what is held.";
+    CaptureLeavesRest = "capture-leaves-rest", Safety: "A capture of zero leaves its transfer of the hold open (hazard H11).";
+    HoldReversed = "hold-reversed", Safety: "A hold can be reversed like a payment (hazard H23).";
     // Moves of shards and accounts.
     ServesUndecided = "serves-undecided", Safety:
         "The target serves a shard as soon as its copy is complete, without the source's decision (hazard G9).";
