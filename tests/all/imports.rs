@@ -167,7 +167,7 @@ fn crates_depend_only_on_what_is_below_them() {
         assert!(!uses(&package, "drachma"), "{package} depends on the root crate");
     }
     // An application compiles no engine, and an edit of the engine rebuilds none of these.
-    for package in ["client", "framing", "tls", "formats", "workload", "trace", "backup"] {
+    for package in ["client", "payments", "framing", "tls", "formats", "workload", "trace", "backup"] {
         assert!(!uses(&format!("drachma-{package}"), "drachma-protocol"), "{package} depends on the engine");
     }
     for (package, forbidden) in [
@@ -175,6 +175,7 @@ fn crates_depend_only_on_what_is_below_them() {
         // They need no async runtime.
         ("drachma-formats", &["tokio"]),
         ("drachma-config", &["tokio"]),
+        ("drachma-payments", &["tokio"]),
         // These take minutes to build with instrumentation.
         ("drachma-fuzz", &["drachma-actors", "drachma-client"]),
         // The first `cargo run` builds no test tools.

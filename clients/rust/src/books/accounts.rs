@@ -9,10 +9,7 @@ use drachma_types::model::{
 use drachma_types::time::{Date, Dated};
 use drachma_types::wire::codec::Nothing;
 
-use super::error::{Code, Error};
-use super::request::{AccountRef, Create, LedgerRef, PAGE_LIMIT, Read};
-use super::view::{Account, Found, Ledger, Made};
-use super::{Books, Until};
+use super::{Account, AccountRef, Books, Code, Create, Error, Found, Ledger, LedgerRef, Made, PAGE_LIMIT, Read, Until};
 use crate::batch::join_all;
 use crate::{Status, new_id};
 

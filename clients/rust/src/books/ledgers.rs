@@ -3,27 +3,18 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use drachma_payments::{Ledgers, Stored};
 use drachma_types::ids::AccountId;
-use drachma_types::model::{Balance, Label, LedgerDefinition, Reason, SCALE_LIMIT, Transaction};
+use drachma_types::model::{Label, LedgerDefinition, Reason, SCALE_LIMIT, Transaction};
 use tokio::time::Instant;
 
-use super::amount::Amount;
-use super::error::{Code, Error};
-use super::request::LedgerRef;
-use super::view::{Ledger, Ledgers, Made, Sums, TrialBalance};
-use super::{Books, Until};
-use crate::{CodeTotals, Status, new_id};
+use super::{Books, Code, Error, Ledger, LedgerRef, Made, Receipt, TrialBalance, Until};
+use crate::{Status, new_id};
 
 /// Maximum number of entries in the cache, which has two for each ledger.
 const CACHED: usize = 4096;
 /// How long a number counts as undefined before it is looked up again.
 const UNDEFINED_FOR: Duration = Duration::from_secs(1);
-
-impl From<LedgerDefinition> for Ledger {
-    fn from(LedgerDefinition { name, number, scale }: LedgerDefinition) -> Ledger {
-        Ledger { name: Some(name), number, scale }
-    }
-}
 
 impl Books {
     /// Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.
@@ -108,20 +99,13 @@ impl Books {
         cache.extend([LedgerRef::Number(ledger.number), ledger.into()].map(|key| (key, (ledger.clone(), end))));
     }
 
-    /// Adds the ledgers with these numbers.
-    pub(super) async fn resolve_numbers(
-        &self,
-        numbers: &[u32],
-        known: &mut Ledgers,
-        until: Until,
-    ) -> Result<(), Error> {
-        for number in numbers {
-            let wanted = LedgerRef::Number(*number);
-            if known.find(&wanted).is_none() {
-                known.0.push(self.resolve(&wanted, until).await?);
-            }
+    /// The receipt of a record, in the scales of its ledgers.
+    pub(super) async fn render(&self, stored: Stored, until: Until) -> Result<Receipt, Error> {
+        let mut ledgers = Ledgers::default();
+        while let Some(wanted) = ledgers.missing(stored.ledgers()) {
+            ledgers.0.push(self.resolve(&wanted, until).await?);
         }
-        Ok(())
+        Ok(stored.receipt(&ledgers, false))
     }
 
     /// The posted debits and credits of a ledger by account code, at one moment during the call. Reads all its accounts.
@@ -133,25 +117,5 @@ impl Books {
         let ledger = self.resolve(ledger, until).await?;
         let found = self.client.trial_balance(ledger.number, until.left()).await?;
         TrialBalance::of(ledger, &found)
-    }
-}
-
-impl TrialBalance {
-    /// Raw sums, in the scale of their ledger.
-    ///
-    /// # Errors
-    /// [`Code::Invalid`] if a sum exceeds 128 bits.
-    pub fn of(ledger: Ledger, found: &crate::TrialBalance) -> Result<TrialBalance, Error> {
-        if found.overflowed {
-            return Err(Error::refused(Code::Invalid, format!("the sums of {ledger} exceed 128 bits")));
-        }
-        let sums = |it: &CodeTotals| Sums {
-            accounts: it.accounts,
-            debits: ledger.amount(it.debits),
-            credits: ledger.amount(it.credits),
-            balance: Amount::signed(Balance::of(it.credits, it.debits), ledger.scale),
-        };
-        let (codes, total) = (found.codes.iter().map(|it| (it.code, sums(it))).collect(), sums(&found.total()));
-        Ok(TrialBalance { ledger, codes, total })
     }
 }

@@ -3,23 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use drachma_payments::{Of, Stored, check_reference, reference_hash};
 use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
-use drachma_types::model::{
-    self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, Operation, RecordReply, Sides,
-};
+use drachma_types::model::{self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
 use drachma_types::time::{Date, Dated};
 use drachma_types::wire::codec::{Decode, Encode, Nothing};
 
-use super::amount::Amount;
-use super::cursor::{Cursor, Of};
-use super::error::{Code, Error};
-use super::note::reference_hash;
 use super::pay::RECORDS_AT_ONCE;
-use super::plan::check_reference;
-use super::request::{AccountRef, LedgerRef, PAGE_LIMIT, Paging, Period};
-use super::stored::Stored;
-use super::view::{Account, Effect, Entry, Ledger, Line, OpenHold, Page, Receipt, Statement};
-use super::{Books, Until};
+use super::{
+    Account, AccountRef, Amount, Books, Code, Cursor, Effect, Entry, Error, Ledger, LedgerRef, Line, OpenHold,
+    PAGE_LIMIT, Page, Paging, Period, Receipt, Statement, Until,
+};
 use crate::Status;
 
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
@@ -342,21 +336,11 @@ impl Books {
         for (txn, reply) in named.iter().zip(self.client.records(&named, until.left()).await?) {
             let RecordReply::Found(record, _) = reply else { continue };
             let stored = Stored::from(*record);
-            // A transaction has rows in several groups and pages. It is listed where its first transfer is debited.
-            let is_here = first_transfer(*txn, &stored).is_some_and(|id| hits.contains(&(*txn, id)));
-            if is_here && stored.note.as_ref().is_some_and(|note| note.reference.as_ref() == Some(&filter)) {
-                rows.push(self.render(stored, false, until).await?);
+            if stored.listed_at(*txn, &filter).is_some_and(|id| hits.contains(&(*txn, id))) {
+                rows.push(self.render(stored, until).await?);
             }
         }
         rows.sort_by_key(|receipt| receipt.at);
         Ok(page(rows, Of::Search, &filter, next))
     }
-}
-
-/// The id of the first transfer that a transaction posts or holds.
-fn first_transfer(txn: TxnId, stored: &Stored) -> Option<TransferId> {
-    let moves =
-        |(_, it): &&(u32, Operation)| matches!(it, Operation::Transfer(_) | Operation::Post(_) | Operation::Pend(_));
-    let (index, operation) = stored.record.operations.iter().find(moves)?;
-    Some(operation.named().map_or_else(|| txn.posting(*index as usize), |own| own.id))
 }

@@ -44,19 +44,9 @@
 //! hold's record, and a reversal also the earlier reversals.
 
 mod accounts;
-mod amount;
-mod cursor;
-mod error;
 mod ledgers;
 mod lists;
-mod note;
 mod pay;
-mod plan;
-mod request;
-mod stored;
-#[cfg(test)]
-mod tests;
-mod view;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -68,18 +58,11 @@ use tokio::time::Instant;
 pub use drachma_types::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
 pub use drachma_types::time::Date;
 
-pub use self::amount::Amount;
-pub use self::cursor::Cursor;
-pub use self::error::{Code, Error, Refusal};
-pub use self::plan::REVERSALS_LIMIT;
-pub use self::request::{
-    AccountRef, Action, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT, METADATA_LIMIT,
-    Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write, with_home,
-};
-pub use self::stored::reference;
-pub use self::view::{
-    Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Line, Made, OpenHold, Page,
-    Receipt, Statement, Sums, TrialBalance,
+pub use drachma_payments::{
+    Account, AccountRef, Action, Amount, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details, Effect,
+    Entry, Error, Found, Hold, HoldState, Kind, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line, METADATA_ENTRIES_LIMIT,
+    METADATA_LIMIT, Made, Measure, OpenHold, PAGE_LIMIT, Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT,
+    REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sums, TrialBalance, Write, reference, with_home,
 };
 
 use crate::Client;
@@ -129,5 +112,37 @@ impl Until {
 
     fn has_passed(self) -> bool {
         self.0.is_some_and(|until| until <= Instant::now())
+    }
+}
+
+/// Servers call these from tasks.
+#[cfg(test)]
+#[expect(dead_code, reason = "it only has to compile")]
+fn calls_can_be_sent(
+    books: &Books,
+    name: &TxnName,
+    new: &Create,
+    paging: &Paging,
+    defined: &LedgerDefinition,
+) -> impl Send {
+    let Create { ledger, account, .. } = new;
+    async move {
+        let _ = (books.pay_all(&[], None).await, books.get(name, None).await, books.cancel(name, None).await);
+        let _ = (
+            books.define(defined, None).await,
+            books.ledgers(paging, None).await,
+            books.trial_balance(ledger, None).await,
+        );
+        let _ = (
+            books.create(new, None).await,
+            books.set_closed(ledger, account, true, None).await,
+            books.read(&[], None).await,
+        );
+        let _ = (books.accounts(ledger, None, paging, None).await, books.holds(ledger, account, paging, None).await);
+        let _ = (
+            books.statement(ledger, account, Period::default(), paging, None).await,
+            books.search(None, paging, None).await,
+        );
+        let _ = books.account_at(ledger, account, Date(0), None).await;
     }
 }

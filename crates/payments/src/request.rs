@@ -10,8 +10,8 @@ use drachma_types::model::{
 };
 use drachma_types::time::Date;
 
-use super::amount::Amount;
-use super::cursor::Cursor;
+use crate::amount::Amount;
+use crate::cursor::Cursor;
 
 /// Maximum number of transfers in a payment, and of its created accounts, its conditions and its writes, each.
 pub const LEGS_LIMIT: usize = 100;
@@ -77,12 +77,13 @@ impl AccountRef {
         }
     }
 
-    pub(super) fn label(&self, ledger: u32) -> Option<Label> {
+    /// The label with which it is created, if it has a name.
+    pub fn label(&self, ledger: u32) -> Option<Label> {
         if let AccountRef::Name(name) = self { Some(Label::Account { ledger, name: name.clone() }) } else { None }
     }
 
     /// The name in an account's label, or else its number.
-    pub(super) fn of(id: AccountId, label: Option<&Label>) -> AccountRef {
+    pub fn of(id: AccountId, label: Option<&Label>) -> AccountRef {
         match label {
             Some(Label::Account { name, .. }) => AccountRef::Name(name.clone()),
             _ => AccountRef::Raw(id),
@@ -186,7 +187,8 @@ impl Create {
         Create { ledger, account, rule: Rule::NoOverdraft, code: 1, history: true }
     }
 
-    pub(super) fn in_ledger(&self, ledger: u32) -> NewAccount {
+    /// The raw account, given the number of its ledger.
+    pub fn in_ledger(&self, ledger: u32) -> NewAccount {
         let flags = self.rule.flags().with(if self.history { Flags::HISTORY } else { Flags::NONE });
         NewAccount { id: self.account.id(ledger), ledger, code: self.code, flags, ..NewAccount::default() }
     }
@@ -325,7 +327,7 @@ pub enum Check {
 }
 
 impl Check {
-    pub(super) fn bound(&self) -> Option<&Bound> {
+    pub(crate) fn bound(&self) -> Option<&Bound> {
         if let Check::AtLeast(bound) | Check::AtMost(bound) = self { Some(bound) } else { None }
     }
 }
@@ -375,7 +377,7 @@ impl Payment {
     }
 
     /// The ledgers that it names, each with the list and the index at which it does.
-    pub(super) fn ledgers(&self) -> impl Iterator<Item = (&LedgerRef, &'static str, usize)> {
+    pub fn ledgers(&self) -> impl Iterator<Item = (&LedgerRef, &'static str, usize)> {
         let transfers = self.transfers.iter().enumerate().map(|(index, leg)| (&leg.ledger, "transfers", index));
         let created = self.create.iter().enumerate().map(|(index, new)| (&new.ledger, "create", index));
         let bounds = self

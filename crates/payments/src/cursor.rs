@@ -14,11 +14,16 @@ const CHECKSUM: usize = 4;
 
 /// The kind of list to which a cursor belongs.
 #[derive(Clone, Copy)]
-pub(super) enum Of {
+pub enum Of {
+    /// The defined ledgers.
     Ledgers = 1,
+    /// The accounts of a ledger.
     Accounts,
+    /// The open holds of an account.
     Holds,
+    /// The entries of an account.
     Statement,
+    /// The transactions with a reference.
     Search,
 }
 
@@ -27,14 +32,15 @@ pub(super) enum Of {
 pub struct Cursor(Vec<u8>);
 
 impl Cursor {
-    pub(super) fn new(of: Of, filter: &impl Encode, position: &impl Encode) -> Cursor {
+    /// The cursor of a list with this filter, at this position.
+    pub fn new(of: Of, filter: &impl Encode, position: &impl Encode) -> Cursor {
         let mut bytes = to_vec(&(of as u8, filter, position));
         bytes.extend_from_slice(&Sha256::digest(&bytes)[..CHECKSUM]);
         Cursor(bytes)
     }
 
     /// Its filter and position; `None` if it belongs to another kind of list.
-    pub(super) fn open<F: Decode, P: Decode>(&self, of: Of) -> Option<(F, P)> {
+    pub fn open<F: Decode, P: Decode>(&self, of: Of) -> Option<(F, P)> {
         let (tag, filter, position): (u8, F, P) = from_slice(&self.0[..self.0.len() - CHECKSUM]).ok()?;
         (tag == of as u8).then_some((filter, position))
     }

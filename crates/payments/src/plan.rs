@@ -6,92 +6,40 @@
 
 use std::collections::BTreeSet;
 
-use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    Account, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, Operation, Outcome, Reason, Recorded,
-    Transaction, TxnName,
+    Account, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, Operation, Reason, Transaction, TxnName,
 };
+use drachma_types::planted::{Bug, planted};
 use drachma_types::time::Date;
 use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
 
-use super::amount::Amount;
-use super::error::{Code, Error};
-use super::note::{Fields, NOT_HELD, Note, Party, Step, parts, reversal_id, seconds, sha256};
-use super::request::{
+use crate::amount::Amount;
+use crate::error::{Code, Error};
+use crate::note::{Fields, NOT_HELD, Note, Party, Step, parts, seconds, sha256};
+use crate::request::{
     Action, Bound, Check, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment, Quantity,
     REFERENCE_LIMIT, Write,
 };
-use super::stored::Stored;
-use super::view::{Effect, Kind, Ledgers};
-
-/// Maximum number of reversals of one transfer, including cancelled slots. Each further one reads them all.
-pub const REVERSALS_LIMIT: u32 = 1000;
-
-/// The reversals of one posted transfer, as far as they have been read.
-#[derive(Clone, Debug)]
-pub(super) struct Slots {
-    payment: TxnName,
-    leg: u32,
-    // The accounts of a reversal.
-    debit: AccountId,
-    credit: AccountId,
-    /// The posted amount.
-    pub(super) cap: u128,
-    /// The sum in the slots before `next`.
-    pub(super) reversed: u128,
-    /// The first slot that is not known to be taken.
-    pub(super) next: u32,
-    /// The transactions of the reversals, with their dates.
-    pub(super) by: Vec<(Date, TxnId)>,
-}
-
-impl Slots {
-    pub(super) fn new(payment: &TxnName, leg: u32, step: &Step) -> Slots {
-        let (debit, credit, cap) = (step.to.id, step.from.id, step.amount);
-        Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, next: 0, by: Vec::new() }
-    }
-
-    /// Whether a further slot could matter.
-    pub(super) fn is_open(&self) -> bool {
-        self.reversed < self.cap && self.next < REVERSALS_LIMIT
-    }
-
-    pub(super) fn id(&self, slot: u32) -> TxnId {
-        TxnId { id: reversal_id(&self.payment, self.leg, slot), first: self.debit }
-    }
-
-    /// Counts the outcome of the slot `next`. A raw client may have cancelled its id, or used it for something else.
-    pub(super) fn take(&mut self, used: &Recorded) {
-        let id = self.id(self.next).id;
-        self.next += 1;
-        let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
-        let amount = match used.transfer {
-            _ if used.outcome != Outcome::Committed || used.state.is_some() => return,
-            Some(it) if (it.id, it.debit, it.credit) == (id, self.debit, self.credit) => it.amount,
-            // It may be a reversal. Paying back too little can be repaired, paying twice cannot.
-            None if is_named => self.cap,
-            _ => return,
-        };
-        self.reversed = self.reversed.saturating_add(amount);
-        self.by.extend(used.transaction.map(|txn| (used.at, txn)));
-    }
-}
+use crate::slots::{REVERSALS_LIMIT, Slots};
+use crate::stored::Stored;
+use crate::view::{Effect, Kind, Ledgers};
 
 /// The state on which a plan depends.
-pub(super) struct Facts {
+pub(crate) struct Facts {
     /// The account of each of [`Plan::sweeps`], if it exists.
-    pub(super) swept: Vec<Option<Account>>,
+    pub(crate) swept: Vec<Option<Account>>,
     /// For a reversal: the slots of each derived step.
-    pub(super) slots: Vec<Slots>,
+    pub(crate) slots: Vec<Slots>,
     /// The number of earlier attempts that found an id taken. Holds take new ids each time.
-    pub(super) round: u32,
+    pub(crate) round: u32,
 }
 
 /// A reason to reject, and the step that has it.
 type Doom = (Reason, Option<usize>);
 
 /// A valid request in smallest units.
-pub(super) struct Plan {
+pub(crate) struct Plan {
     name: TxnName,
     // The amounts that depend on the state are 0 here.
     note: Note,
@@ -112,7 +60,7 @@ fn invalid(field: impl std::fmt::Display, detail: impl Into<String>) -> Error {
 }
 
 /// Checks what can be checked without the cluster.
-pub(super) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
+pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
     let Payment { action, transfers, create, hold, conditions, writes, reference, metadata, effective_at } = payment;
     let lists = [
         ("transfers", transfers.len()),
@@ -150,7 +98,11 @@ pub(super) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn check_reference(reference: &str) -> Result<(), Error> {
+/// Checks the length of a reference.
+///
+/// # Errors
+/// [`Code::Invalid`] unless it has 1 to [`REFERENCE_LIMIT`] bytes.
+pub fn check_reference(reference: &str) -> Result<(), Error> {
     match reference.len() {
         1..=REFERENCE_LIMIT => Ok(()),
         length => {
@@ -166,7 +118,7 @@ fn bad_amount(field: String) -> impl FnOnce(String) -> Error {
 impl Plan {
     /// Plans a payment that has passed [`check`]. `original` is the record that its action refers to, and `ledgers` has the
     /// ledgers of both.
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &TxnName,
         payment: &Payment,
         ledgers: &Ledgers,
@@ -328,17 +280,17 @@ impl Plan {
     }
 
     /// The accounts whose available amounts it needs.
-    pub(super) fn sweeps(&self) -> impl Iterator<Item = AccountId> {
+    pub(crate) fn sweeps(&self) -> impl Iterator<Item = AccountId> {
         self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
     }
 
     /// The facts before anything is read.
-    pub(super) fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> Facts {
         Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0 }
     }
 
     /// The transaction to send, and its note.
-    pub(super) fn transaction(&self, facts: &Facts) -> Result<(Transaction, Note), Error> {
+    pub(crate) fn transaction(&self, facts: &Facts) -> Result<(Transaction, Note), Error> {
         let mut note = self.note.clone();
         note.steps.iter_mut().filter(|step| step.effect == Effect::Held).for_each(|step| step.slot = facts.round);
         let doom =
@@ -401,8 +353,8 @@ impl Plan {
             // Holds that end here were not available before.
             let takes =
                 |step: &&Step| step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released);
-            let others =
-                steps.iter().filter(takes).fold(account.debits_pending, |sum, step| sum.saturating_add(step.amount));
+            let held = planted!(Bug::SweepIgnoresHolds => 0, else account.debits_pending);
+            let others = steps.iter().filter(takes).fold(held, |sum, step| sum.saturating_add(step.amount));
             steps[index].amount = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(others);
         }
         Ok(doom)
@@ -410,10 +362,11 @@ impl Plan {
 
     /// Whether a record is that of this request, although an amount that depends on the state may differ (hazard H10). The
     /// digest alone proves nothing, because anybody can put it into a note (hazard H28).
-    pub(super) fn is_answered_by(&self, stored: &Stored) -> bool {
+    pub(crate) fn is_answered_by(&self, stored: &Stored) -> bool {
         let Some(other) = &stored.note else { return false };
         let is_same = |(index, (own, its)): (usize, (&Step, &Step))| {
-            let is_free = self.sweeps.contains(&index) || (self.is_full_reversal && own.is_derived());
+            let is_swept = planted!(Bug::SweepReplayConflicts => false, else self.sweeps.contains(&index));
+            let is_free = is_swept || (self.is_full_reversal && own.is_derived());
             let terms = |it: &Step| (it.effect, it.ledger, it.from.id, it.to.id, it.code, it.leg);
             terms(own) == terms(its) && (is_free || own.amount == its.amount)
         };

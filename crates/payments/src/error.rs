@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use drachma_types::model::{Outcome, Reason};
+use drachma_types::model::{Outcome, Reason, Status};
 
-use super::view::Receipt;
-use crate::Status;
+use crate::view::Receipt;
 
 /// Why a call has no result. **Only a receipt and `Rejected` end a payment.**
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -77,12 +76,13 @@ pub struct Refusal {
 }
 
 impl Error {
-    pub(super) fn refused(code: Code, detail: impl Into<String>) -> Error {
+    /// A refusal that names no field.
+    pub fn refused(code: Code, detail: impl Into<String>) -> Error {
         Error::Refused(Refusal { code, field: None, detail: detail.into() })
     }
 
     /// Names the offending field of a refusal.
-    pub(super) fn at(self, field: impl fmt::Display) -> Error {
+    pub fn at(self, field: impl fmt::Display) -> Error {
         match self {
             Error::Refused(refusal) => Error::Refused(Refusal { field: Some(field.to_string()), ..refusal }),
             other => other,
@@ -90,7 +90,7 @@ impl Error {
     }
 
     /// The error of a creation that has not committed.
-    pub(super) fn of_creation(status: Status) -> Error {
+    pub fn of_creation(status: Status) -> Error {
         match status {
             Status::Rejected(Reason::AccountsLimit) => {
                 Error::refused(Code::AccountsLimit, "the group is full: raise [limits] accounts, or add a group")

@@ -14,7 +14,7 @@ const PLACES_LIMIT: u8 = 38;
 /// point. So `5000` is refused in EUR, instead of paying either 50 or 5,000 euros. Results have exactly the ledger's scale.
 ///
 /// ```
-/// # use drachma_client::books::Amount;
+/// # use drachma_payments::Amount;
 /// let price: Amount = "12.5".parse()?;
 /// assert_eq!(price.units(2), Ok(1250));
 /// assert!(price.units(0).is_err());
@@ -84,7 +84,7 @@ impl Amount {
     }
 
     /// The digits and places without zeros at the end: the same for all spellings of a number.
-    pub(super) fn shortest(self) -> (u128, u8) {
+    pub(crate) fn shortest(self) -> (u128, u8) {
         let (mut digits, mut places) = (self.digits, self.places);
         while places > 0 && digits.is_multiple_of(10) {
             (digits, places) = (digits / 10, places - 1);

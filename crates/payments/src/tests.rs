@@ -1,22 +1,22 @@
 //! Plans, notes and receipts, without a cluster.
 
+mod machines;
+
 use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    self, Add, Blame, Condition, Decision, Key, KeyIs, Operation, Outcome, PendingState, Reason, Record, Recorded,
-    Transaction, Transfer,
+    self, AccountName, Add, Blame, Condition, Decision, Key, KeyIs, Operation, Outcome, PendingState, Reason, Record,
+    Recorded, Transaction, Transfer, TxnName,
 };
+use drachma_types::time::Date;
 use drachma_types::wire::codec::{from_slice, to_vec};
 use drachma_types::wire::hex::to_hex;
 use serde_json::json;
 
-use super::cursor::Of;
-use super::note::Note;
-use super::plan::{self, Facts, Plan};
-use super::stored::Stored;
-use super::view::Ledgers;
-use super::*;
+use crate::note::Note;
+use crate::plan::{self, Facts, Plan};
+use crate::*;
 
 fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().unwrap()
@@ -468,40 +468,9 @@ fn the_vectors_are_current() {
     assert_eq!(std::fs::read_to_string(path).unwrap(), text, "UPDATE_GOLDEN=1 rewrites it");
 }
 
-/// Servers call these from tasks.
-#[expect(dead_code, reason = "it only has to compile")]
-fn calls_can_be_sent(
-    books: &Books,
-    name: &TxnName,
-    new: &Create,
-    paging: &Paging,
-    defined: &LedgerDefinition,
-) -> impl Send {
-    let Create { ledger, account, .. } = new;
-    async move {
-        let _ = (books.pay_all(&[], None).await, books.get(name, None).await, books.cancel(name, None).await);
-        let _ = (
-            books.define(defined, None).await,
-            books.ledgers(paging, None).await,
-            books.trial_balance(ledger, None).await,
-        );
-        let _ = (
-            books.create(new, None).await,
-            books.set_closed(ledger, account, true, None).await,
-            books.read(&[], None).await,
-        );
-        let _ = (books.accounts(ledger, None, paging, None).await, books.holds(ledger, account, paging, None).await);
-        let _ = (
-            books.statement(ledger, account, Period::default(), paging, None).await,
-            books.search(None, paging, None).await,
-        );
-        let _ = books.account_at(ledger, account, Date(0), None).await;
-    }
-}
-
 #[test]
 fn every_client_forms_the_same_names_with_a_home() {
-    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/homes.json")).unwrap();
+    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/tests/homes.json")).unwrap();
     let vectors: serde_json::Value = serde_json::from_str(&text).unwrap();
     for case in vectors["formed"].as_array().unwrap() {
         let (name, account) = (case["name"].as_str().unwrap().parse(), case["account"].as_str().unwrap().parse());

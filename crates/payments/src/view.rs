@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use drachma_types::ids::{GroupId, TransferId};
-use drachma_types::model::{self, Flags, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value};
+use drachma_types::message::cut;
+use drachma_types::model::{
+    self, Balance, Flags, LedgerDefinition, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value,
+};
 use drachma_types::time::Date;
 
-use super::amount::Amount;
-use super::cursor::Cursor;
-use super::request::{AccountRef, Create, Hold, LedgerRef, Rule};
+use crate::amount::Amount;
+use crate::cursor::Cursor;
+use crate::error::{Code, Error};
+use crate::request::{AccountRef, Create, Hold, LedgerRef, Rule};
 
 /// A ledger. It never changes once it is defined.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -29,6 +33,12 @@ impl Ledger {
     }
 }
 
+impl From<LedgerDefinition> for Ledger {
+    fn from(LedgerDefinition { name, number, scale }: LedgerDefinition) -> Ledger {
+        Ledger { name: Some(name), number, scale }
+    }
+}
+
 impl From<&Ledger> for LedgerRef {
     fn from(ledger: &Ledger) -> LedgerRef {
         ledger.name.clone().map_or(LedgerRef::Number(ledger.number), LedgerRef::Name)
@@ -37,10 +47,10 @@ impl From<&Ledger> for LedgerRef {
 
 /// The ledgers that one call needs.
 #[derive(Default)]
-pub(super) struct Ledgers(pub(super) Vec<Ledger>);
+pub struct Ledgers(pub Vec<Ledger>);
 
 impl Ledgers {
-    pub(super) fn find(&self, wanted: &LedgerRef) -> Option<&Ledger> {
+    pub(crate) fn find(&self, wanted: &LedgerRef) -> Option<&Ledger> {
         self.0.iter().find(|ledger| match wanted {
             LedgerRef::Name(name) => ledger.name.as_ref() == Some(name),
             LedgerRef::Number(number) => ledger.number == *number,
@@ -48,14 +58,19 @@ impl Ledgers {
     }
 
     /// The number of a ledger in a request, and the scale of the amounts there.
-    pub(super) fn terms(&self, wanted: &LedgerRef) -> (u32, u8) {
+    pub(crate) fn terms(&self, wanted: &LedgerRef) -> (u32, u8) {
         match wanted {
             LedgerRef::Name(_) => self.find(wanted).map(|it| (it.number, it.scale)).expect("resolved before planning"),
             LedgerRef::Number(number) => (*number, 0),
         }
     }
 
-    pub(super) fn by_number(&self, number: u32) -> Ledger {
+    /// The first of these ledgers that it lacks.
+    pub fn missing(&self, numbers: &[u32]) -> Option<LedgerRef> {
+        numbers.iter().map(|number| LedgerRef::Number(*number)).find(|wanted| self.find(wanted).is_none())
+    }
+
+    pub(crate) fn by_number(&self, number: u32) -> Ledger {
         self.find(&LedgerRef::Number(number)).cloned().unwrap_or(Ledger { name: None, number, scale: 0 })
     }
 }
@@ -90,7 +105,7 @@ pub struct Account {
     pub rule: Rule,
     /// Posted credits less posted debits.
     pub balance: Amount,
-    /// The balance after its holds: see [`Account::available`](crate::Account::available).
+    /// The balance after its holds: see [`model::Account::available`].
     pub available: Amount,
     /// Reserved by holds from this account; with [`Rule::NeverPositive`], by holds for it.
     pub held: Amount,
@@ -101,7 +116,8 @@ pub struct Account {
 }
 
 impl Account {
-    pub(super) fn of(ledger: Ledger, name: AccountRef, raw: model::Account) -> Account {
+    /// A raw account with its name, in the scale of its ledger.
+    pub fn of(ledger: Ledger, name: AccountRef, raw: model::Account) -> Account {
         let (balance, available) =
             (Amount::signed(raw.balance(), ledger.scale), Amount::signed(raw.available(), ledger.scale));
         let is_mirrored = raw.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
@@ -132,7 +148,7 @@ pub enum Kind {
     Release(TxnName),
     /// A reversal of this payment.
     Reversal(TxnName),
-    /// A cancelled name, or a transaction that was not made by [`Books`](super::Books). Only its operations are shown.
+    /// A cancelled name, or a transaction that does not follow the rules of named payments. Only its operations are shown.
     Other,
 }
 
@@ -248,6 +264,15 @@ pub enum Cancellation {
     AlreadyCommitted,
 }
 
+impl From<Outcome> for Cancellation {
+    fn from(outcome: Outcome) -> Cancellation {
+        match outcome {
+            Outcome::Committed => Cancellation::AlreadyCommitted,
+            Outcome::Rejected(reason) => Cancellation::Never(reason),
+        }
+    }
+}
+
 /// A page of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Page<T> {
@@ -334,6 +359,26 @@ pub struct TrialBalance {
     pub codes: Vec<(u16, Sums)>,
     /// The sums of all accounts. Their balance is zero.
     pub total: Sums,
+}
+
+impl TrialBalance {
+    /// Raw sums, in the scale of their ledger.
+    ///
+    /// # Errors
+    /// [`Code::Invalid`] if a sum exceeds 128 bits.
+    pub fn of(ledger: Ledger, found: &cut::TrialBalance) -> Result<TrialBalance, Error> {
+        if found.overflowed {
+            return Err(Error::refused(Code::Invalid, format!("the sums of {ledger} exceed 128 bits")));
+        }
+        let sums = |it: &cut::CodeTotals| Sums {
+            accounts: it.accounts,
+            debits: ledger.amount(it.debits),
+            credits: ledger.amount(it.credits),
+            balance: Amount::signed(Balance::of(it.credits, it.debits), ledger.scale),
+        };
+        let (codes, total) = (found.codes.iter().map(|it| (it.code, sums(it))).collect(), sums(&found.total()));
+        Ok(TrialBalance { ledger, codes, total })
+    }
 }
 
 /// The result of one read of a snapshot.

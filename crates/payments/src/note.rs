@@ -4,30 +4,31 @@
 //! those that [`Note::operations`] derives from it (hazard H28). That proves its account names, too: they hash to the accounts
 //! that were debited and credited.
 //!
-//! The format, the request digest and the derived ids are stored for good, and every native client must agree on them. See
+//! The format, the request digest and the derived ids are stored for good, so they never change. See
 //! `docs/internals/names.md#notes` and `docs/reference/named-vectors.json`.
 
 use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{Operation, Pend, PostPending, Transfer, TxnName, VoidPending};
+use drachma_types::planted::{Bug, is_planted};
 use drachma_types::time::{Date, Span};
 use drachma_types::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
 use sha2::{Digest, Sha256};
 
-use super::request::{AccountRef, Hold, LEGS_LIMIT};
-use super::view::{Effect, Kind};
+use crate::request::{AccountRef, Hold, LEGS_LIMIT};
+use crate::view::{Effect, Kind};
 
 const VERSION: u8 = 1;
 /// A reversal of a capture has that one's captured and further transfers, and its own.
 const STEPS_LIMIT: usize = 3 * LEGS_LIMIT;
 /// The slot in the capture or release of a transfer of zero, which has no pending transfer.
-pub(super) const NOT_HELD: u32 = u32::MAX;
+pub(crate) const NOT_HELD: u32 = u32::MAX;
 /// The effects, each at the index that is its tag less 1.
 const EFFECTS: [Effect; 5] = [Effect::Posted, Effect::Held, Effect::Captured, Effect::Released, Effect::Reversed];
 
 /// The SHA-256 of some bytes.
-pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
+pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
@@ -36,7 +37,7 @@ fn hash128(bytes: &[u8]) -> u128 {
 }
 
 /// The `user_data_128` of transfers with this reference.
-pub(super) fn reference_hash(reference: &str) -> u128 {
+pub fn reference_hash(reference: &str) -> u128 {
     hash128(reference.as_bytes())
 }
 
@@ -46,12 +47,12 @@ fn slot_id(purpose: &str, payment: &TxnName, leg: u32, slot: u32) -> TransferId 
 }
 
 /// The id of a reversal of a payment's transfer. It belongs to the account that pays back.
-pub(super) fn reversal_id(payment: &TxnName, leg: u32, slot: u32) -> TransferId {
+pub(crate) fn reversal_id(payment: &TxnName, leg: u32, slot: u32) -> TransferId {
     slot_id("reversal", payment, leg, slot)
 }
 
 /// Values that are encoded as one array.
-pub(super) struct Fields<'a>(pub(super) &'a [&'a dyn Encode]);
+pub(crate) struct Fields<'a>(pub(crate) &'a [&'a dyn Encode]);
 
 impl Encode for Fields<'_> {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -61,7 +62,7 @@ impl Encode for Fields<'_> {
 }
 
 /// Bytes that are encoded as such.
-pub(super) struct Bin<'a>(pub(super) &'a [u8]);
+pub(crate) struct Bin<'a>(pub(crate) &'a [u8]);
 
 impl Encode for Bin<'_> {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -71,13 +72,13 @@ impl Encode for Bin<'_> {
 
 /// An account of a step, with its number.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Party {
-    pub(super) name: AccountRef,
-    pub(super) id: AccountId,
+pub(crate) struct Party {
+    pub(crate) name: AccountRef,
+    pub(crate) id: AccountId,
 }
 
 impl Party {
-    pub(super) fn new(name: AccountRef, ledger: u32) -> Party {
+    pub(crate) fn new(name: AccountRef, ledger: u32) -> Party {
         Party { id: name.id(ledger), name }
     }
 }
@@ -93,32 +94,33 @@ impl Encode for Party {
 
 /// One transfer of a payment, in smallest units. It may be zero.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Step {
-    pub(super) effect: Effect,
-    pub(super) ledger: u32,
-    pub(super) from: Party,
-    pub(super) to: Party,
-    pub(super) amount: u128,
-    pub(super) code: u16,
+pub(crate) struct Step {
+    pub(crate) effect: Effect,
+    pub(crate) ledger: u32,
+    pub(crate) from: Party,
+    pub(crate) to: Party,
+    pub(crate) amount: u128,
+    pub(crate) code: u16,
     /// Its index in the payment that posted or held it first: this one, or the one that this one refers to.
-    pub(super) leg: u32,
+    pub(crate) leg: u32,
     /// Makes the id of a hold or reversal unique. A capture or release has that of the hold.
-    pub(super) slot: u32,
+    pub(crate) slot: u32,
 }
 
 impl Step {
     /// Whether a reversal can pay it back. A hold is reversed through its capture, or both would be (hazard H23).
-    pub(super) fn is_posted(&self) -> bool {
+    pub(crate) fn is_posted(&self) -> bool {
         matches!(self.effect, Effect::Posted | Effect::Captured)
+            || (self.effect == Effect::Held && is_planted(Bug::HoldReversed))
     }
 
     /// Whether it belongs to an earlier payment.
-    pub(super) fn is_derived(&self) -> bool {
+    pub(crate) fn is_derived(&self) -> bool {
         !matches!(self.effect, Effect::Posted | Effect::Held)
     }
 
     /// The pending transfer of a step that `payment` has held.
-    pub(super) fn hold(&self, payment: &TxnName) -> TxnId {
+    pub(crate) fn hold(&self, payment: &TxnName) -> TxnId {
         TxnId { id: slot_id("hold", payment, self.leg, self.slot), first: self.from.id }
     }
 }
@@ -149,24 +151,24 @@ impl Decode for Step {
 
 /// Everything about a payment that the engine's record does not have.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Note {
+pub(crate) struct Note {
     /// The SHA-256 of the canonical request.
-    pub(super) digest: [u8; 32],
-    pub(super) kind: Kind,
+    pub(crate) digest: [u8; 32],
+    pub(crate) kind: Kind,
     /// The derived steps, then its own.
-    pub(super) steps: Vec<Step>,
-    pub(super) hold: Option<Hold>,
-    pub(super) reference: Option<String>,
-    pub(super) metadata: BTreeMap<String, String>,
-    pub(super) effective_at: Option<Date>,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) hold: Option<Hold>,
+    pub(crate) reference: Option<String>,
+    pub(crate) metadata: BTreeMap<String, String>,
+    pub(crate) effective_at: Option<Date>,
     /// Whether the client has asked the engine to reject it. Then it has no operations.
-    pub(super) is_doomed: bool,
+    pub(crate) is_doomed: bool,
     /// The step that dooms it.
-    pub(super) culprit: Option<u32>,
+    pub(crate) culprit: Option<u32>,
 }
 
 /// The tag of a kind, the earlier payment, and the effect of its derived steps.
-pub(super) fn parts(kind: &Kind) -> (u8, Option<&TxnName>, Option<Effect>) {
+pub(crate) fn parts(kind: &Kind) -> (u8, Option<&TxnName>, Option<Effect>) {
     match kind {
         Kind::Other => (0, None, None),
         Kind::Payment => (1, None, None),
@@ -177,18 +179,18 @@ pub(super) fn parts(kind: &Kind) -> (u8, Option<&TxnName>, Option<Effect>) {
 }
 
 /// A hold as it is encoded: its seconds, or 0 for no limit.
-pub(super) fn seconds(hold: Option<Hold>) -> Option<u32> {
+pub(crate) fn seconds(hold: Option<Hold>) -> Option<u32> {
     hold.map(|hold| hold.seconds.unwrap_or(0))
 }
 
 impl Note {
     /// The steps that this payment holds or posts itself.
-    pub(super) fn own(&self) -> &[Step] {
+    pub(crate) fn own(&self) -> &[Step] {
         &self.steps[self.steps.iter().take_while(|step| step.is_derived()).count()..]
     }
 
     /// The operations of the payment with this name, each with the index of its step.
-    pub(super) fn operations(&self, name: &TxnName) -> Vec<(usize, Operation)> {
+    pub(crate) fn operations(&self, name: &TxnName) -> Vec<(usize, Operation)> {
         let user_data_128 = self.reference.as_deref().map_or(0, reference_hash);
         let steps = self.steps.iter().enumerate().filter(|_| !self.is_doomed);
         steps.filter_map(|(index, step)| Some((index, self.operation(name, step, user_data_128)?))).collect()
@@ -211,6 +213,7 @@ impl Note {
                 user_data_128: Some(user_data_128),
                 ..PostPending::default()
             }),
+            Effect::Captured if is_planted(Bug::CaptureLeavesRest) => return None,
             Effect::Captured | Effect::Released => {
                 Operation::Void(VoidPending { id, pending: step.hold(earlier?).id, debit, credit })
             }

@@ -1,22 +1,38 @@
 //! Verifies stored records, and renders them as receipts.
 
-use drachma_types::ids::AccountId;
-use drachma_types::model::{Blame, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record};
+use drachma_types::ids::{AccountId, TransferId, TxnId};
+use drachma_types::model::{
+    Blame, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply, Transaction, TxnName,
+};
+use drachma_types::time::Date;
 use drachma_types::wire::codec::from_slice;
 
-use super::note::{Note, Step};
-use super::request::{AccountRef, Create, Rule};
-use super::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt};
+use crate::note::{Note, Step};
+use crate::request::{AccountRef, Create, Rule};
+use crate::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt};
 
 /// The reference of the payment that has left this record, as in the change stream.
 pub fn reference(record: Record) -> Option<String> {
     Stored::from(record).note?.reference
 }
 
+/// The name and the reference in a record, if the user may see it.
+pub fn title(reply: RecordReply) -> Option<(TxnName, Option<String>)> {
+    let RecordReply::Found(record, _) = reply else { return None };
+    let Stored { record, note } = Stored::from(*record);
+    Some((record.name, note.and_then(|note| note.reference)))
+}
+
+/// The transfers of a transaction that has no outcome yet, as its receipt will show them. Empty if it has no name.
+pub fn preview(transaction: &Transaction, ledgers: &Ledgers) -> Vec<Line> {
+    let undecided = Decision { outcome: Outcome::Rejected(Reason::Condition), blame: None, at: Date(0) };
+    Record::of(transaction, undecided).map_or_else(Vec::new, |record| Stored::from(record).lines(ledgers))
+}
+
 /// A record, with its note if that is true.
-pub(super) struct Stored {
-    pub(super) record: Record,
-    pub(super) note: Option<Note>,
+pub struct Stored {
+    pub(crate) record: Record,
+    pub(crate) note: Option<Note>,
 }
 
 impl From<Record> for Stored {
@@ -32,24 +48,44 @@ impl From<Record> for Stored {
 }
 
 impl Stored {
+    /// The numbers of its ledgers.
+    pub fn ledgers(&self) -> &[u32] {
+        &self.record.ledgers
+    }
+
+    /// The transfer at which a search for a reference lists it, if it has that reference: the first one that it posts or holds. A
+    /// transaction has rows in several groups and pages, and must appear only once. `txn` is its identity.
+    pub fn listed_at(&self, txn: TxnId, reference: &str) -> Option<TransferId> {
+        let moves = |(_, it): &&(u32, Operation)| {
+            matches!(it, Operation::Transfer(_) | Operation::Post(_) | Operation::Pend(_))
+        };
+        let (index, operation) = self.record.operations.iter().find(moves)?;
+        let id = operation.named().map_or_else(|| txn.posting(*index as usize), |own| own.id);
+        (self.note.as_ref()?.reference.as_deref() == Some(reference)).then_some(id)
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.record.decision.outcome == Outcome::Rejected(Reason::Cancelled)
+    }
+
     /// The note of a payment that has committed.
-    pub(super) fn committed(&self) -> Option<&Note> {
+    pub(crate) fn committed(&self) -> Option<&Note> {
         self.note.as_ref().filter(|_| self.record.decision.outcome == Outcome::Committed)
     }
 
     /// The held steps, if there is a hold: transfers of zero alone hold nothing.
-    pub(super) fn held(&self) -> Option<&[Step]> {
+    pub(crate) fn held(&self) -> Option<&[Step]> {
         let steps = self.committed().filter(|note| note.hold.is_some())?.own();
         steps.iter().any(|step| step.amount > 0).then_some(steps)
     }
 
     /// The steps that can be reversed, each with its index.
-    pub(super) fn reversible(&self) -> impl Iterator<Item = (u32, &Step)> {
+    pub(crate) fn reversible(&self) -> impl Iterator<Item = (u32, &Step)> {
         let note = self.committed().filter(|note| !matches!(note.kind, Kind::Reversal(_)));
         (0..).zip(note.into_iter().flat_map(|note| &note.steps)).filter(|(_, step)| step.is_posted())
     }
 
-    pub(super) fn creations(&self) -> impl Iterator<Item = &NewAccount> {
+    pub(crate) fn creations(&self) -> impl Iterator<Item = &NewAccount> {
         self.record
             .operations
             .iter()
@@ -60,7 +96,8 @@ impl Stored {
         AccountRef::of(id, self.record.labels.iter().find(|label| label.accounts().any(|it| it == id)))
     }
 
-    pub(super) fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
+    /// Its receipt. `ledgers` should have those of [`Stored::ledgers`]; any other appears as undefined.
+    pub fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
         let create = |new: &NewAccount| Create {
             ledger: (&ledgers.by_number(new.ledger)).into(),
             account: self.name_of(new.id),
@@ -91,7 +128,7 @@ impl Stored {
         }
     }
 
-    pub(super) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
+    pub(crate) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
         let line = |effect, ledger, (from, to), amount, code| {
             let ledger = ledgers.by_number(ledger);
             Line { amount: ledger.amount(amount), ledger, from, to, code, effect }

@@ -1,0 +1,48 @@
+//! The rules of named payments: from a request to a transaction, and from a record to a receipt. Applications use them through
+//! `drachma_client::books`.
+//!
+//! The crate is pure: it has no clock, socket or randomness. [`Payer`] and [`Lookup`] are state machines that return their next
+//! [`Question`] and take its [`Answer`]. The client library drives them against a cluster, and the simulator drives the same code
+//! under faults.
+//!
+//! | file | content |
+//! |---|---|
+//! | `request`, `amount`, `cursor` | what callers ask for |
+//! | `view`, `error` | what they get back |
+//! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
+//! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
+//! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
+
+mod amount;
+mod cursor;
+mod error;
+mod lookup;
+mod note;
+mod payer;
+mod plan;
+mod question;
+mod request;
+mod slots;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use amount::Amount;
+pub use cursor::{Cursor, Of};
+pub use error::{Code, Error, Refusal};
+pub use lookup::Lookup;
+pub use note::reference_hash;
+pub use payer::Payer;
+pub use plan::check_reference;
+pub use question::{Answer, Question, Titles};
+pub use request::{
+    AccountRef, Action, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT, METADATA_LIMIT,
+    Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write, with_home,
+};
+pub use slots::REVERSALS_LIMIT;
+pub use stored::{Stored, preview, reference, title};
+pub use view::{
+    Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Ledgers, Line, Made,
+    OpenHold, Page, Receipt, Statement, Sums, TrialBalance,
+};

@@ -1,0 +1,155 @@
+//! Finds the record of a name, and what has happened to its transfers since, one question at a time.
+
+use std::collections::BTreeSet;
+
+use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::model::{PendingState, PendingTransfer, RecordReply, TxnName, UserName};
+use drachma_types::time::Date;
+
+use crate::error::Error;
+use crate::note::Step;
+use crate::question::{Answer, Question, Titles, UNKNOWN, required};
+use crate::request::LedgerRef;
+use crate::slots::{SlotScan, Slots};
+use crate::stored::Stored;
+use crate::view::{Details, HoldState, Ledgers};
+
+/// One call that looks up a name. It is driven like a [`Payer`](crate::Payer).
+pub struct Lookup {
+    name: TxnName,
+    accounts: Vec<AccountId>,
+    /// `None` until it has the record.
+    found: Option<(Found, Phase)>,
+}
+
+/// The record, and what has been read about it so far.
+struct Found {
+    stored: Box<Stored>,
+    by: Option<UserName>,
+    /// The reversals of each transfer that can have any.
+    slots: Vec<Slots>,
+    /// The pending transfer of each of [`Found::reserved`].
+    holds: Vec<PendingTransfer>,
+    titles: Titles,
+    ledgers: Ledgers,
+}
+
+/// What a lookup waits for, in this order.
+enum Phase {
+    Slots(SlotScan),
+    Holds,
+    Titles,
+    Ledger(LedgerRef),
+}
+
+impl Lookup {
+    /// Begins a lookup.
+    pub fn new(name: &TxnName) -> Lookup {
+        Lookup { name: name.clone(), accounts: Vec::new(), found: None }
+    }
+
+    /// What it needs next. This stays the same until it gets an answer.
+    pub fn question(&self) -> Question<'_> {
+        let Some((found, phase)) = &self.found else { return Question::Record(&self.name) };
+        match phase {
+            Phase::Slots(scan) => Question::Outcomes(scan.ids(&found.slots)),
+            // A record that a recovery has rebuilt does not have the true name.
+            Phase::Holds => Question::Holds(found.reserved().map(|step| step.hold(&self.name)).collect()),
+            Phase::Titles => Question::Titles(found.reversals().chain(found.ended_by()).collect()),
+            Phase::Ledger(wanted) => Question::Ledger(wanted.clone()),
+        }
+    }
+
+    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has ended.
+    /// [`Details::groups`] is empty, because only the driver knows where [`Lookup::accounts`] are.
+    pub fn on_answer(&mut self, answer: Result<Answer, Error>) -> Option<Result<Details, Error>> {
+        answer.and_then(|answer| self.advance(answer)).transpose()
+    }
+
+    /// The accounts in the operations of the record, in order and with repetitions; none until it has the record.
+    pub fn accounts(&self) -> &[AccountId] {
+        &self.accounts
+    }
+
+    fn advance(&mut self, answer: Answer) -> Result<Option<Details>, Error> {
+        let Some((mut found, phase)) = self.found.take() else {
+            let Answer::Record(reply) = answer else { return Err(UNKNOWN) };
+            return self.begin(reply).map(|()| None);
+        };
+        let phase = match (phase, answer) {
+            (Phase::Slots(scan), Answer::Outcomes(outcomes)) => {
+                Some(scan.take(&mut found.slots, &outcomes)?.map_or(Phase::Holds, Phase::Slots))
+            }
+            (Phase::Holds, Answer::Holds(holds)) if holds.len() == found.reserved().count() => {
+                found.holds = holds.into_iter().collect::<Option<_>>().ok_or(UNKNOWN)?;
+                Some(Phase::Titles)
+            }
+            (Phase::Titles, Answer::Titles(titles)) => {
+                found.titles = titles;
+                found.missing_ledger()
+            }
+            (Phase::Ledger(_), Answer::Ledger(ledger)) => {
+                found.ledgers.0.push(ledger);
+                found.missing_ledger()
+            }
+            _ => return Err(UNKNOWN),
+        };
+        let Some(phase) = phase else { return Ok(Some(found.details())) };
+        self.found = Some((found, phase));
+        Ok(None)
+    }
+
+    fn begin(&mut self, reply: RecordReply) -> Result<(), Error> {
+        let by = if let RecordReply::Found(_, by) = &reply { by.clone() } else { None };
+        let stored = required(&self.name, reply)?;
+        let subjects = stored.record.operations.iter().flat_map(|(_, it)| it.subjects());
+        self.accounts = subjects.filter_map(|it| it?.account()).collect();
+        let slots = Vec::from_iter(stored.reversible().map(|(leg, step)| Slots::new(&self.name, leg, step)));
+        let phase = SlotScan::new(&slots).map_or(Phase::Holds, Phase::Slots);
+        let (holds, titles, ledgers) = Default::default();
+        self.found = Some((Found { stored, by, slots, holds, titles, ledgers }, phase));
+        Ok(())
+    }
+}
+
+impl Found {
+    /// The held steps that have a pending transfer.
+    fn reserved(&self) -> impl Iterator<Item = &Step> {
+        self.stored.held().unwrap_or_default().iter().filter(|step| step.amount > 0)
+    }
+
+    /// The transactions of the reversals, oldest first.
+    fn reversals(&self) -> impl Iterator<Item = TxnId> {
+        let all: BTreeSet<(Date, TxnId)> = self.slots.iter().flat_map(|slots| slots.by.iter().copied()).collect();
+        all.into_iter().map(|(_, txn)| txn)
+    }
+
+    fn ended_by(&self) -> Option<TxnId> {
+        self.holds.iter().find_map(|hold| hold.ended_by)
+    }
+
+    fn missing_ledger(&self) -> Option<Phase> {
+        self.ledgers.missing(&self.stored.record.ledgers).map(Phase::Ledger)
+    }
+
+    fn details(self) -> Details {
+        let name_of = |txn: TxnId| self.titles.get(&txn).map(|(name, _)| name.clone());
+        let states = [PendingState::Posted, PendingState::Expired, PendingState::Voided, PendingState::Open];
+        let hold = states.into_iter().find(|state| self.holds.iter().any(|hold| hold.state == *state)).map(|state| {
+            let expires_at = self.holds.iter().filter_map(|hold| hold.expires_at).min();
+            HoldState { state, expires_at, ended_by: self.ended_by().and_then(name_of) }
+        });
+        let reversals = self.reversals().filter_map(name_of).collect();
+        // Each with the index of its transfer.
+        let posted = |leg| self.reserved().zip(&self.holds).find(|it| it.0.leg == leg).map_or(0, |it| it.1.posted);
+        let captured = Vec::from_iter(self.stored.held().unwrap_or_default().iter().map(|it| (it.leg, posted(it.leg))));
+        let reversed = Vec::from_iter(self.slots.iter().map(|slots| (slots.leg, slots.reversed)));
+
+        let receipt = self.stored.receipt(&self.ledgers, false);
+        let [captured, reversed] = [captured, reversed].map(|units| {
+            let of = |index: u32| units.iter().find(|(leg, _)| *leg == index).map(|(_, units)| *units);
+            (0..).zip(&receipt.transfers).map(|(index, line)| Some(line.ledger.amount(of(index)?))).collect()
+        });
+        Details { receipt, hold, captured, reversed, reversals, groups: Vec::new(), by: self.by }
+    }
+}

@@ -1,0 +1,310 @@
+//! Takes a payment from its request to its receipt, one question at a time.
+
+use std::borrow::Cow;
+use std::mem;
+
+use drachma_types::ids::AccountId;
+use drachma_types::model::{Decision, Outcome, Reason, Record, RecordReply, Status, Transaction, TxnName};
+use drachma_types::planted::{Bug, planted};
+
+use crate::error::{Code, Error};
+use crate::note::Note;
+use crate::plan::{self, Facts, Plan};
+use crate::question::{Answer, Question, UNKNOWN, required};
+use crate::request::{AccountRef, Bound, LedgerRef, Payment};
+use crate::slots::{REVERSALS_LIMIT, SlotScan};
+use crate::stored::Stored;
+use crate::view::{Ledgers, Receipt};
+
+/// One call that makes a payment, a hold, a capture, a release or a reversal.
+///
+/// A driver alternates between [`Payer::question`] and [`Payer::on_answer`] until the latter returns the result. It may drop a
+/// payer at any time: a new one for the same request gets the same receipt. An ordinary payment asks for its ledgers, and then
+/// sends one transaction.
+pub struct Payer<'a> {
+    call: Call<'a>,
+    stage: Stage,
+}
+
+/// The request, and the ledgers that are known so far.
+struct Call<'a> {
+    name: TxnName,
+    payment: Cow<'a, Payment>,
+    ledgers: Ledgers,
+}
+
+/// What a payer waits for.
+#[expect(clippy::large_enum_variant, reason = "every payment gets a plan, and a box would cost each an allocation")]
+enum Stage {
+    /// A ledger of the request, or else of the earlier payment, whose record it then has.
+    Ledger(LedgerRef, Option<Box<Stored>>),
+    /// The record of the earlier payment.
+    Original(TxnName),
+    Planned(Attempt, Phase),
+    Ended,
+}
+
+/// A plan with the state that it has read.
+struct Attempt {
+    plan: Plan,
+    facts: Facts,
+}
+
+/// What an attempt waits for.
+#[expect(clippy::large_enum_variant, reason = "every payment is sent, and a box would cost each an allocation")]
+enum Phase {
+    /// The raw account of the condition with this index.
+    Bound(usize, AccountId),
+    /// Earlier reversals.
+    Slots(SlotScan),
+    /// The accounts of the transfers with `all`.
+    Swept,
+    /// The result of this transaction.
+    Sent(Transaction, Note),
+    /// The record of its own name. Without one, it ends with this refusal, or else tries again.
+    Rival(Option<Error>),
+    /// A ledger of that record.
+    RivalLedger(LedgerRef, Box<Stored>),
+    Pause,
+}
+
+/// What follows an answer, unless that is an error.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, never stored")]
+enum Next<T> {
+    Wait(T),
+    Paid(Receipt),
+}
+
+/// The result of a payment with this record.
+fn ended<T>(receipt: Receipt) -> Result<Next<T>, Error> {
+    match receipt.outcome {
+        Outcome::Committed => Ok(Next::Paid(receipt)),
+        Outcome::Rejected(_) => Err(Error::Rejected(Box::new(receipt))),
+    }
+}
+
+/// The error after a conflict. An earlier copy of this very call may have committed, so nothing is refused (hazard H26).
+fn in_doubt(error: Error) -> Error {
+    if let Error::Refused(_) = error { UNKNOWN } else { error }
+}
+
+impl<'a> Payer<'a> {
+    /// Begins a payment.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the request is invalid, as far as that shows without a question.
+    pub fn new(name: &TxnName, payment: Cow<'a, Payment>) -> Result<Payer<'a>, Error> {
+        plan::check(name, &payment)?;
+        let call = Call { name: name.clone(), payment, ledgers: Ledgers::default() };
+        Ok(Payer { stage: call.resolve()?, call })
+    }
+
+    /// What it needs next. This stays the same until it gets an answer.
+    pub fn question(&self) -> Question<'_> {
+        match &self.stage {
+            Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::RivalLedger(wanted, _)) => {
+                Question::Ledger(wanted.clone())
+            }
+            Stage::Original(of) => Question::Record(of),
+            Stage::Planned(_, Phase::Bound(_, account)) => Question::Accounts(vec![*account]),
+            Stage::Planned(attempt, Phase::Slots(scan)) => Question::Outcomes(scan.ids(&attempt.facts.slots)),
+            Stage::Planned(attempt, Phase::Swept) => Question::Accounts(attempt.plan.sweeps().collect()),
+            Stage::Planned(_, Phase::Sent(transaction, _)) => Question::Transact(transaction),
+            Stage::Planned(_, Phase::Rival(_)) => Question::Rival(&self.call.name),
+            Stage::Planned(_, Phase::Pause) | Stage::Ended => Question::Pause,
+        }
+    }
+
+    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has ended.
+    /// An answer that does not fit the question ends it as [`Error::Unknown`].
+    pub fn on_answer(&mut self, answer: Result<Answer, Error>) -> Option<Result<Receipt, Error>> {
+        match self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer) {
+            Ok(Next::Wait(stage)) => self.stage = stage,
+            Ok(Next::Paid(receipt)) => return Some(Ok(receipt)),
+            Err(error) => return Some(Err(error)),
+        }
+        None
+    }
+}
+
+impl Call<'_> {
+    fn advance(&mut self, stage: Stage, answer: Result<Answer, Error>) -> Result<Next<Stage>, Error> {
+        let stage = match (stage, answer) {
+            (Stage::Planned(mut attempt, phase), answer) => match attempt.advance(self, phase, answer)? {
+                Next::Wait(phase) => Stage::Planned(attempt, phase),
+                Next::Paid(receipt) => return Ok(Next::Paid(receipt)),
+            },
+            (Stage::Ledger(_, original), Ok(Answer::Ledger(ledger))) => {
+                self.ledgers.0.push(ledger);
+                original.map_or_else(|| self.resolve(), |original| self.follow(original))?
+            }
+            (Stage::Ledger(wanted, None), Err(error)) => {
+                let place = self.payment.ledgers().find(|it| *it.0 == wanted);
+                return Err(place
+                    .into_iter()
+                    .fold(error, |error, (_, list, at)| error.at(format_args!("/{list}/{at}/ledger"))));
+            }
+            (Stage::Original(of), Ok(Answer::Record(reply))) => self.follow(required(&of, reply)?)?,
+            (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
+        };
+        Ok(Next::Wait(stage))
+    }
+
+    /// Gets the ledgers of the request, and then the record that a capture, release or reversal refers to.
+    fn resolve(&self) -> Result<Stage, Error> {
+        if let Some((wanted, ..)) = self.payment.ledgers().find(|it| self.ledgers.find(it.0).is_none()) {
+            return Ok(Stage::Ledger(wanted.clone(), None));
+        }
+        self.payment.action.of().map_or_else(|| self.plan(None), |of| Ok(Stage::Original(of.clone())))
+    }
+
+    /// Continues with the record of the earlier payment.
+    fn follow(&self, original: Box<Stored>) -> Result<Stage, Error> {
+        if let Some(wanted) = self.ledgers.missing(&original.record.ledgers) {
+            return Ok(Stage::Ledger(wanted, Some(original)));
+        }
+        if self.payment.action.of() != Some(&self.name) {
+            return self.plan(Some(&original));
+        }
+        // It refers to its own name, which the earlier payment has used up.
+        let is_cancelled = original.is_cancelled();
+        let receipt = Box::new(original.receipt(&self.ledgers, true));
+        Err(if is_cancelled { Error::Rejected(receipt) } else { Error::Conflict(Some(receipt)) })
+    }
+
+    fn plan(&self, original: Option<&Stored>) -> Result<Stage, Error> {
+        let plan = Plan::new(&self.name, &self.payment, &self.ledgers, original)?;
+        let attempt = Attempt { facts: plan.facts(), plan };
+        let phase = attempt.check_bounds(self, 0)?;
+        Ok(Stage::Planned(attempt, phase))
+    }
+
+    /// The conditions on raw accounts from an index on, each with its index and account.
+    fn raw_bounds(&self, from: usize) -> impl Iterator<Item = (usize, AccountId, &Bound)> {
+        self.payment.conditions.iter().enumerate().skip(from).filter_map(|(index, check)| match check.bound()? {
+            bound @ Bound { account: AccountRef::Raw(id), .. } => Some((index, *id, bound)),
+            _ => None,
+        })
+    }
+
+    /// The engine compares smallest units, so it cannot tell that a raw account in a condition is in another ledger.
+    fn check_ledger(&self, index: usize, ledger: Option<u32>) -> Result<(), Error> {
+        match self.raw_bounds(index).next().zip(ledger) {
+            Some(((.., bound), ledger)) if ledger != self.ledgers.terms(&bound.ledger).0 => {
+                let detail = format!("{} is not in ledger {}", bound.account, bound.ledger);
+                Err(Error::refused(Code::Invalid, detail).at(format_args!("/conditions/{index}/account")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Attempt {
+    fn advance(
+        &mut self,
+        call: &mut Call<'_>,
+        phase: Phase,
+        answer: Result<Answer, Error>,
+    ) -> Result<Next<Phase>, Error> {
+        let phase = match (phase, answer) {
+            (Phase::Bound(index, _), Ok(Answer::Accounts(found))) if found.len() == 1 => {
+                call.check_ledger(index, found[0].map(|account| account.ledger))?;
+                self.check_bounds(call, index + 1)?
+            }
+            (Phase::Slots(scan), Ok(Answer::Outcomes(found))) => match scan.take(&mut self.facts.slots, &found)? {
+                Some(scan) => Phase::Slots(scan),
+                None => self.read_swept()?,
+            },
+            (Phase::Swept, Ok(Answer::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
+                self.facts.swept = found;
+                // The state may have been another when the name got its outcome, so a refusal needs a free name.
+                self.send().unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
+            }
+            (Phase::Sent(transaction, note), Ok(Answer::Transacted { status, replayed, decision })) => {
+                return match decision.and_then(|decision| decided(&transaction, note, decision)) {
+                    Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
+                    None => undecided(status).map(Next::Wait),
+                };
+            }
+            (Phase::Rival(refusal), Ok(Answer::Record(reply))) => match reply {
+                RecordReply::Found(record, _) => return self.show(call, Box::new(Stored::from(*record))),
+                RecordReply::Hidden => return Err(Error::Conflict(None)),
+                RecordReply::Absent => refusal.map_or_else(|| self.lose_race(), Err)?,
+            },
+            (Phase::Rival(_), Err(error)) => return Err(in_doubt(error)),
+            (Phase::RivalLedger(_, stored), Ok(Answer::Ledger(ledger))) => {
+                call.ledgers.0.push(ledger);
+                return self.show(call, stored);
+            }
+            (Phase::RivalLedger(_, stored), Err(error)) => {
+                return Err(if self.owns(&stored) { in_doubt(error) } else { Error::Conflict(None) });
+            }
+            (Phase::Pause, Ok(Answer::Paused)) => self.read_slots()?,
+            (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
+        };
+        Ok(Next::Wait(phase))
+    }
+
+    // The next four are the steps of an attempt, in order. Each passes on to the next one if it has nothing to ask.
+
+    fn check_bounds(&self, call: &Call<'_>, from: usize) -> Result<Phase, Error> {
+        call.raw_bounds(from).next().map_or_else(|| self.read_slots(), |(index, id, _)| Ok(Phase::Bound(index, id)))
+    }
+
+    fn read_slots(&self) -> Result<Phase, Error> {
+        SlotScan::new(&self.facts.slots).map_or_else(|| self.read_swept(), |scan| Ok(Phase::Slots(scan)))
+    }
+
+    fn read_swept(&self) -> Result<Phase, Error> {
+        if self.plan.sweeps().next().is_some() { Ok(Phase::Swept) } else { self.send() }
+    }
+
+    fn send(&self) -> Result<Phase, Error> {
+        self.plan.transaction(&self.facts).map(|(transaction, note)| Phase::Sent(transaction, note))
+    }
+
+    /// The name is free after a conflict, so another transaction has taken a slot (hazard H26).
+    fn lose_race(&mut self) -> Result<Phase, Error> {
+        self.facts.round += 1;
+        let next = if self.facts.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
+        planted!(Bug::TakenSlotConflicts => Err(Error::Conflict(None)), else next)
+    }
+
+    /// Whether the record of its name answers this request. That of a cancel answers every request.
+    fn owns(&self, stored: &Stored) -> bool {
+        planted!(Bug::ReusedNameReplayed => true, else self.plan.is_answered_by(stored) || stored.is_cancelled())
+    }
+
+    /// Ends with the record of its name, as a replay or a conflict.
+    fn show(&self, call: &Call<'_>, stored: Box<Stored>) -> Result<Next<Phase>, Error> {
+        if let Some(wanted) = call.ledgers.missing(&stored.record.ledgers) {
+            return Ok(Next::Wait(Phase::RivalLedger(wanted, stored)));
+        }
+        let is_own = self.owns(&stored);
+        let receipt = stored.receipt(&call.ledgers, true);
+        if is_own { ended(receipt) } else { Err(Error::Conflict(Some(Box::new(receipt)))) }
+    }
+}
+
+/// The record that a transaction has left.
+fn decided(transaction: &Transaction, note: Note, decision: Decision) -> Option<Stored> {
+    let record = Record::of(transaction, decision)?;
+    // The engine has compared the content, so the record has this note, unless it is that of a cancel.
+    Some(Stored { note: Some(note).filter(|_| !record.note.is_empty()), record })
+}
+
+/// What follows a transaction that has got no decision.
+fn undecided(status: Status) -> Result<Phase, Error> {
+    match status {
+        Status::IdConflict(_) => Ok(Phase::Rival(None)),
+        // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
+        Status::Denied => Err(Error::refused(
+            Code::Denied,
+            "the user lacks a role, a ledger, a key or the right to this name or its home; or a paying account does not exist",
+        )),
+        Status::Rejected(Reason::TooLarge) => {
+            Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))
+        }
+        status => Err(status.into()),
+    }
+}

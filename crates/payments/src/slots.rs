@@ -1,0 +1,105 @@
+//! The slots of reversals. Each reversal of a transfer uses the id of the first free one, so it has seen all earlier ones (hazard H8).
+
+use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::model::{Outcome, Recorded, TxnName};
+use drachma_types::planted::{Bug, is_planted, planted};
+use drachma_types::time::Date;
+
+use crate::error::Error;
+use crate::note::{Step, reversal_id};
+use crate::question::UNKNOWN;
+
+/// Maximum number of reversals of one transfer, including cancelled slots. Each further one reads them all.
+pub const REVERSALS_LIMIT: u32 = 1000;
+/// The number of slots of each transfer in the first read, and the most in later ones.
+const SLOTS_AT_ONCE: (u32, u32) = (2, 128);
+
+/// The reversals of one posted transfer, as far as they have been read.
+#[derive(Clone, Debug)]
+pub(crate) struct Slots {
+    payment: TxnName,
+    /// The index of the transfer in its payment.
+    pub(crate) leg: u32,
+    // The accounts of a reversal.
+    debit: AccountId,
+    credit: AccountId,
+    /// The posted amount.
+    pub(crate) cap: u128,
+    /// The sum in the slots before `next`.
+    pub(crate) reversed: u128,
+    /// The first slot that is not known to be taken.
+    pub(crate) next: u32,
+    /// The transactions of the reversals, with their dates.
+    pub(crate) by: Vec<(Date, TxnId)>,
+}
+
+impl Slots {
+    pub(crate) fn new(payment: &TxnName, leg: u32, step: &Step) -> Slots {
+        let (debit, credit, cap) = (step.to.id, step.from.id, step.amount);
+        Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, next: 0, by: Vec::new() }
+    }
+
+    /// Whether a further slot could matter.
+    pub(crate) fn is_open(&self) -> bool {
+        self.reversed < self.cap && self.next < REVERSALS_LIMIT
+    }
+
+    pub(crate) fn id(&self, slot: u32) -> TxnId {
+        TxnId { id: reversal_id(&self.payment, self.leg, slot), first: self.debit }
+    }
+
+    /// Counts the outcome of the slot `next`. A raw client may have cancelled its id, or used it for something else.
+    pub(crate) fn take(&mut self, used: &Recorded) {
+        let id = self.id(self.next).id;
+        self.next += 1;
+        let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
+        let amount = match used.transfer {
+            _ if is_planted(Bug::CancelledSlotCounts) && used.outcome != Outcome::Committed => self.cap,
+            _ if used.outcome != Outcome::Committed || used.state.is_some() => return,
+            Some(it) if (it.id, it.debit, it.credit) == (id, self.debit, self.credit) => it.amount,
+            // It may be a reversal. Paying back too little can be repaired, paying twice cannot.
+            None if is_named => self.cap,
+            _ => return,
+        };
+        self.reversed = planted!(Bug::ReversalIgnoresSlot => amount, else self.reversed.saturating_add(amount));
+        self.by.extend(used.transaction.map(|txn| (used.at, txn)));
+    }
+}
+
+/// Reads the slots of several transfers, each up to its first free one. A taken slot never changes, so this needs no snapshot.
+pub(crate) struct SlotScan {
+    /// The indexes of the transfers whose first free slot is not known yet.
+    open: Vec<usize>,
+    /// The number of slots of each in the next read.
+    count: u32,
+}
+
+impl SlotScan {
+    /// `None` if no further slot could matter.
+    pub(crate) fn new(all: &[Slots]) -> Option<SlotScan> {
+        let open = Vec::from_iter((0..all.len()).filter(|index| all[*index].is_open()));
+        (!open.is_empty()).then_some(SlotScan { open, count: SLOTS_AT_ONCE.0 })
+    }
+
+    /// The ids to read next.
+    pub(crate) fn ids(&self, all: &[Slots]) -> Vec<TxnId> {
+        let open = self.open.iter().map(|index| &all[*index]);
+        open.flat_map(|slots| (0..self.count).map(|more| slots.id(slots.next + more))).collect()
+    }
+
+    /// Takes their outcomes; returns `None` if the scan is complete.
+    pub(crate) fn take(mut self, all: &mut [Slots], found: &[Option<Recorded>]) -> Result<Option<SlotScan>, Error> {
+        if found.len() != self.open.len() * self.count as usize {
+            return Err(UNKNOWN);
+        }
+        let mut windows = found.chunks(self.count as usize);
+        self.open.retain(|index| {
+            let slots = &mut all[*index];
+            let end = slots.next + self.count;
+            windows.next().unwrap_or_default().iter().map_while(Option::as_ref).for_each(|used| slots.take(used));
+            slots.next == end && slots.is_open()
+        });
+        self.count = (self.count * 4).min(SLOTS_AT_ONCE.1);
+        Ok((!self.open.is_empty()).then_some(self))
+    }
+}

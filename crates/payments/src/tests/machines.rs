@@ -1,0 +1,209 @@
+//! The state machines, with scripted answers.
+
+use std::borrow::Cow;
+
+use drachma_types::model::{PendingTransfer, RecordReply, Sides, Status};
+
+use super::*;
+
+const CONFLICT: Answer = Answer::Transacted { status: Status::IdConflict(None), replayed: false, decision: None };
+const UNKNOWN: Error = Error::Unknown(Status::Unknown);
+
+fn euros() -> Answer {
+    Answer::Ledger(ledgers(&["EUR"]).0.remove(0))
+}
+
+fn found(stored: &Stored) -> Answer {
+    Answer::Record(RecordReply::Found(Box::new(stored.record.clone()), None))
+}
+
+fn ended(outcome: Outcome) -> Answer {
+    let decision = Some(Decision { outcome, blame: None, at: Date(7) });
+    Answer::Transacted { status: outcome.into(), replayed: false, decision }
+}
+
+fn balance(cents: u128, rule: Rule) -> Answer {
+    Answer::Accounts(vec![account("bob", rule, cents, 0)])
+}
+
+/// A payer that has taken these answers without ending.
+fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = Answer>) -> Payer<'static> {
+    let mut payer = Payer::new(&parse(name), Cow::Owned(payment)).unwrap();
+    answers.into_iter().for_each(|answer| assert_eq!(payer.on_answer(Ok(answer)), None));
+    payer
+}
+
+fn sending(payer: &Payer<'_>) -> Transaction {
+    let Question::Transact(transaction) = payer.question() else { panic!("{:?}", payer.question()) };
+    transaction.clone()
+}
+
+fn end(mut payer: Payer<'_>, answer: Answer) -> Result<Receipt, Error> {
+    payer.on_answer(Ok(answer)).unwrap()
+}
+
+/// The outcome of the slot that a reversal has taken.
+fn taken(reversal: &Transaction) -> Option<Recorded> {
+    let transaction = Some(TxnId { id: reversal.id, first: AccountId::name_home(ShardId(0)) });
+    Some(Recorded { transaction, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
+}
+
+#[test]
+fn a_payment_asks_once_for_each_ledger_and_sends_one_transaction() {
+    let mut payer = payer("p", pay("alice bob 20.00, bob fees 1.00"), []);
+    assert_eq!(payer.question(), Question::Ledger(parse("EUR")));
+    assert_eq!(payer.on_answer(Ok(euros())), None);
+    let expected = receipt(stored(&sending(&payer)));
+    assert_eq!(end(payer, ended(Outcome::Committed)), Ok(expected));
+}
+
+#[test]
+fn a_missing_ledger_or_payment_is_refused_with_its_place() {
+    let mut missing = payer("p", everything(), [euros()]);
+    let refused = missing.on_answer(Err(Error::refused(Code::NoSuchLedger, ""))).unwrap();
+    assert_eq!(refusal(refused), "no_such_ledger /transfers/3/ledger");
+    for reply in [RecordReply::Absent, RecordReply::Hidden] {
+        assert_eq!(refusal(end(payer("r", reverse("p", ""), []), Answer::Record(reply))), "no_such_transaction ");
+    }
+}
+
+#[test]
+fn only_a_decision_is_final() {
+    let result = |answer| end(payer("p", pay("alice bob 20.00"), [euros()]), answer);
+    let without = |status| result(Answer::Transacted { status, replayed: false, decision: None });
+    assert_eq!(refusal(without(Status::Denied)), "denied ");
+    assert_eq!(refusal(without(Status::Rejected(Reason::TooLarge))), "invalid ");
+    assert_eq!(without(Status::Unavailable), Err(Error::Unknown(Status::Unavailable)));
+    assert_eq!(without(Status::Committed), Err(UNKNOWN));
+    let Err(Error::Rejected(cancelled)) = result(ended(Outcome::Rejected(Reason::Cancelled))) else { panic!() };
+    assert_eq!((cancelled.kind, cancelled.transfers), (Kind::Other, Vec::new()));
+}
+
+#[test]
+fn h10_h26_the_record_tells_a_replay_from_a_reused_name() {
+    let sweep = |cents| payer("s", pay("bob bank all"), [euros(), balance(cents, Rule::NoOverdraft)]);
+    let conflicted = || {
+        let mut payer = sweep(0);
+        assert_eq!(payer.on_answer(Ok(CONFLICT)), None);
+        assert_eq!(payer.question(), Question::Rival(&parse("s")));
+        payer
+    };
+    let replay = end(conflicted(), found(&stored(&sending(&sweep(500))))).unwrap();
+    assert!(replay.replayed && replay.transfers[0].amount == parse("5.00"));
+    let other = made("s", &pay("bob bank 5.00"), None);
+    assert!(matches!(end(conflicted(), found(&other)), Err(Error::Conflict(Some(_)))));
+    assert_eq!(end(conflicted(), Answer::Record(RecordReply::Hidden)), Err(Error::Conflict(None)));
+    let cancelled = Record::cancelled(parse("s"), Date(7)).into();
+    assert!(matches!(end(conflicted(), found(&cancelled)), Err(Error::Rejected(_))));
+    assert_eq!(conflicted().on_answer(Err(Status::Denied.into())), Some(Err(UNKNOWN)), "an earlier copy may have paid");
+    // The other request's ledger is only needed to show it.
+    let mut foreign = conflicted();
+    assert_eq!(foreign.on_answer(Ok(found(&made("s", &everything(), None)))), None);
+    assert_eq!(foreign.question(), Question::Ledger(LedgerRef::Number(392)));
+    assert_eq!(foreign.on_answer(Err(UNKNOWN)), Some(Err(Error::Conflict(None))));
+}
+
+#[test]
+fn a_sweep_is_only_refused_if_its_name_is_free() {
+    let refused = || payer("s", pay("bob bank all"), [euros(), balance(500, Rule::None)]);
+    assert_eq!(refusal(end(refused(), Answer::Record(RecordReply::Absent))), "invalid_amount /transfers/0/amount");
+    let early = stored(&sending(&payer("s", pay("bob bank all"), [euros(), Answer::Accounts(vec![None])])));
+    assert!(matches!(end(refused(), found(&early)), Err(Error::Rejected(_))));
+}
+
+#[test]
+fn h8_a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
+    let paid = made("p", &pay("alice bob 20.00"), None);
+    let start =
+        |name, amounts| payer(name, reverse("p", amounts), [found(&paid), euros(), Answer::Outcomes(vec![None; 2])]);
+    let (winner, mut loser) = (sending(&start("r1", "15.00")), start("r2", ""));
+    for answer in [CONFLICT, Answer::Record(RecordReply::Absent)] {
+        assert_eq!(loser.on_answer(Ok(answer)), None);
+    }
+    assert_eq!(loser.question(), Question::Pause);
+    let cancelled = Some(used(Outcome::Rejected(Reason::Cancelled), None));
+    for answer in [Answer::Paused, Answer::Outcomes(vec![taken(&winner), cancelled])] {
+        assert_eq!(loser.on_answer(Ok(answer)), None);
+    }
+    assert!(matches!(loser.question(), Question::Outcomes(ids) if ids.len() == 8), "all were taken, so it reads more");
+    assert_eq!(loser.on_answer(Ok(Answer::Outcomes(vec![None; 8]))), None);
+    assert_eq!(shown(stored(&sending(&loser))), "Reversed bob alice 5.00");
+}
+
+#[test]
+fn a_hold_takes_another_id_in_each_round_but_not_for_ever() {
+    let (mut payer, mut ids) = (payer("h", hold("alice bob 1.00"), [euros()]), std::collections::BTreeSet::new());
+    let result = loop {
+        assert!(ids.insert(sending(&payer).operations[0].named()));
+        let answers = [CONFLICT, Answer::Record(RecordReply::Absent), Answer::Paused];
+        if let Some(result) = answers.into_iter().find_map(|answer| payer.on_answer(Ok(answer))) {
+            break result;
+        }
+    };
+    assert_eq!((result, ids.len()), (Err(UNKNOWN), REVERSALS_LIMIT as usize + 1));
+}
+
+#[test]
+fn a_reversal_under_the_name_of_its_payment_sends_nothing() {
+    let own = payer("p", reverse("p", ""), [found(&made("p", &pay("alice bob 20.00"), None))]);
+    assert!(matches!(end(own, euros()), Err(Error::Conflict(Some(_)))));
+    let cancelled = Record::cancelled(parse("p"), Date(7)).into();
+    assert!(matches!(end(payer("p", reverse("p", ""), []), found(&cancelled)), Err(Error::Rejected(_))));
+}
+
+#[test]
+fn a_raw_account_in_a_condition_must_be_in_its_ledger() {
+    let bound = |account| {
+        let (ledger, amount) = (parse("EUR"), parse("1.00"));
+        Check::AtLeast(Bound { ledger, account: parse(account), measure: Measure::Balance, amount })
+    };
+    let payment = Payment { conditions: ["~7", "alice", "~8"].map(bound).to_vec(), ..pay("alice bob 1.00") };
+    let payer = payer("p", payment, [euros(), balance(0, Rule::None)]);
+    assert_eq!(payer.question(), Question::Accounts(vec![AccountId(8)]));
+    let foreign = Answer::Accounts(vec![Some(model::Account { ledger: 392, ..Default::default() })]);
+    assert_eq!(refusal(end(payer, foreign)), "invalid /conditions/2/account");
+}
+
+#[test]
+fn an_answer_that_does_not_fit_decides_nothing() {
+    assert_eq!(end(payer("p", pay("a b 1.00"), []), ended(Outcome::Committed)), Err(UNKNOWN));
+    assert_eq!(end(payer("s", pay("a b all"), [euros()]), Answer::Accounts(Vec::new())), Err(UNKNOWN));
+    let reversal = payer("r", reverse("p", ""), [found(&made("p", &pay("a b 1.00"), None)), euros()]);
+    assert_eq!(end(reversal, Answer::Outcomes(Vec::new())), Err(UNKNOWN));
+    assert_eq!(Lookup::new(&parse("p")).on_answer(Ok(Answer::Paused)), Some(Err(UNKNOWN)));
+}
+
+#[test]
+fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
+    let held = made("h", &hold("alice bob 15.00"), None);
+    let again = Payment { action: capture("h", "5.00").action, ..hold("alice tip 0.00, alice bob 10.00") };
+    let first = made("c", &again, Some(&held));
+    let reversal = sent(&plan("r", &reverse("c", "2.00"), Some(&first)), |_| {});
+    let (slot, last) = (taken(&reversal), TxnId { id: TransferId(9), first: AccountId::name_home(ShardId(0)) });
+    let pending = PendingTransfer {
+        transfer: Transfer::default(),
+        sides: Sides::Both,
+        made_at: Date(7),
+        timeout: None,
+        expires_at: Some(Date(9)),
+        state: PendingState::Posted,
+        ended_at: Some(Date(8)),
+        posted: 400,
+        begun_by: TxnId::default(),
+        ended_by: Some(last),
+    };
+    let titles = Titles::from([(slot.unwrap().transaction.unwrap(), (parse("r"), None)), (last, (parse("d"), None))]);
+    let mut lookup = Lookup::new(&parse("c"));
+    for answer in [found(&first), Answer::Outcomes(vec![slot, None]), Answer::Holds(vec![Some(pending)])] {
+        assert_eq!(lookup.on_answer(Ok(answer)), None);
+    }
+    assert!(
+        matches!(lookup.question(), Question::Titles(ids) if ids.len() == 2 && ids.iter().all(|id| titles.contains_key(id)))
+    );
+    assert_eq!(lookup.on_answer(Ok(Answer::Titles(titles))), None);
+    let Details { hold, captured, reversed, reversals, .. } = lookup.on_answer(Ok(euros())).unwrap().unwrap();
+    let state = HoldState { state: PendingState::Posted, expires_at: Some(Date(9)), ended_by: Some(parse("d")) };
+    assert_eq!((hold, reversals), (Some(state), vec![parse("r")]));
+    assert_eq!(captured, [None, Some(parse("0.00")), Some(parse("4.00"))]);
+    assert_eq!(reversed, [Some(parse("2.00")), None, None]);
+}
