@@ -47,7 +47,7 @@ func (s ChangeStream) Limit(transactions int) ChangeStream {
 
 // Page fetches the page after a cursor. If there is nothing new, it waits a few seconds for it.
 func (s ChangeStream) Page(ctx context.Context, cursor string) (*ChangePage, error) {
-	return fetch[ChangePage](ctx, s.client, request{method: "GET", path: path("/changes"), query: with(s.query, "from", cursor)})
+	return fetch[ChangePage](ctx, s.client, request{method: "GET", path: path("/changes"), query: with(s.query, "from", cursor), polls: true})
 }
 
 // Pages yields every page after a cursor, until an error or the end of ctx, which yields [ErrNotFinal]. Empty pages

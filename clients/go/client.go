@@ -16,6 +16,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"regexp"
 	"strings"
@@ -37,6 +38,9 @@ type Config struct {
 	Timeout time.Duration
 	// AttemptTimeout limits a call's first attempt. It doubles after an attempt that was too slow. The default is 6 s.
 	AttemptTimeout time.Duration
+	// Concurrency is the most first attempts in progress at once; further calls wait. Retries and the change stream may
+	// each have a quarter as many in addition. The default is 128.
+	Concurrency int
 	// Transport sends the requests, for example with your own certificate authorities. It must not retry.
 	Transport http.RoundTripper
 }
@@ -49,6 +53,7 @@ type Client struct {
 	timeout        time.Duration
 	attemptTimeout time.Duration
 	http           http.Client
+	slots          *slots
 	cluster        atomic.Pointer[string]
 	// preferred is the index of the endpoint at which calls begin.
 	preferred atomic.Int32
@@ -67,13 +72,14 @@ func New(config Config) (*Client, error) {
 		return nil, errors.New("drachma: Config.Endpoints needs a URL such as http://127.0.0.1:7100")
 	case !validToken.MatchString(token):
 		return nil, errors.New("drachma: Config.Token must be a token from `drachma token create`")
-	case config.Timeout < 0 || config.AttemptTimeout < 0:
-		return nil, errors.New("drachma: timeouts cannot be negative")
+	case config.Timeout < 0 || config.AttemptTimeout < 0 || config.Concurrency < 0:
+		return nil, errors.New("drachma: timeouts and Config.Concurrency cannot be negative")
 	}
 	c := &Client{
 		token:          func() string { return token },
 		timeout:        cmp.Or(config.Timeout, 30*time.Second),
 		attemptTimeout: cmp.Or(config.AttemptTimeout, 6*time.Second),
+		slots:          newSlots(cmp.Or(config.Concurrency, 128)),
 	}
 	for _, endpoint := range config.Endpoints {
 		if endpoint = strings.TrimSpace(endpoint); !validEndpoint.MatchString(endpoint) {
@@ -86,8 +92,18 @@ func New(config Config) (*Client, error) {
 	}
 	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	if c.http.Transport = config.Transport; c.http.Transport == nil {
-		// By default only two connections to a host are kept. Idle ones end before a node would close them.
-		c.http.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute}
+		connections := c.slots.first.size + c.slots.retries.size + c.slots.changes.size
+		c.http.Transport = &http.Transport{
+			Proxy:               http.ProxyFromEnvironment,
+			MaxConnsPerHost:     connections,
+			MaxIdleConnsPerHost: connections,
+			// Idle connections end before a node would close them.
+			IdleConnTimeout: time.Minute,
+			// Connecting continues after its attempt has ended, and counts towards the maximum.
+			DialContext:         (&net.Dialer{Timeout: c.attemptTimeout}).DialContext,
+			TLSHandshakeTimeout: c.attemptTimeout,
+			ForceAttemptHTTP2:   true,
+		}
 	}
 	return c, nil
 }

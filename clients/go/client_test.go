@@ -119,6 +119,9 @@ func fake(t *testing.T, config Config, responses []response) (*Client, func() []
 			panic(http.ErrAbortHandler)
 		case "cut":
 			panic(http.ErrAbortHandler)
+		case "late":
+			time.Sleep(waited)
+			fallthrough
 		default:
 			w.WriteHeader(cmp.Or(given.Status, 200))
 			w.Write(given.Body)
@@ -181,6 +184,44 @@ func TestAContextEndsACall(t *testing.T) {
 	_, err := client.Pay(ctx, "k", payment)
 	equal(t, errors.Is(err, ErrNotFinal) && errors.Is(err, context.Canceled), true)
 	equal(t, strings.Contains(fmt.Sprintf("%+v %+v", client, err), "secret"), false)
+}
+
+func TestCallsThatEndInASlotOrInTheQueueLoseNoSlot(t *testing.T) {
+	client, seen := fake(t, Config{Concurrency: 1}, named("silence", "committed"))
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan string)
+	pay := func(ctx context.Context) { ended <- result(client.Pay(ctx, "k", payment)) }
+	go pay(ctx)
+	for len(seen()) == 0 {
+		time.Sleep(time.Millisecond)
+	}
+	short, end := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer end()
+	go pay(short)
+	equal(t, <-ended, "unknown")
+	go pay(t.Context())
+	cancel()
+	equal(t, slices.Sorted(slices.Values([]string{<-ended, <-ended})), []string{"committed", "unknown"})
+	equal(t, len(seen()), 2)
+}
+
+func TestAGroupThatIsDownOccupiesSlotsBrieflyAndTurnsNoCallAwayFromItsNode(t *testing.T) {
+	late := rules.Responses["unavailable"]
+	late.Fault = "late"
+	last := late
+	last.Headers = rules.Responses["wait an hour"].Headers
+	quick := last
+	quick.Fault = ""
+	client, seen := fake(t, Config{Concurrency: 1}, []response{last, late, rules.Responses["committed"], quick, rules.Responses["committed"]})
+	for _, want := range []string{"unknown", "committed", "unknown", "committed"} {
+		equal(t, result(client.Pay(t.Context(), "k", payment)), want)
+	}
+	var visits []string
+	for _, r := range seen() {
+		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1"))
+	}
+	// The retry shows that the other node can do better. A node that has not even waited is at fault itself.
+	equal(t, visits, []string{"a true", "a true", "b false", "b true", "a true"})
 }
 
 func TestAReadOrALateCancelIsAnsweredEvenAfterALostResponse(t *testing.T) {
@@ -359,7 +400,7 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 
 func TestMistakesInTheConfigShowAtOnce(t *testing.T) {
 	good := []string{"http://localhost:7100"}
-	for _, config := range []Config{{Token: "t"}, {Endpoints: []string{"localhost:7100"}, Token: "t"}, {Endpoints: good}, {Endpoints: good, Token: "t", Timeout: -1}} {
+	for _, config := range []Config{{Token: "t"}, {Endpoints: []string{"localhost:7100"}, Token: "t"}, {Endpoints: good}, {Endpoints: good, Token: "t", Timeout: -1}, {Endpoints: good, Token: "t", Concurrency: -1}} {
 		if _, err := New(config); err == nil {
 			t.Errorf("%+v was accepted", config)
 		}

@@ -107,7 +107,7 @@ func (c *Client) Batch(ctx context.Context, transactions []BatchItem) ([]BatchOu
 			}
 		}
 		open, call.inDoubt = again, true
-		if len(open) > 0 && !call.pause(nil) {
+		if len(open) > 0 && !call.pause(0) {
 			break
 		}
 	}

@@ -9,18 +9,18 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"time"
 )
 
 const (
-	firstPause         = 50 * time.Millisecond
-	longestPause       = 2 * time.Second
+	// waited is the time after which a node that reports "unavailable" has waited for a group.
+	waited             = 500 * time.Millisecond
 	longestWaitSeconds = 30
 	// longestResponse is far above any page.
 	longestResponse = 256 << 20
@@ -54,6 +54,8 @@ type request struct {
 	key    string
 	// writes says whether the request can change anything.
 	writes bool
+	// polls says whether the node holds it until there is something new.
+	polls bool
 }
 
 // answer is a node's response.
@@ -62,13 +64,24 @@ type answer struct {
 	problem *Problem
 }
 
+func (a answer) retryAfter() time.Duration {
+	seconds, _ := strconv.ParseUint(a.header.Get("Retry-After"), 10, 32)
+	return time.Duration(seconds) * time.Second
+}
+
 // call is one call of the client, with all its attempts.
 type call struct {
 	client   *Client
 	ctx      context.Context
 	endpoint int32
 	attempt  time.Duration
-	backoff  time.Duration
+	backoff  backoff
+	pool     *pool
+	// tried has the endpoints that have failed in this round, and foreign those of another cluster.
+	tried, foreign []int32
+	isRetry        bool
+	// isHurried has the node give up soon, so that calls for a group that is down do not take all slots.
+	isHurried bool
 	// inDoubt says that an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26).
 	inDoubt bool
 }
@@ -78,7 +91,7 @@ func (c *Client) begin(ctx context.Context) (*call, context.CancelFunc) {
 	if _, has := ctx.Deadline(); !has {
 		ctx, end = context.WithTimeout(ctx, c.timeout)
 	}
-	return &call{client: c, ctx: ctx, endpoint: c.preferred.Load(), attempt: c.attemptTimeout, backoff: firstPause}, end
+	return &call{client: c, ctx: ctx, attempt: c.attemptTimeout}, end
 }
 
 // fetch makes a call with a single request.
@@ -101,35 +114,97 @@ func send[T any](c *call, r request) (*T, http.Header, error) {
 			return nil, nil, invalid("%v", err)
 		}
 	}
-	foreign := map[int32]bool{}
-	for {
-		began, result := time.Now(), new(T)
-		got, err := c.try(r, body, result)
-		if err == nil && got.problem == nil {
-			return result, got.header, nil
-		}
-		if err == nil && got.problem.Outcome != ProblemOutcomeUnknown && got.problem.Code != "request_timeout" {
-			foreign[c.endpoint] = true
-			if got.problem.Code != "wrong_cluster" || len(foreign) == len(c.client.endpoints) {
+	var got answer
+	var err error
+	for c.enter(r) {
+		result := new(T)
+		var isFinal bool
+		if got, isFinal, err = c.inSlot(r, body, result); isFinal {
+			if got.problem != nil {
 				return nil, nil, errorOf(got.problem, c.inDoubt)
 			}
+			return result, got.header, nil
 		}
-		if time.Since(began) > c.attempt/2 {
-			c.attempt *= 2
-		}
-		if where := c.client.endpoints[c.endpoint]; !c.pause(got.header) {
-			return nil, nil, c.giveUp(r, where, got.problem, err)
+		if !c.pause(got.retryAfter()) {
+			break
 		}
 	}
+	return nil, nil, c.giveUp(r, got.problem, err)
 }
 
-// giveUp describes a call whose last attempt ended with a problem or with err.
-func (c *call) giveUp(r request, where string, problem *Problem, err error) *Error {
+// enter takes a slot, and then chooses the endpoint. It returns false if the call ends first.
+func (c *call) enter(r request) bool {
+	slots := c.client.slots
+	switch {
+	case r.polls:
+		c.pool = &slots.changes
+	case c.isRetry:
+		c.pool = &slots.retries
+	default:
+		c.pool = &slots.first
+	}
+	isCrowded, ok := slots.take(c.ctx, c.pool)
+	if ok {
+		c.isHurried, c.endpoint = isCrowded && !c.isRetry, c.client.preferred.Load()
+		for slices.Contains(c.tried, c.endpoint) {
+			c.endpoint = c.following()
+		}
+	}
+	return ok
+}
+
+func (c *call) following() int32 {
+	return (c.endpoint + 1) % int32(len(c.client.endpoints))
+}
+
+// inSlot makes an attempt, and gives its slot back, even if the caller's Transport panics.
+func (c *call) inSlot(r request, body []byte, result any) (got answer, isFinal bool, err error) {
+	began, client := time.Now(), c.client
+	defer func() {
+		took := time.Since(began)
+		switch {
+		case isFinal:
+			if slices.Contains(c.tried, client.preferred.Load()) {
+				client.preferred.Store(c.endpoint)
+			}
+			client.slots.answered(c.pool)
+			return
+		case got.problem != nil && got.problem.Code == "unavailable" && took >= waited:
+			// The node works, and may serve calls for other groups.
+			client.slots.release(c.pool)
+		default:
+			if !errors.Is(c.ctx.Err(), context.Canceled) {
+				client.preferred.CompareAndSwap(c.endpoint, c.following())
+			}
+			client.slots.close(c.pool, got.retryAfter())
+		}
+		if took > c.attempt/2 {
+			c.attempt *= 2
+		}
+	}()
+	got, err = c.try(r, body, result)
+	switch {
+	case err != nil || got.problem == nil:
+		return got, err == nil, err
+	case got.problem.Code == "wrong_cluster":
+		if !slices.Contains(c.foreign, c.endpoint) {
+			c.foreign = append(c.foreign, c.endpoint)
+		}
+		return got, len(c.foreign) == len(client.endpoints), nil
+	}
+	return got, got.problem.Outcome != ProblemOutcomeUnknown && got.problem.Code != "request_timeout", nil
+}
+
+// giveUp describes a call whose last attempt ended with a problem or with err, or that has made none.
+func (c *call) giveUp(r request, problem *Problem, err error) *Error {
 	e := &Error{Kind: ErrNotFinal, Code: "no_response", Problem: problem}
-	if problem != nil {
+	switch where := c.client.endpoints[c.endpoint]; {
+	case problem != nil:
 		e.Code, e.detail = problem.Code, fmt.Sprintf("last attempt, at %s: %s", where, problem.Detail)
-	} else {
+	case err != nil:
 		e.detail, e.causes = fmt.Sprintf("last attempt, at %s: %v", where, err), []error{err}
+	default:
+		e.detail = "the call ended before it was its turn"
 	}
 	if r.key != "" {
 		e.detail = fmt.Sprintf("money may have moved: repeat the call with the key %s, or cancel it; %s", r.key, e.detail)
@@ -142,17 +217,13 @@ func (c *call) giveUp(r request, where string, problem *Problem, err error) *Err
 	return e
 }
 
-// pause turns to the next endpoint, and waits. It returns false if there is no time for another attempt.
-func (c *call) pause(header http.Header) bool {
-	if errors.Is(c.ctx.Err(), context.Canceled) {
-		return false
+// pause waits before a retry at another endpoint. It returns false if there is no time for one.
+func (c *call) pause(asked time.Duration) bool {
+	c.isRetry = true
+	if c.tried = append(c.tried, c.endpoint); len(c.tried) == len(c.client.endpoints) {
+		c.tried = nil
 	}
-	next := (c.endpoint + 1) % int32(len(c.client.endpoints))
-	c.client.preferred.CompareAndSwap(c.endpoint, next)
-	c.endpoint = next
-	asked, _ := strconv.ParseUint(header.Get("Retry-After"), 10, 32)
-	wait := time.Duration(asked)*time.Second + c.backoff/2 + rand.N(c.backoff/2)
-	c.backoff = min(2*c.backoff, longestPause)
+	wait := asked + c.backoff.next()
 	if deadline, _ := c.ctx.Deadline(); wait >= time.Until(deadline) {
 		return false
 	}
@@ -199,6 +270,9 @@ func (c *call) exchange(r request, body []byte, result any) (answer, error) {
 	}
 	deadline, _ := ctx.Deadline()
 	wait := min(max(time.Until(deadline).Round(time.Second)/time.Second-1, 1), longestWaitSeconds)
+	if c.isHurried {
+		wait = 1
+	}
 	out.Header.Set("Authorization", "Bearer "+c.client.token())
 	out.Header.Set("Prefer", fmt.Sprintf("wait=%d", wait))
 	if cluster := c.client.cluster.Load(); cluster != nil {

@@ -232,8 +232,10 @@ export class Drachma {
    */
   changes(options: ChangesOptions = {}): ChangeStream {
     const { ledger, account, code, keys, limit } = options;
-    const page = (from?: string) =>
-      this.#get<api.ChangePage>("/changes", { from, ledger, account, code, keys, limit }, options);
+    const page = (from?: string) => {
+      const path = "/changes" + query({ from, ledger, account, code, keys, limit });
+      return this.#send<api.ChangePage>({ method: "GET", path, polls: true }, options);
+    };
     return new ChangeStream(page, options.from);
   }
 

@@ -1,6 +1,7 @@
 // Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules.
 
 import { NotFinalError, errorOf } from "./errors.js";
+import { Backoff, type Pool, Slots } from "./slots.js";
 import type { Problem } from "./types.js";
 
 /** How to reach a cluster. */
@@ -15,6 +16,11 @@ export interface Options {
   timeoutMs?: number;
   /** The time limit of a call's first attempt, in milliseconds. It doubles after an attempt that was too slow. Default: 6,000. */
   attemptTimeoutMs?: number;
+  /**
+   * The most first attempts in progress at once; further calls wait. Retries and the change stream may each have a
+   * quarter as many in addition. Default: 128.
+   */
+  concurrency?: number;
   /** Replaces the global `fetch`, for example to trace requests. It must not retry. */
   fetch?: typeof fetch;
 }
@@ -35,6 +41,8 @@ export interface Request {
   key?: string;
   /** Whether it can change anything. */
   writes?: boolean;
+  /** Whether the node holds it until there is something new. */
+  polls?: boolean;
   csv?: boolean;
 }
 
@@ -45,8 +53,8 @@ export interface Answer<Body> {
   problem?: Problem;
 }
 
-const FIRST_PAUSE_MS = 50;
-const LONGEST_PAUSE_MS = 2_000;
+/** A node that takes this long to report `unavailable` has waited for a group. */
+const WAITED_MS = 500;
 const LONGEST_WAIT_SECONDS = 30;
 /** A longer timer would fire at once. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
@@ -60,17 +68,30 @@ export class Transport {
   readonly timeoutMs: number;
   readonly attemptTimeoutMs: number;
   readonly fetch: typeof fetch;
+  readonly slots: Slots;
   cluster: string | undefined;
   /** The index of the endpoint at which calls begin. */
   preferred = 0;
 
-  constructor({ endpoints, token, cluster, timeoutMs = 30_000, attemptTimeoutMs = 6_000, fetch }: Options) {
+  constructor(options: Options) {
+    const {
+      endpoints,
+      token,
+      cluster,
+      timeoutMs = 30_000,
+      attemptTimeoutMs = 6_000,
+      concurrency = 128,
+      fetch,
+    } = options;
     const urls = (typeof endpoints === "string" ? endpoints.split(",") : (endpoints ?? [])).map((url) => url.trim());
     if (urls.length === 0 || !urls.every((url) => /^https?:\/\/[^\s/?#@]+(\/[^\s?#]*)?$/.test(url))) {
       throw new TypeError("endpoints must be one or more URLs such as http://127.0.0.1:7100");
     }
     if (!/^[!-~]+$/.test(token?.trim() ?? "")) throw new TypeError("token must be one from `drachma token create`");
     if (!(timeoutMs > 0 && attemptTimeoutMs > 0)) throw new TypeError("timeouts must be positive");
+    if (!Number.isInteger(concurrency) || concurrency < 1)
+      throw new TypeError("concurrency must be a positive integer");
+    this.slots = new Slots(concurrency);
     this.endpoints = urls.map((url) => url.replace(/(\/v1)?\/*$/, "/v1"));
     this.authorization = `Bearer ${token.trim()}`;
     this.cluster = cluster || undefined;
@@ -87,15 +108,19 @@ export class Call {
   readonly #transport: Transport;
   readonly #signal: AbortSignal | undefined;
   readonly #deadline: number;
-  #endpoint: number;
+  readonly #backoff = new Backoff();
+  /** The endpoints that have failed in this round. */
+  readonly #tried = new Set<number>();
+  #endpoint = 0;
   #attemptMs: number;
-  #pauseMs = FIRST_PAUSE_MS;
+  #isRetry = false;
+  /** Whether the node is to give up soon, so that calls for a group that is down do not take all slots. */
+  #isHurried = false;
 
   constructor(transport: Transport, options: CallOptions = {}) {
     this.#transport = transport;
     this.#signal = options.signal;
     this.#deadline = performance.now() + (options.timeoutMs ?? transport.timeoutMs);
-    this.#endpoint = transport.preferred;
     this.#attemptMs = transport.attemptTimeoutMs;
   }
 
@@ -103,53 +128,86 @@ export class Call {
   async send<Body>(request: Request): Promise<Answer<Body>> {
     // Serialised once, so that every attempt has the same body even if the caller changes its object.
     const body = request.body === undefined ? undefined : JSON.stringify(request.body);
+    const { slots, endpoints } = this.#transport;
     const foreign = new Set<number>();
+    let problem: Problem | undefined, cause: unknown;
+    let last = "The call ended before it was its turn.";
     for (;;) {
+      const pool = request.polls ? slots.changes : this.#isRetry ? slots.retries : slots.first;
+      if (!(await this.#enter(pool))) break;
+      this.#chooseEndpoint();
+      this.#isHurried = !this.#isRetry && pool.isCrowded;
       const began = performance.now();
-      let answer: Answer<Body> | undefined, cause: unknown;
+      let answer: Answer<Body> | undefined;
+      cause = undefined;
       try {
         answer = await this.#attempt<Body>(request, body);
       } catch (error) {
         cause = error;
       }
-      const problem = answer?.problem;
-      if (answer && !problem) return answer;
+      problem = answer?.problem;
       if (problem?.code === "wrong_cluster") foreign.add(this.#endpoint);
-      if (problem && problem.outcome !== "unknown" && problem.code !== "request_timeout") {
-        const hasOtherEndpoint = problem.code === "wrong_cluster" && foreign.size < this.#transport.endpoints.length;
-        if (!hasOtherEndpoint) throw errorOf(problem, this.inDoubt);
+      const hasOtherEndpoint = problem?.code === "wrong_cluster" && foreign.size < endpoints.length;
+      if (answer && problem?.outcome !== "unknown" && problem?.code !== "request_timeout" && !hasOtherEndpoint) {
+        if (this.#tried.has(this.#transport.preferred)) this.#transport.preferred = this.#endpoint;
+        slots.answered(pool);
+        if (problem) throw errorOf(problem, this.inDoubt);
+        return answer;
       }
-      const last = problem ? `${problem.code}: ${problem.detail}` : describe(cause);
-      const where = this.#transport.endpoints[this.#endpoint];
-      if (performance.now() - began > this.#attemptMs / 2) this.#attemptMs *= 2;
-      if (!(await this.pause(answer?.headers))) {
-        const advice = request.key
-          ? ` Money may have moved: repeat the call with the key ${request.key}, or cancel it.`
-          : "";
-        throw new NotFinalError(
-          `No final answer.${advice} Last attempt, at ${where}: ${last}`,
-          problem ?? "no_response",
-          cause,
-        );
+      const tookMs = performance.now() - began;
+      const askedMs = Math.max(Number(answer?.headers.get("Retry-After")) || 0, 0) * 1000;
+      if (problem?.code === "unavailable" && tookMs >= WAITED_MS) {
+        // The node works, and may serve calls for other groups.
+        pool.release();
+      } else {
+        if (this.#transport.preferred === this.#endpoint && !this.#signal?.aborted) {
+          this.#transport.preferred = (this.#endpoint + 1) % endpoints.length;
+        }
+        slots.close(pool, askedMs);
       }
+      const why = problem ? `${problem.code}: ${problem.detail}` : describe(cause);
+      last = `Last attempt, at ${endpoints[this.#endpoint]}: ${why}`;
+      if (tookMs > this.#attemptMs / 2) this.#attemptMs *= 2;
+      if (!(await this.pause(askedMs))) break;
     }
+    const advice = request.key
+      ? ` Money may have moved: repeat the call with the key ${request.key}, or cancel it.`
+      : "";
+    throw new NotFinalError(
+      `No final answer.${advice} ${last}`,
+      problem ?? "no_response",
+      cause ?? this.#signal?.reason,
+    );
   }
 
-  /** Turns to the next endpoint, and waits. Returns false if there is no time for another attempt. */
-  async pause(headers?: Headers): Promise<boolean> {
+  /** Waits before a retry at another endpoint. Returns false if there is no time for one. */
+  async pause(askedMs = 0): Promise<boolean> {
     const signal = this.#signal;
     if (signal?.aborted) return false;
-    const next = (this.#endpoint + 1) % this.#transport.endpoints.length;
-    if (this.#transport.preferred === this.#endpoint) this.#transport.preferred = next;
-    this.#endpoint = next;
-    const asked = Math.max(Number(headers?.get("Retry-After")) || 0, 0) * 1000;
-    const ms = asked + (this.#pauseMs * (1 + Math.random())) / 2;
-    this.#pauseMs = Math.min(2 * this.#pauseMs, LONGEST_PAUSE_MS);
+    this.#isRetry = true;
+    if (this.#tried.add(this.#endpoint).size === this.#transport.endpoints.length) this.#tried.clear();
+    const ms = askedMs + this.#backoff.next();
     if (!(performance.now() + ms < this.#deadline)) return false;
     await new Promise<void>((resolve) => {
       const stop = after(ms, signal, () => (stop(), resolve()));
     });
     return !signal?.aborted;
+  }
+
+  /** Takes a slot. Returns false if the call ends first, or too little time is left for an attempt. */
+  async #enter(pool: Pool): Promise<boolean> {
+    if (this.#signal?.aborted) return false;
+    if (pool.take()) return true;
+    return new Promise((resolve) => {
+      const leave = pool.enqueue(() => (stop(), resolve(true)));
+      const patienceMs = 0.9 * (this.#deadline - performance.now());
+      const stop = after(patienceMs, this.#signal, () => (stop(), leave(), resolve(false)));
+    });
+  }
+
+  #chooseEndpoint(): void {
+    this.#endpoint = this.#transport.preferred;
+    while (this.#tried.has(this.#endpoint)) this.#endpoint = (this.#endpoint + 1) % this.#transport.endpoints.length;
   }
 
   async #attempt<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
@@ -175,7 +233,10 @@ export class Call {
     const { endpoints, authorization, cluster, fetch } = this.#transport;
     const limitMs = Math.min(this.#attemptMs, this.#deadline - performance.now());
     const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), LONGEST_WAIT_SECONDS);
-    const headers: Record<string, string> = { Authorization: authorization, Prefer: `wait=${wait}` };
+    const headers: Record<string, string> = {
+      Authorization: authorization,
+      Prefer: `wait=${this.#isHurried ? 1 : wait}`,
+    };
     if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
     if (request.key !== undefined) headers["Idempotency-Key"] = request.key;
     if (body !== undefined) headers["Content-Type"] = "application/json";

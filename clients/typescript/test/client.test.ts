@@ -7,6 +7,7 @@ import { type IncomingMessage, createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import {
   AlreadyCommittedError,
@@ -23,6 +24,7 @@ interface Response {
   headers?: Record<string, string>;
   body?: unknown;
   fault?: "cut" | "half" | "silence";
+  delayMs?: number;
 }
 
 interface Scenario {
@@ -55,11 +57,12 @@ async function fake(t: TestContext, responses: Response[], options: Partial<Opti
     // After a 421, `fetch` itself sends the request once more.
     const isResent = seen.at(-1)?.request.url === request.url && latest().status === 421;
     if (!isHealth && !isResent) seen.push({ request, body });
-    const given = isHealth ? { body: {} } : latest();
+    const given: Response = isHealth ? { body: {} } : latest();
     if (given.fault === "cut") request.socket.destroy();
     if (given.fault === "half")
       request.socket.end("HTTP/1.1 201 Created\r\nDrachma-Cluster: c1\r\nContent-Length: 9\r\n\r\n{");
     if (given.fault) return;
+    if (given.delayMs) await sleep(given.delayMs);
     response.writeHead(given.status ?? 200, given.headers ?? { "Drachma-Cluster": "c1" });
     response.end(typeof given.body === "string" ? given.body : JSON.stringify(given.body));
   });
@@ -107,6 +110,34 @@ test("a signal ends a call, and says why", async (t) => {
   const abortingFetch: typeof fetch = (url, init) => fetch(url, (queueMicrotask(() => abort.abort("enough")), init));
   const { drachma } = await fake(t, named("silence"), { cluster: "c1", fetch: abortingFetch });
   await assert.rejects(drachma.pay("k", payment, { signal: abort.signal }), { name: "NotFinalError", cause: "enough" });
+});
+
+test("calls that end in a slot or in the queue lose no slot", async (t) => {
+  const { drachma, seen } = await fake(t, named("silence", "committed"), { concurrency: 1 });
+  const abort = new AbortController();
+  const aborted = [1, 2].map(() => assert.rejects(drachma.pay("k", payment, { signal: abort.signal }), NotFinalError));
+  await assert.rejects(drachma.pay("k", payment, { timeoutMs: 20 }), { name: "NotFinalError", code: "no_response" });
+  const patient = drachma.pay("k", payment);
+  while (seen.length === 0) await sleep(1);
+  abort.abort();
+  await Promise.all([...aborted, patient]);
+  assert.equal(seen.length, 2);
+});
+
+test("a group that is down occupies slots briefly, and turns no call away from its node", async (t) => {
+  const late = { ...rules.responses["unavailable"], delayMs: 510 };
+  const last = { ...late, headers: rules.responses["wait an hour"]!.headers };
+  const responses = [last, late, ...named("committed"), { ...last, delayMs: 0 }, ...named("committed")];
+  const { drachma, seen } = await fake(t, responses, { concurrency: 1 });
+  for (let round = 0; round < 2; round++) {
+    await assert.rejects(drachma.pay("k", payment), NotFinalError);
+    await drachma.pay("k", payment);
+  }
+  // The retry shows that the other node can do better. A node that has not even waited is at fault itself.
+  assert.deepEqual(
+    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1"}`),
+    ["a true", "a true", "b false", "b true", "a true"],
+  );
 });
 
 test("a read or a late cancel is answered even after a lost response", async (t) => {
@@ -245,6 +276,7 @@ test("mistakes in the options show at once, and the token never shows", async (t
     { endpoints: "localhost:7100" },
     { token: undefined as never },
     { timeoutMs: 0 },
+    { concurrency: 0 },
   ]) {
     assert.throws(() => new Drachma({ ...good, ...bad }), TypeError);
   }
