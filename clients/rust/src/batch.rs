@@ -246,6 +246,8 @@ async fn retry(
                     }
                     if items.len() == before && results.iter().all(|(result, _)| *result == TransferResult::Retry) {
                         retries.again_soon();
+                    } else if items.len() == before && items.iter().all(|item| item.unavailable) {
+                        retries.again_with_others();
                     } else {
                         retries.again(items.len() < before);
                     }

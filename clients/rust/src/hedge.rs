@@ -25,13 +25,19 @@ const INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Hedging {
     // Mean and deviation; `None` before the first measurement.
     latency: Option<(Duration, Duration)>,
-    // When the budget will be full again.
+    budget: Budget,
+}
+
+/// A budget for additional requests.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    // When it will be full again.
     whole: Instant,
 }
 
 impl Hedging {
     pub(crate) fn new() -> Hedging {
-        Hedging { latency: None, whole: Instant::now() }
+        Hedging { latency: None, budget: Budget::new() }
     }
 
     /// Records the latency of a request.
@@ -49,6 +55,17 @@ impl Hedging {
     /// A duration that hardly any response exceeds.
     pub(crate) fn usual(&self) -> Duration {
         self.latency.map_or(FIRST, |(mean, deviation)| mean + deviation * 4)
+    }
+
+    /// As [`Budget::take`].
+    pub(crate) fn take(&mut self) -> bool {
+        self.budget.take()
+    }
+}
+
+impl Budget {
+    pub(crate) fn new() -> Budget {
+        Budget { whole: Instant::now() }
     }
 
     /// Takes an additional request from the budget; returns false if it is used up.

@@ -46,7 +46,7 @@
 //! [`Status::Unknown`] are not: the transfer may have committed, or may still do so. Resend it with the same id as
 //! often as you like (it is executed only once), or get a final outcome with [`Client::settle`]. Until the deadline,
 //! the library does this itself: after any failure (no leader, an overload, moved data, a lost connection) it retries
-//! with the same id.
+//! with the same id. Requests that wait for the same groups share their retries, and all requests share one connection to each node.
 //!
 //! # Amounts, accounts, ids
 //!
@@ -112,6 +112,7 @@ mod link;
 mod maps;
 mod moves;
 mod operators;
+mod outage;
 mod position;
 mod race;
 mod replicas;

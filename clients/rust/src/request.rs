@@ -2,6 +2,7 @@
 //!
 //! If an attempt is refused, or its connection is lost, the next one follows at once, to a node that was not tried in
 //! this round, beginning with the probable leader. When all have been tried, the next round begins after a pause.
+//! Requests that wait for the same groups [share a budget](crate::outage) for these rounds.
 //!
 //! An attempt without a response is not abandoned, and a node that works on it gets no copy, because a copy costs as much
 //! as the request, and would wait in the same queue. The node is asked with a small message instead, a *ping*, whether it
@@ -38,6 +39,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::backoff::Backoff;
 use crate::connection::{Answer, LateResults, SendError};
 use crate::link::Link;
+use crate::outage::Waiter;
 use crate::route::Routed;
 use crate::router::Router;
 use crate::{Inner, Status};
@@ -53,6 +55,8 @@ const NO_DEADLINE: Duration = Duration::from_secs(10);
 const LONGEST_WISH: Duration = Duration::from_secs(1);
 /// Maximum pause between rounds of asking the other nodes, while one has not responded.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
+/// With pauses this long, the result `Retry` is not due to a handover, but to a group that does not respond to its coordinator.
+const NO_HANDOVER: Duration = Duration::from_millis(50);
 
 /// The typical encoded size of a transfer.
 pub(crate) const USUAL_BYTES: usize = 40;
@@ -133,6 +137,8 @@ pub(crate) struct RetryLoop<'a> {
     looking: Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>,
     // The pauses after the result `Retry`.
     told_to_retry: Backoff,
+    // Its part in an outage, once a round has failed.
+    waiter: Option<Waiter>,
 }
 
 struct Try {
@@ -249,6 +255,7 @@ impl<'a> RetryLoop<'a> {
             is_stuck: false,
             looking: None,
             told_to_retry: Backoff::of_moves(),
+            waiter: None,
         }
     }
 
@@ -307,7 +314,11 @@ impl<'a> RetryLoop<'a> {
     /// The next response to `call`, which is built for each attempt with the remaining time.
     pub(crate) async fn answer(&mut self, call: &(impl Fn(Span) -> Call + Sync)) -> AttemptResult {
         loop {
-            match self.event().await {
+            self.set_answered(false);
+            let event = self.event().await;
+            // Whatever ends this loop, other than the deadline, is news for the requests that wait with this one.
+            self.set_answered(!matches!(event, Event::Over));
+            match event {
                 Event::Over => return AttemptResult::Over,
                 Event::Due | Event::Looked if self.has_moved() => return AttemptResult::Refused(Why::Moved),
                 Event::Looked => {}
@@ -356,6 +367,23 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
+    fn set_answered(&mut self, is_answered: bool) {
+        if let Some(waiter) = &mut self.waiter {
+            waiter.is_answered = is_answered;
+        }
+    }
+
+    /// Makes the next round depend on the budget of all requests that wait for the same groups.
+    fn wait_with_others(&mut self) {
+        self.waiter.get_or_insert_with(|| self.router.outages.join(&self.needed)).failed();
+    }
+
+    /// Retries after the result `Unavailable`.
+    pub(crate) fn again_with_others(&mut self) {
+        self.again(false);
+        self.wait_with_others();
+    }
+
     /// Retries after a response that was not final: after a short pause if there was `progress`, otherwise a longer
     /// one.
     pub(crate) fn again(&mut self, progress: bool) {
@@ -370,6 +398,9 @@ impl<'a> RetryLoop<'a> {
     /// Retries after the result `Retry`, which a shard returns for the few milliseconds of its handover.
     pub(crate) fn again_soon(&mut self) {
         let pause = self.told_to_retry.pause();
+        if pause >= NO_HANDOVER && self.needed.len() > 1 {
+            self.wait_with_others();
+        }
         self.start_over(pause);
     }
 
@@ -469,6 +500,9 @@ impl<'a> RetryLoop<'a> {
     }
 
     fn send(&mut self, call: &(impl Fn(Span) -> Call + Sync)) {
+        if self.waiter.as_mut().is_some_and(|waiter| !waiter.may_try()) {
+            return self.pause(Duration::ZERO);
+        }
         match self.next() {
             Some(node) => self.send_to(node, call),
             None => self.rest(Duration::ZERO),
@@ -544,6 +578,12 @@ impl<'a> RetryLoop<'a> {
     fn rest(&mut self, wish: Duration) {
         // A node that asks for a pause serves the group.
         self.is_stuck = wish.is_zero();
+        self.wait_with_others();
+        self.pause(wish);
+    }
+
+    /// Pauses for at least `wish`, and meanwhile finds out whether the data of a stuck request has moved.
+    fn pause(&mut self, wish: Duration) {
         self.routed.iter().filter(|_| self.is_stuck).for_each(|routed| self.router.want(routed));
         if self.is_stuck && self.looking.is_none() && self.router.may_look() {
             self.looking = Some(Box::pin(self.router.look(self.group)));

@@ -20,6 +20,7 @@ use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::link::Link;
 use crate::maps;
+use crate::outage::Outages;
 use crate::race::{first, race, within};
 use crate::route::{Route, Routed, Seen, Wanted};
 use crate::succession::next_leader;
@@ -39,6 +40,7 @@ const REFRESH_PAUSE: Duration = Duration::from_millis(25);
 pub(crate) struct Router {
     state: Arc<Mutex<State>>,
     pub(crate) dialer: Dialer,
+    pub(crate) outages: Outages,
     // Counts the refreshes. Locked during one, so that several requests that get `Moved` cause only one.
     refreshed: tokio::sync::Mutex<u64>,
     // Signals that the map seems outdated.
@@ -159,7 +161,8 @@ impl Router {
             knows_more: None,
         };
         let (refreshed, doubted) = (tokio::sync::Mutex::new(0), Notify::new());
-        let router = Router { state: Arc::new(Mutex::new(state)), dialer, refreshed, doubted, endpoints };
+        let outages = Outages::default();
+        let router = Router { state: Arc::new(Mutex::new(state)), dialer, outages, refreshed, doubted, endpoints };
         router.lay_links(&mut router.state());
         router
     }

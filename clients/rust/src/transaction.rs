@@ -214,8 +214,12 @@ async fn settle(
                     retries.turned_away();
                     retries.again_soon();
                 }
-                result => {
-                    unavailable = result == TransferResult::Unavailable;
+                TransferResult::Unavailable => {
+                    unavailable = true;
+                    retries.again_with_others();
+                }
+                _ => {
+                    unavailable = false;
                     retries.again(false);
                 }
             },

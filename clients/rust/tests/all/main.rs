@@ -10,4 +10,5 @@ mod growth;
 mod hanging;
 mod levels;
 mod moves;
+mod outages;
 mod transactions;
