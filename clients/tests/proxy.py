@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import threading
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,6 +37,9 @@ class Proxy:
         self._listeners: list[socket.socket] = []
         # The open sockets of each process whose traffic can be lost.
         self._watched: dict[int, set[socket.socket]] = {}
+        # For each of them: how many connections it has opened, and the most that were open at once.
+        self.opened: Counter[int] = Counter()
+        self.peak: Counter[int] = Counter()
 
     def watch(self, pid: int) -> None:
         """Tracks the connections that a process opens from now on."""
@@ -72,6 +76,8 @@ class Proxy:
                     return
                 sockets = self._watched.get(pid, set())
                 sockets.add(client)
+                self.opened[pid] += 1
+                self.peak[pid] = max(self.peak[pid], len(sockets))
             responses = threading.Thread(target=self._pump, args=(node, client, pid, True), daemon=True)
             responses.start()
             self._pump(client, node, pid, False)

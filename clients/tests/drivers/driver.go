@@ -1,12 +1,14 @@
-// Makes the calls of test_cases.py and test_changes.py with the Go client.
+// Makes the calls of the tests in clients/tests with the Go client.
 package main
 
 import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"os"
+	"strconv"
 	"time"
 
 	"drachma"
@@ -15,6 +17,7 @@ import (
 type line struct {
 	URLs                 []string
 	Token, Call, Key, Of string
+	Copies               int
 	TimeoutMs            time.Duration `json:"timeout_ms"`
 	Body                 drachma.AmountsRequest
 }
@@ -93,8 +96,20 @@ func call(client *drachma.Client, l line) (result, error) {
 	return result{"outcome": "read", "amounts": amounts}, nil
 }
 
+func answer(client *drachma.Client, l line) result {
+	answer, err := call(client, l)
+	if failure := (*drachma.Error)(nil); errors.As(err, &failure) {
+		answer = result{"outcome": outcomes[failure.Kind], "code": failure.Code, "message": err.Error()}
+		if failure.Problem != nil {
+			answer["account"] = failure.Problem.Account
+		}
+	}
+	return answer
+}
+
 func main() {
-	clients := map[string]*drachma.Client{}
+	clients, output := map[string]*drachma.Client{}, json.NewEncoder(os.Stdout)
+	running, ended := 0, make(chan result)
 	for lines := json.NewDecoder(os.Stdin); lines.More(); {
 		var l line
 		err := lines.Decode(&l)
@@ -104,13 +119,23 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		answer, err := call(clients[l.Token], l)
-		if failure := (*drachma.Error)(nil); errors.As(err, &failure) {
-			answer = result{"outcome": outcomes[failure.Kind], "code": failure.Code, "message": err.Error()}
-			if failure.Problem != nil {
-				answer["account"] = failure.Problem.Account
+		switch client := clients[l.Token]; {
+		case l.Copies > 0:
+			for index := range l.Copies {
+				one := l
+				one.Key += strconv.Itoa(index)
+				go func() { ended <- answer(client, one) }()
 			}
+			running += l.Copies
+			output.Encode(result{})
+		case l.Call == "join":
+			counts := map[string]int{}
+			for ; running > 0; running-- {
+				counts[fmt.Sprint((<-ended)["outcome"])]++
+			}
+			output.Encode(counts)
+		default:
+			output.Encode(answer(client, l))
 		}
-		json.NewEncoder(os.Stdout).Encode(answer)
 	}
 }

@@ -1,4 +1,4 @@
-//! Makes the calls of `test_cases.py` with the Rust client.
+//! Makes the calls of the tests in `clients/tests` with the Rust client.
 
 #![expect(clippy::unwrap_used, reason = "a test driver")]
 
@@ -8,10 +8,11 @@ use std::time::Duration;
 use drachma_client::books::{Action, Books, Cancellation, Error, Hold, Leg, Paging, Payment, Period, Receipt};
 use drachma_client::{Client, Options, Outcome};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 async fn main() {
-    let mut clients = HashMap::new();
+    let (mut clients, mut running) = (HashMap::new(), JoinSet::new());
     for line in std::io::stdin().lines() {
         let line: Value = serde_json::from_str(&line.unwrap()).unwrap();
         let identity = text(&line["identity"]);
@@ -21,14 +22,33 @@ async fn main() {
             let client = Client::connect(options.with_identity(identity)).await.unwrap();
             clients.insert(identity.to_owned(), Books::new(client));
         }
-        let result = call(&clients[identity], &line).await.unwrap_or_else(|error| match error {
-            Error::Rejected(receipt) => shown(&receipt),
-            Error::Conflict(_) => json!({"outcome": "conflict"}),
-            Error::Refused(refusal) => json!({"outcome": "refused", "code": refusal.code.name()}),
-            Error::Unknown(_) => json!({"outcome": "unknown"}),
-        });
-        println!("{result}");
+        let books = &clients[identity];
+        if let Some(copies) = line["copies"].as_u64() {
+            for index in 0..copies {
+                let (books, mut line) = (books.clone(), line.clone());
+                line["key"] = format!("{}{index}", text(&line["key"])).into();
+                running.spawn(async move { answer(&books, &line).await });
+            }
+            println!("{{}}");
+        } else if line["call"] == "join" {
+            let mut counts = HashMap::<String, u32>::new();
+            while let Some(result) = running.join_next().await {
+                *counts.entry(text(&result.unwrap()["outcome"]).to_owned()).or_default() += 1;
+            }
+            println!("{}", json!(counts));
+        } else {
+            println!("{}", answer(books, &line).await);
+        }
     }
+}
+
+async fn answer(books: &Books, line: &Value) -> Value {
+    call(books, line).await.unwrap_or_else(|error| match error {
+        Error::Rejected(receipt) => shown(&receipt),
+        Error::Conflict(_) => json!({"outcome": "conflict"}),
+        Error::Refused(refusal) => json!({"outcome": "refused", "code": refusal.code.name()}),
+        Error::Unknown(_) => json!({"outcome": "unknown"}),
+    })
 }
 
 fn text(value: &Value) -> &str {

@@ -1,4 +1,4 @@
-// Makes the calls of test_cases.py and test_changes.py with the TypeScript client.
+// Makes the calls of the tests in clients/tests with the TypeScript client.
 
 import { createInterface } from "node:readline";
 import { AlreadyCommittedError, type AmountsRequest, Drachma, DrachmaError, type Transaction } from "drachma";
@@ -44,11 +44,24 @@ async function call({ urls, token, timeout_ms, call, key, of, body }: Line): Pro
   }
 }
 
-for await (const line of createInterface(process.stdin)) {
-  const result = await call(JSON.parse(line)).catch((error) => {
+const answer = (line: Line): Promise<{ outcome?: string }> =>
+  call(line).catch((error) => {
     if (!(error instanceof DrachmaError)) throw error;
     const outcome = error instanceof AlreadyCommittedError ? "already_committed" : error.outcome;
     return { outcome, code: error.code, account: error.problem?.account, message: error.message };
   });
-  console.log(JSON.stringify(result));
+
+const running: ReturnType<typeof answer>[] = [];
+for await (const text of createInterface(process.stdin)) {
+  const line = JSON.parse(text);
+  if (line.copies) {
+    for (let index = 0; index < line.copies; index++) running.push(answer({ ...line, key: line.key + index }));
+    console.log("{}");
+  } else if (line.call === "join") {
+    const counts: Record<string, number> = {};
+    for (const { outcome = "" } of await Promise.all(running.splice(0))) counts[outcome] = (counts[outcome] ?? 0) + 1;
+    console.log(JSON.stringify(counts));
+  } else {
+    console.log(JSON.stringify(await answer(line)));
+  }
 }
