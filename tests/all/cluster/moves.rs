@@ -26,7 +26,15 @@ impl Rig {
         self.await_moves(|moves| moves.iter().any(|status| status.shard == ShardId(shard) && is_so(status)));
     }
 
-    /// The same for all moves from g1.
+    /// Waits until s0 is being copied, and some shard has sent data. The shards share the rate, and any of them may go first.
+    fn await_copying(&mut self) {
+        self.await_moves(|moves| {
+            let copying = || moves.iter().filter(|status| status.phase == MovePhase::Copying);
+            copying().any(|status| status.shard == ShardId(0)) && copying().any(|status| status.bytes > 0)
+        });
+    }
+
+    /// Waits until the moves from g1 are as wanted.
     fn await_moves(&mut self, are_so: impl Fn(&[MoveStatus]) -> bool) {
         let end = std::time::Instant::now() + PATIENCE;
         loop {
@@ -36,6 +44,7 @@ impl Rig {
                 return;
             }
             assert!(std::time::Instant::now() < end, "{found:?}");
+            std::thread::sleep(std::time::Duration::from_millis(10));
         }
     }
 
@@ -77,6 +86,7 @@ fn shards_move_away_and_back_under_load_and_survive_a_restart() {
 }
 
 #[test]
+#[ignore = "slow: ./check.sh runs it"]
 fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let mut rig = Rig::by_range("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
     let load = patient(&mut rig);
@@ -86,11 +96,7 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
     rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
-        // The shards share the rate, and any of them may go first. The others then wait for minutes.
-        rig.await_moves(|moves| {
-            let copying = || moves.iter().filter(|status| status.phase == MovePhase::Copying);
-            copying().any(|status| status.shard == ShardId(0)) && copying().any(|status| status.bytes > 0)
-        });
+        rig.await_copying();
         let leader = rig.await_leader(group, None);
         rig.cluster.kill(leader).unwrap();
         rig.await_leader(group, Some(leader));
@@ -201,7 +207,7 @@ fn removing_a_group_can_be_interrupted_and_repeated() {
     let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
     (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
     let removing = rig.spawn("group remove g1 --rate 1KiB");
-    rig.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
+    rig.await_copying();
     rig.expect(0, "performance", "g1: s0 to g");
     assert!(interrupt(removing).contains("Interrupted"));
 
