@@ -1,15 +1,16 @@
 //! Runs the client library's example on a real cluster.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::rig::{Rig, text};
+use crate::rig::{Rig, Scratch, text};
 
 #[test]
 #[ignore = "slow: ./check.sh runs it"]
 fn the_example_of_the_client_library_moves_money() {
+    let example = build(&Scratch::new("outside").0);
     let mut rig = Rig::by_range("the_example_of_the_client_library_moves_money");
-    let example = build(&rig.cluster.data().join("outside"));
     let run = || {
         let endpoints = rig.cluster.endpoints().join(",");
         let output = Command::new(&example).env("DRACHMA_ENDPOINTS", endpoints).output().unwrap();
@@ -28,22 +29,20 @@ fn the_example_of_the_client_library_moves_money() {
 }
 
 /// Builds the example as a crate outside the workspace, as a user does: the client library must provide all types that
-/// its functions need. Crates already built for the workspace are reused, and the others are built without
-/// optimisation.
+/// its functions need. Dependencies that are already built for the workspace are reused.
 fn build(directory: &Path) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     // target/PROFILE/deps/this
     let own = std::env::current_exe().unwrap();
     let target = own.ancestors().nth(3).unwrap();
-    std::fs::create_dir_all(directory).unwrap();
     std::fs::copy(root.join("Cargo.lock"), directory.join("Cargo.lock")).unwrap();
     std::fs::copy(root.join("clients/rust/examples/transfer.rs"), directory.join("main.rs")).unwrap();
-    std::fs::write(directory.join("Cargo.toml"), MANIFEST.replace("ROOT", root.to_str().unwrap())).unwrap();
+    std::fs::write(directory.join("Cargo.toml"), MANIFEST.replace("ROOT", root.to_str().unwrap()) + &profile(root))
+        .unwrap();
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--offline", "--target-dir"])
         .arg(target)
-        // As in the workspace, so that the C library of TLS is not compiled again.
-        .args(["--config", "profile.dev.package.aws-lc-sys.opt-level=1", "--config"])
+        .arg("--config")
         .arg(root.join(".cargo/config.toml"))
         .current_dir(directory)
         .status()
@@ -52,7 +51,15 @@ fn build(directory: &Path) -> PathBuf {
     target.join("debug/outside")
 }
 
-/// The features of tokio and the profile are those of the workspace's tests, so that their build results are reused.
+/// The workspace's profile, so that the C library of TLS is not compiled again. Our own crates are, so they stay unoptimised.
+fn profile(root: &Path) -> String {
+    let manifest: toml::Table = std::fs::read_to_string(root.join("Cargo.toml")).unwrap().parse().unwrap();
+    let mut dev = manifest["profile"]["dev"].clone();
+    dev["package"].as_table_mut().unwrap().retain(|name, _| !name.starts_with("drachma"));
+    toml::to_string(&BTreeMap::from([("profile", BTreeMap::from([("dev", dev)]))])).unwrap()
+}
+
+/// The features of tokio are those of the workspace, so that its build is reused.
 const MANIFEST: &str = r#"
 [package]
 name = "outside"
@@ -66,15 +73,6 @@ path = "main.rs"
 [dependencies]
 drachma-client = { path = "ROOT/clients/rust" }
 tokio = { version = "1", features = ["rt-multi-thread", "macros", "process", "test-util"] }
-
-[profile.dev]
-debug = false
-
-[profile.dev.package]
-crc32c = { opt-level = 3 }
-lz4_flex = { opt-level = 3 }
-sha2 = { opt-level = 3 }
-xxhash-rust = { opt-level = 3 }
 
 [workspace]
 "#;
