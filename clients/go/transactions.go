@@ -106,7 +106,7 @@ func (c *Client) Batch(ctx context.Context, transactions []BatchItem) ([]BatchOu
 				again = append(again, index)
 			}
 		}
-		open, call.inDoubt = again, true
+		open, call.inDoubt, call.waitsForGroup = again, true, true
 		if len(open) > 0 && !call.pause(0) {
 			break
 		}

@@ -80,6 +80,8 @@ type call struct {
 	// tried has the endpoints that have failed in this round, and foreign those of another cluster.
 	tried, foreign []int32
 	isRetry        bool
+	// waitsForGroup says that a node has waited in vain for its group. Its retries then stay out of the way of other calls.
+	waitsForGroup bool
 	// isHurried has the node give up soon, so that calls for a group that is down do not take all slots.
 	isHurried bool
 	// inDoubt says that an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26).
@@ -138,7 +140,7 @@ func (c *call) enter(r request) bool {
 	switch {
 	case r.polls:
 		c.pool = &slots.changes
-	case c.isRetry:
+	case c.waitsForGroup:
 		c.pool = &slots.retries
 	default:
 		c.pool = &slots.first
@@ -172,6 +174,7 @@ func (c *call) inSlot(r request, body []byte, result any) (got answer, isFinal b
 		case got.problem != nil && got.problem.Code == "unavailable" && took >= waited:
 			// The node works, and may serve calls for other groups.
 			client.slots.release(c.pool)
+			c.waitsForGroup = true
 		default:
 			if !errors.Is(c.ctx.Err(), context.Canceled) {
 				client.preferred.CompareAndSwap(c.endpoint, c.following())

@@ -21,7 +21,7 @@ from rig import NODES, PROXY, TIMEOUT, Cluster, Programs
 
 HTTP_CLIENTS = ["ts", "go", "python"]
 OUTAGE_SECONDS = 4
-# The most slots that an HTTP client has by default: for first attempts, and for retries.
+# The most slots that an HTTP client has by default: ordinary ones, and those for a group that is down.
 SLOTS = 128 + 32
 # Each may keep a connection to each endpoint. In Node.js two, because `fetch` frees one only after it has returned.
 MOST_CONNECTIONS = 2 * SLOTS * len(NODES)

@@ -116,7 +116,7 @@ export class Drachma {
           outcomes[index] = outcomeOf(item.id, result, call.inDoubt);
           return result?.problem?.outcome === "unknown";
         });
-        call.inDoubt = true;
+        call.inDoubt = call.waitsForGroup = true;
         if (open.length > 0 && !(await call.pause())) break;
       }
     } catch (error) {

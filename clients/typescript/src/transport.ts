@@ -17,8 +17,8 @@ export interface Options {
   /** The time limit of a call's first attempt, in milliseconds. It doubles after an attempt that was too slow. Default: 6,000. */
   attemptTimeoutMs?: number;
   /**
-   * The most first attempts in progress at once; further calls wait. Retries and the change stream may each have a
-   * quarter as many in addition. Default: 128.
+   * The most attempts in progress at once; further calls wait. Retries for a group that is down and the change
+   * stream may each have a quarter as many in addition. Default: 128.
    */
   concurrency?: number;
   /** Replaces the global `fetch`, for example to trace requests. It must not retry. */
@@ -105,6 +105,8 @@ export class Transport {
 export class Call {
   /** Whether an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26). */
   inDoubt = false;
+  /** Whether a node has waited in vain for its group. Its retries then stay out of the way of other calls. */
+  waitsForGroup = false;
   readonly #transport: Transport;
   readonly #signal: AbortSignal | undefined;
   readonly #deadline: number;
@@ -133,7 +135,7 @@ export class Call {
     let problem: Problem | undefined, cause: unknown;
     let last = "The call ended before it was its turn.";
     for (;;) {
-      const pool = request.polls ? slots.changes : this.#isRetry ? slots.retries : slots.first;
+      const pool = request.polls ? slots.changes : this.waitsForGroup ? slots.retries : slots.first;
       if (!(await this.#enter(pool))) break;
       this.#chooseEndpoint();
       this.#isHurried = !this.#isRetry && pool.isCrowded;
@@ -159,6 +161,7 @@ export class Call {
       if (problem?.code === "unavailable" && tookMs >= WAITED_MS) {
         // The node works, and may serve calls for other groups.
         pool.release();
+        this.waitsForGroup = true;
       } else {
         if (this.#transport.preferred === this.#endpoint && !this.#signal?.aborted) {
           this.#transport.preferred = (this.#endpoint + 1) % endpoints.length;

@@ -32,8 +32,8 @@ class Client:
         - `tls`: a file with the CA certificates to trust, or an `ssl.SSLContext`. Default: those of the system.
         - `timeout`: the seconds for a call with all its attempts, unless the call has its own. Default: 30.
         - `attempt_timeout`: the seconds for a call's first attempt. It doubles after a slow one. Default: 6.
-        - `concurrency`: the most first attempts in flight; further calls wait. Retries and change streams each get
-          a quarter as many on top. Default: 32.
+        - `concurrency`: the most attempts in flight; further calls wait. Retries for a group that is down and
+          change streams each get a quarter as many on top. Default: 32.
         """
         self._transport = Transport(BlockingIo(), endpoints, token, options)
         self.books = BlockingBooks(Books(self._transport))

@@ -201,6 +201,8 @@ class Call:
         self._limit, self._pause = transport.attempt_timeout, FIRST_PAUSE
         self._endpoint = 0
         self._is_retry = False
+        # Whether a node has waited in vain for its group. Its retries then stay out of the way of other calls.
+        self.waits_for_group = False
         # The endpoints that have failed in this round.
         self._tried: set[int] = set()
         # The endpoints that belong to another cluster.
@@ -213,7 +215,7 @@ class Call:
         target, content = _encode(request)
         last = _Failure("it waited for earlier calls, which are slow or fail")
         while True:
-            pool = slots.polls if request.path == "/changes" else slots.retries if self._is_retry else slots.first
+            pool = slots.polls if request.path == "/changes" else slots.retries if self.waits_for_group else slots.first
             # Under overload, the oldest call would otherwise be sent just as its time is up.
             if not await slots.take(pool, self._deadline - 0.1 * (self._deadline - time.monotonic())):
                 break
@@ -265,7 +267,7 @@ class Call:
             while self._endpoint in self._tried:
                 self._endpoint = (self._endpoint + 1) % len(transport.endpoints)
             # When slots are scarce, calls for a group that is down must give theirs back soon.
-            is_hurried = pool is transport.slots.first and 2 * pool.free < pool.size
+            is_hurried = not self._is_retry and 2 * pool.free < pool.size
             result = await self._attempt(request, target, content, 1 if is_hurried else LONGEST_WAIT)
             if not isinstance(result, _Failure):
                 end = "answered"
@@ -278,7 +280,7 @@ class Call:
                 self._limit *= 2
             if result.code == "unavailable" and took >= 0.5:
                 # The node works, and has waited for some group that does not.
-                end = "neutral"
+                end, self.waits_for_group = "neutral", True
                 return result
             with transport.lock:
                 if transport.preferred == self._endpoint:

@@ -132,6 +132,7 @@ class Books:
             results |= {index: it if isinstance(it, Receipt) else call.doubted(it) for index, it in answers.items()}
             unsettled = [index for index, it in answers.items() if isinstance(it, NotFinal)]
             call.in_doubt = True
+            call.waits_for_group = True
             if unsettled and not await call.pause():
                 break
         return [results[index] for index in range(len(items))]
