@@ -77,9 +77,14 @@ impl Model {
     }
 
     fn transfer(&mut self, from: u64, to: u64) {
-        let debit = self.account_of(from, 0);
-        let (credit, amount) = (self.account_of(to, debit), 1 + self.rng.below(8));
-        let outcome = if !self.has_majority(from) || !self.has_majority(to) {
+        let is_served = self.has_majority(from) && self.has_majority(to);
+        let (mut debit, mut amount) = (self.account_of(from, 0), 1 + self.rng.below(8));
+        // A transfer that lacks funds may be rejected even during an outage. The rows before one cannot empty all accounts.
+        while !is_served && self.balances[&debit] < amount {
+            (debit, amount) = (self.account_of(from, 0), 1);
+        }
+        let credit = self.account_of(to, debit);
+        let outcome = if !is_served {
             // The transfer stays open until the set ends, so nothing can be predicted about its accounts.
             self.balances.retain(|account, _| ![debit, credit].contains(account));
             "unavailable"
