@@ -19,6 +19,7 @@ use drachma_protocol::role::{Event, Timer};
 use drachma_protocol::txn::RECOVERY_ROWS;
 
 use crate::faults::{FaultKind, Point};
+use crate::shop::{COMMITS, TURNS};
 
 /// Defines a list of the names of an enum's variants and a function from variant to name. It is exhaustive because the
 /// match is.
@@ -247,6 +248,10 @@ pub enum Kind {
     Backup,
     /// Disasters, and what their recoveries have found.
     Disaster,
+    /// What the shop has committed, and how its other calls have ended.
+    Payment,
+    /// The runs in which the shop has committed each kind of payment.
+    PaymentSeeds,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -255,7 +260,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 28] = [
+    pub const ALL: [Kind; 30] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
@@ -282,6 +287,8 @@ impl Kind {
         Kind::Growth,
         Kind::Backup,
         Kind::Disaster,
+        Kind::Payment,
+        Kind::PaymentSeeds,
         Kind::Timer,
         Kind::Event,
     ];
@@ -315,6 +322,8 @@ impl Kind {
             Kind::Growth => "members and groups",
             Kind::Backup => "backups and restores",
             Kind::Disaster => "disasters and repairs",
+            Kind::Payment => "named payments",
+            Kind::PaymentSeeds => "seeds with a committed",
             Kind::Timer => "timers",
             Kind::Event => "events",
         }
@@ -350,6 +359,8 @@ impl Kind {
             Kind::Growth => GROWTH.to_vec(),
             Kind::Backup => BACKUPS.to_vec(),
             Kind::Disaster => DISASTERS.to_vec(),
+            Kind::Payment => [COMMITS, TURNS].concat(),
+            Kind::PaymentSeeds => COMMITS.to_vec(),
             Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }

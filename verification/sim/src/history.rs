@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_payments::{Cancellation, Details, Error, Payment, Receipt};
 use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
 use drachma_protocol::message::client::{Response, TransactionDone, TransfersDone, Why};
 use drachma_protocol::message::cut::{Check, TrialBalance};
 use drachma_protocol::message::level::Level;
 use drachma_protocol::model::{
-    Account, ChangeFilter, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer,
+    Account, ChangeFilter, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer, TxnName,
 };
 use drachma_protocol::stream::Window;
 
@@ -294,6 +295,60 @@ pub struct WindowRecord {
     pub window: Window,
 }
 
+/// What a call of the [shop](crate::shop) asks for.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Asked {
+    /// A payment, hold, capture, release or reversal.
+    Pay(Box<Payment>),
+    /// A final outcome for the name.
+    Cancel,
+    /// The record of the name, and what has happened since.
+    Lookup,
+}
+
+/// The result of such a call.
+#[derive(Clone, Debug)]
+pub enum Ended {
+    /// The payment has committed.
+    Paid(Box<Receipt>),
+    /// The cancel has forced or found this.
+    Settled(Cancellation),
+    /// The lookup has found this.
+    Found(Box<Details>),
+    /// Any other result.
+    Failed(Error),
+}
+
+impl Ended {
+    /// The receipt of the name, whichever request it belongs to.
+    pub fn receipt(&self) -> Option<&Receipt> {
+        match self {
+            Ended::Paid(receipt) | Ended::Failed(Error::Rejected(receipt) | Error::Conflict(Some(receipt))) => {
+                Some(receipt)
+            }
+            Ended::Found(details) => Some(&details.receipt),
+            Ended::Settled(_) | Ended::Failed(_) => None,
+        }
+    }
+}
+
+/// One call of the shop.
+#[derive(Clone, Debug)]
+pub struct CallRecord {
+    /// The name that it concerns.
+    pub name: TxnName,
+    /// What it asks for.
+    pub asked: Asked,
+    /// When it began.
+    pub invoked: u64,
+    /// The accounts that it has read for a sweep.
+    pub read: Vec<Account>,
+    /// Whether a node has hidden a record from it.
+    pub is_hidden: bool,
+    /// Its result, with the time.
+    pub ended: Option<(u64, Ended)>,
+}
+
 /// Every request and response of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -307,6 +362,10 @@ pub struct History {
     pub transactions: BTreeMap<TxnId, TransactionRecord>,
     /// Transactions on the accounts for pending transfers, likewise.
     pub pending_accounts: BTreeMap<TxnId, TransactionRecord>,
+    /// For each name of the shop, the transaction that was told its outcome.
+    pub payments: BTreeMap<TxnId, TransactionRecord>,
+    /// The calls of the shop, in the order in which they began.
+    pub calls: Vec<CallRecord>,
     /// In the order in which they ended.
     pub queries: Vec<QueryRecord>,
     /// In the order of their responses, including those of snapshots.
@@ -410,6 +469,29 @@ impl History {
         if let Some(record) = self.transaction(txn) {
             record.answers.push(answer);
         }
+    }
+
+    /// Records the decision on a transaction of the shop, with the times of the request and the response.
+    pub fn answer_payment(
+        &mut self,
+        (invoked, at): (u64, u64),
+        request: (u64, u64),
+        (txn, transaction): (TxnId, &Transaction),
+        (outcome, done): (Outcome, &TransactionDone),
+    ) {
+        let (answers, settled) = (Vec::new(), Vec::new());
+        let new =
+            || TransactionRecord { transaction: transaction.clone(), coordinated: false, invoked, answers, settled };
+        let answer = TransactionAnswer { at, outcome, replayed: done.replayed, replies: done.replies.clone() };
+        self.payments.entry(txn).or_insert_with(new).answers.push(answer);
+        if !done.replayed {
+            self.firsts.entry(txn).or_default().insert(request);
+        }
+    }
+
+    /// The transactions of all kinds that have one content under their id.
+    pub fn all_transactions(&self) -> impl Iterator<Item = (&TxnId, &TransactionRecord)> {
+        self.transactions.iter().chain(&self.pending_accounts).chain(&self.payments)
     }
 
     /// Records the outcome of a transaction learned by its id only.

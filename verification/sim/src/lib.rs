@@ -15,7 +15,7 @@
 //! | [`plan`], [`shrink`] | a seed with parts left out; the smallest plan that still fails |
 //! | [`failover`] | how long a group is unavailable after losing its leader |
 //! | [`world`] | the event queue; running the roles and carrying out their effects and the faults |
-//! | [`node`], [`disk`], [`network`], [`clock`], [`client`], [`malformed_client`], [`greedy_client`], [`leader_mover`], [`shard_mover`], [`member_changer`], [`users`] | the parts of a world |
+//! | [`node`], [`disk`], [`network`], [`clock`], [`client`], [`shop`], [`malformed_client`], [`greedy_client`], [`leader_mover`], [`shard_mover`], [`member_changer`], [`users`] | the parts of a world |
 //! | [`faults`], [`shape`] | what a seed draws |
 //! | [`script`] | fault scripts, for a simulated or a real cluster |
 //! | [`history`], [`checkers`] | what clients saw, and what must hold |
@@ -51,6 +51,7 @@ pub mod run;
 pub mod script;
 pub mod shape;
 pub mod shard_mover;
+pub mod shop;
 pub mod shrink;
 pub mod trace;
 pub mod trace_event;

@@ -36,6 +36,8 @@ impl Plan {
         let upgrade =
             pick(&mut Rng::new(self.seed ^ 0x0075_7067_7261_6465), &[None, None, None, Some(1_000_000), Some(300_000)]);
         swarm.upgrade = upgrade.filter(|_| !swarm.kinds.is_empty());
+        let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
+        swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
@@ -109,6 +111,7 @@ const KNOBS: &[Knob] = &[
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
     knob("levels", 100, |s| s.clients.levels, |s, n| s.clients.levels = n),
     knob("names", 100, |s| s.clients.names, |s, n| s.clients.names = n),
+    knob("payments", 3_600_000_000, |s| s.payments.unwrap_or(0), |s, n| s.payments = (n > 0).then_some(n)),
     knob("flurries", 100, |s| s.clients.flurries, |s, n| s.clients.flurries = n),
     knob("handed-tokens", 90, |s| s.clients.handed_tokens, |s, n| s.clients.handed_tokens = n),
     knob("members", 3_600_000_000, |s| s.members.unwrap_or(0), |s, n| s.change_members((n > 0).then_some(n))),
@@ -166,6 +169,7 @@ account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \
 levels=N (percent of operations with a consistency level) \
 names=N (percent of operations with named accounts and shared names; 0 for no names at all) \
+payments=N (microseconds between two customers of a shop that pays, captures, sweeps and reverses by name; 0 for none) \
 flurries=N (percent of operations that are several payments or holds at once) \
 handed-tokens=N (percent of a session's reads of a guest after which a client that knows no guests takes over) \
 members=N (microseconds between two orders to change members or groups; 0 for none) \

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::checkers::{Checkers, Class, Violation};
-use crate::coverage::Coverage;
+use crate::coverage::{Coverage, Kind};
 use crate::faults::Swarm;
 use crate::node::Assembly;
 use crate::plan::{Overrides, Plan};
+use crate::shop::COMMITS;
 use crate::shrink::{Limits, Shrunk, shrink};
 use crate::trace::Keep;
 use crate::world::{Outcome, World};
@@ -331,6 +332,8 @@ impl fmt::Display for Summary {
             self.passed, self.events
         )?;
         writeln!(f, "{} transfers ({} committed), {} reads", self.transfers, self.committed, self.reads)?;
+        let seeds = COMMITS.iter().map(|name| format!("{name} {}", self.coverage.count(Kind::PaymentSeeds, name)));
+        writeln!(f, "{} {}", Kind::PaymentSeeds.title(), Vec::from_iter(seeds).join(", "))?;
         let (rest, seed) = self.longest_rest;
         write!(f, "longest time to come to rest: {:.3} s (seed {seed}), ", rest as f64 / 1e6)?;
         let (share, seed) = self.tightest_rest;

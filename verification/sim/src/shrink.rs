@@ -213,6 +213,7 @@ impl Search<'_> {
             "witnesses",
             "account-moves",
             "shard-moves",
+            "payments",
             "audits",
             "stream",
             "disasters",

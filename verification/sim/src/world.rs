@@ -22,6 +22,7 @@ mod late;
 mod links;
 mod maps;
 pub mod past;
+mod paying;
 mod placing;
 mod repair;
 mod restorer;
@@ -68,6 +69,7 @@ use crate::network::Network;
 use crate::node::{Assembly, Node};
 use crate::panics;
 use crate::shape::Shape;
+use crate::shop::{Shop, ShopAlarm};
 use crate::trace::{Keep, Trace};
 use crate::trace_event::{Party, TraceEvent};
 use events::{Event, Queue};
@@ -97,6 +99,12 @@ struct Trap {
     length: u64,
 }
 
+/// The two clients of the hostile connection. A run uses one of them at most.
+struct Hostile {
+    greedy: GreedyClient,
+    malformed: MalformedClient,
+}
+
 /// The world of one run.
 pub struct World<'a> {
     assembly: &'a dyn Assembly,
@@ -111,8 +119,8 @@ pub struct World<'a> {
     // The number of frames sent.
     frames: u32,
     clients: Vec<Client>,
-    malformed_client: MalformedClient,
-    greedy_client: GreedyClient,
+    shop: Shop,
+    hostile: Hostile,
     leader_mover: LeaderMover,
     newest: shards::Newest,
     // Determines the users' rights at all times.
@@ -200,6 +208,7 @@ impl<'a> World<'a> {
         let for_moves = rng.clone().fork();
         let mut for_growth = Rng::new(rng.clone().next_u64() ^ 0x6772_6f77_7468);
         let broken = links::BrokenLink::new(Rng::new(rng.clone().next_u64() ^ 0x6272_6f6b_656e));
+        let shop = Shop::new(swarm, Rng::new(rng.clone().next_u64() ^ 0x7368_6f70));
         let node = |id| Node::new(id, &swarm.shape, for_nodes.fork());
         let mut nodes: Vec<Node> = swarm.shape.nodes().into_iter().map(node).collect();
         for node in &mut nodes {
@@ -218,8 +227,11 @@ impl<'a> World<'a> {
             scratch: Vec::new(),
             frames: 0,
             clients,
-            greedy_client: GreedyClient::new(rng.clone().fork()),
-            malformed_client: MalformedClient::new(rng.fork()),
+            shop,
+            hostile: Hostile {
+                greedy: GreedyClient::new(rng.clone().fork()),
+                malformed: MalformedClient::new(rng.fork()),
+            },
             rights_seed: for_moves.clone().next_u64(),
             newest: shards::Newest::new(swarm, for_moves.clone().fork()),
             leader_mover: LeaderMover::new(for_moves),
@@ -309,6 +321,9 @@ impl<'a> World<'a> {
         }
         if self.swarm.moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Move);
+        }
+        if self.swarm.payments.is_some() {
+            self.at(self.now + SAMPLE_EVERY, Event::Shop(ShopAlarm::Customer));
         }
         if self.swarm.audits.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Audit);
@@ -412,6 +427,10 @@ impl<'a> World<'a> {
                 self.clients[client as usize].on_alarm(self.now, alarm, &mut self.history);
                 self.grant(client);
             }
+            Event::Shop(alarm) => {
+                self.shop.on_alarm(self.now, alarm, &mut self.history);
+                paying::carry_out(self);
+            }
             Event::Timer { node, boot, role_slot } if self.is_current(node, boot) => self.on_timer(node, role_slot),
             Event::Again { node, boot, role_slot } if self.is_current(node, boot) => {
                 self.nodes[node].role_slots[role_slot].turn = true;
@@ -509,20 +528,20 @@ impl<'a> World<'a> {
         if self.swarm.greedy {
             return self.on_greedy();
         }
-        let (node, correlation, request) = self.malformed_client.ask(self.now, &self.present, &mut self.history);
+        let (node, correlation, request) = self.hostile.malformed.ask(self.now, &self.present, &mut self.history);
         self.ask(self.swarm.client_count, node, correlation, &request);
-        let pause = self.malformed_client.pause();
+        let pause = self.hostile.malformed.pause();
         self.at(self.now + pause, Event::Strange);
     }
 
     fn on_greedy(&mut self) {
-        let (group, requests) = self.greedy_client.ask(&self.newest.map);
+        let (group, requests) = self.hostile.greedy.ask(&self.newest.map);
         if let Some(node) = self.leaders.get(&group).copied() {
             for (correlation, request) in requests {
                 self.ask(self.swarm.client_count, node, correlation, &request);
             }
         }
-        if let Some(pause) = self.greedy_client.pause() {
+        if let Some(pause) = self.hostile.greedy.pause() {
             self.at(self.now + pause, Event::Strange);
         }
     }
@@ -550,8 +569,12 @@ impl<'a> World<'a> {
         if [follower::CLIENT, follower::TENANT].map(|it| self.swarm.client_count + it).contains(&client) {
             return follower::on_response(self, correlation, response);
         }
+        if self.shop.has_asked(client, correlation) {
+            self.shop.on_response(self.now, (from, correlation), response, &mut self.history);
+            return paying::carry_out(self);
+        }
         let Some(requester) = self.clients.get_mut(client as usize) else {
-            return self.malformed_client.on_response(response);
+            return self.hostile.malformed.on_response(response);
         };
         let reads = self.history.reads.len();
         let settled = requester.on_response(self.now, from, correlation, response, &mut self.history);

@@ -105,7 +105,8 @@ impl Checker for Expiry {
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         let took_effect = |txn: TxnId| {
-            let outcome = end.history.pending_accounts.get(&txn).and_then(|record| record.outcome());
+            let record = end.history.pending_accounts.get(&txn).or_else(|| end.history.payments.get(&txn));
+            let outcome = record.and_then(|record| record.outcome());
             outcome.is_some_and(|(_, outcome)| outcome == Outcome::Committed)
         };
         let rows = end.furthest().flat_map(|(_, replica)| &replica.pending);

@@ -41,6 +41,7 @@
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
 //! | 17 | the history replays to the state; names have their records; lists and statements agree with both | [`rows`] |
+//! | 18 | a payment has one receipt, which the ledger bears out; reversals are capped; a hold has one end | [`payments`] |
 //!
 //! [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
 //! accounts; [`graph`] finds cycles.
@@ -77,6 +78,7 @@ pub mod moves;
 pub mod names;
 pub mod owners;
 pub mod ownership;
+pub mod payments;
 pub mod pending;
 pub(crate) mod plans;
 pub mod prefix;
@@ -582,6 +584,7 @@ impl Checkers {
             Box::new(pending::Pending),
             Box::new(names::Names::default()),
             Box::new(rows::Rows::default()),
+            Box::new(payments::Payments),
             Box::new(lookups::Lookups),
             Box::new(contests::Contests),
             Box::new(sessions::Sessions),

@@ -13,13 +13,14 @@ use drachma_protocol::message::command::CommandKind::{
     Transaction as Alone, TransactionAcross, TransactionsAcrossAtOnce, TransactionsAtOnce,
 };
 use drachma_protocol::model::{
-    Account, Blame, Condition, Decision, Flags, Operation, Outcome, Posted, Reason, Record, RecordReply,
+    Account, Blame, Condition, Decision, Flags, NewAccount, Operation, Outcome, Posted, Reason, Record, RecordReply,
     Reply as Shown, Sides, Subject, Transaction, Transfer, TransferResult,
 };
 
 use super::grants::items_of;
 use super::{Checker, End, Reply, Sample, Verdict};
 use crate::client::names::{GUARDED, accounts};
+use crate::shop;
 use crate::users::Rights;
 
 const CANCELLED: Outcome = Outcome::Rejected(Reason::Cancelled);
@@ -34,6 +35,8 @@ pub struct Names {
     /// Those of them that have arrived without all rights.
     restricted: BTreeSet<Origin>,
     names: BTreeMap<TransferId, Name>,
+    /// The named accounts that clients create.
+    accounts: Vec<NewAccount>,
 }
 
 enum Asked {
@@ -269,8 +272,11 @@ impl Checker for Names {
     }
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
+        if self.accounts.is_empty() {
+            self.accounts = accounts().into_iter().chain(shop::accounts()).collect();
+        }
         for account in sample.accounts.iter().filter(|account| account.id.is_named()) {
-            match accounts().iter().position(|new| new.is(account)) {
+            match self.accounts.iter().position(|new| new.is(account)) {
                 None => return Err(format!("no label hashes to {account:?}")),
                 Some(GUARDED) if account.available().negative => return Err(format!("overdrawn: {account:?}")),
                 Some(_) => {}

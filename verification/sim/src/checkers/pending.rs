@@ -17,13 +17,14 @@ use super::{Checker, End, Verdict};
 use crate::client::names;
 use crate::client::pending_accounts::{CHAINED, CODE, PendingAccounts};
 use crate::history::TransactionRecord;
+use crate::shop;
 
 /// See the module.
 pub struct Pending;
 
 /// Whether a transfer involves these accounts or the named ones, according to its code.
 pub fn is_pending_account(transfer: &Transfer) -> bool {
-    [CHAINED, CODE, names::CODE].contains(&transfer.code)
+    [CHAINED, CODE, names::CODE, shop::CODE].contains(&transfer.code)
 }
 
 /// The data of all groups, by id.

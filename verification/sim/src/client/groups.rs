@@ -19,7 +19,7 @@ use crate::shape::Shape;
 const ASK_EVERY: u64 = 50_000;
 
 /// The groups that a client knows.
-pub(super) struct Listed {
+pub(crate) struct Listed {
     groups: BTreeMap<GroupId, GroupNodes>,
     closed: BTreeSet<GroupId>,
     // The earliest time for the next request.
@@ -28,16 +28,41 @@ pub(super) struct Listed {
 
 impl Listed {
     /// The groups of a new cluster.
-    pub(super) fn new(shape: &Shape) -> Listed {
+    pub(crate) fn new(shape: &Shape) -> Listed {
         let groups = shape.cluster().data_groups().map(|fact| (fact.group, GroupNodes::from(fact))).collect();
         Listed { groups, closed: BTreeSet::new(), next: 0 }
     }
 
     /// Routes to the nodes that may lead.
-    pub(super) fn routes(&self) -> Routes {
+    pub(crate) fn routes(&self) -> Routes {
         let mut routes = Routes::new([]);
         self.groups.values().for_each(|it| routes.set(it.group, &it.nodes, &it.witnesses));
         routes
+    }
+
+    /// Takes in the groups of a node's map.
+    pub(crate) fn learn(&mut self, map: &MapDone, routes: &mut Routes) {
+        let Listed { groups, closed, .. } = self;
+        for it in map.groups.iter().filter(|it| !closed.contains(&it.group)) {
+            if groups.get(&it.group).is_none_or(|known| known.version < it.version) {
+                routes.set(it.group, &it.nodes, &it.witnesses);
+                groups.insert(it.group, it.clone());
+            }
+        }
+        for group in &map.closed {
+            routes.remove(*group);
+            groups.remove(group);
+            closed.insert(*group);
+        }
+    }
+
+    /// Whether it is time to ask for a map. If so, the next time is a while from now.
+    pub(crate) fn is_due(&mut self, now: u64) -> bool {
+        let is_due = now >= self.next;
+        if is_due {
+            self.next = now + ASK_EVERY;
+        }
+        is_due
     }
 
     pub(super) fn read_only(&self, group: GroupId) -> &[NodeId] {
@@ -48,30 +73,13 @@ impl Listed {
 impl Client {
     /// Asks a random node for its map, unless the client has just done so.
     pub(super) fn ask_for_groups(&mut self, now: u64) {
-        if self.options.changing && now >= self.listed.next {
-            self.listed.next = now + ASK_EVERY;
+        if self.options.changing && self.listed.is_due(now) {
             let request = Request {
                 group: GroupId::NONE,
                 call: Call::Map(MapCall { epoch: self.map.epoch, accounts: Vec::new() }),
             };
             let node = pick(&mut self.rng, &self.shape.nodes());
             self.wishes.push(ClientAction::Send { node, correlation: MAP, request });
-        }
-    }
-
-    /// Takes in the groups of a node's map.
-    pub(super) fn learn_groups(&mut self, map: &MapDone) {
-        let Listed { groups, closed, .. } = &mut self.listed;
-        for it in map.groups.iter().filter(|it| !closed.contains(&it.group)) {
-            if groups.get(&it.group).is_none_or(|known| known.version < it.version) {
-                self.routes.set(it.group, &it.nodes, &it.witnesses);
-                groups.insert(it.group, it.clone());
-            }
-        }
-        for group in &map.closed {
-            self.routes.remove(*group);
-            groups.remove(group);
-            closed.insert(*group);
         }
     }
 

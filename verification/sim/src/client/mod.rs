@@ -11,7 +11,7 @@
 mod adversarial;
 pub mod client_accounts;
 mod exchange;
-mod groups;
+pub(crate) mod groups;
 mod jobs;
 pub mod key_ranges;
 mod keys;
@@ -19,7 +19,7 @@ mod levels;
 mod lists;
 pub mod names;
 mod options;
-mod owners;
+pub(crate) mod owners;
 pub mod pending_accounts;
 mod playing;
 mod sessions;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, Term};
-use drachma_protocol::message::client::{Call, MapCall, Request, Response, Why};
+use drachma_protocol::message::client::{Call, MapCall, MapDone, Request, Response, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{Level, WriteResult};
 use drachma_protocol::model::{CreateResult, NewAccount, Operation, Transaction, Transfer, TransferResult};
@@ -32,7 +32,7 @@ const MOVED_PAUSE: u64 = 10_000;
 pub(super) const DRAWS: usize = 8;
 
 /// Where a client believes shards and accounts to be.
-pub(super) struct Whereabouts {
+pub(crate) struct Whereabouts {
     shards: ShardMap,
     guests: Locations,
 }
@@ -47,19 +47,26 @@ impl Deref for Whereabouts {
 }
 
 impl Whereabouts {
-    pub(super) fn new(founding: &ShardMap) -> Whereabouts {
+    pub(crate) fn new(founding: &ShardMap) -> Whereabouts {
         Whereabouts { shards: founding.clone(), guests: Locations::default() }
+    }
+
+    /// Takes in a node's answer to a question about these accounts.
+    pub(crate) fn learn(&mut self, accounts: &[AccountId], done: &MapDone) {
+        let shards = (0..done.map.owners.len() as u16).map(ShardId);
+        self.shards.learn(shards.filter_map(|shard| done.map.ownership(shard)));
+        self.guests.learn(accounts, &done.map, &done.located);
     }
 
     pub(super) fn shard_of(&self, account: AccountId) -> Option<ShardId> {
         self.guests.shard_of(&self.shards, account)
     }
 
-    pub(super) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
+    pub(crate) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
         self.guests.owner_of(&self.shards, account)
     }
 
-    pub(super) fn participants(&self, transaction: &Transaction) -> Participants {
+    pub(crate) fn participants(&self, transaction: &Transaction) -> Participants {
         transaction.participants_with(&self.shards, &self.guests)
     }
 
@@ -78,7 +85,7 @@ impl Whereabouts {
 }
 
 /// Whether a response says that something is in another group.
-fn says_moved(response: &Response) -> bool {
+pub(crate) fn says_moved(response: &Response) -> bool {
     let is_moved = |result: TransferResult| result == TransferResult::Moved;
     match response {
         Response::Refused(refused) => refused.why == Why::Moved,
@@ -98,10 +105,9 @@ impl Client {
     pub(super) fn learn_owners(&mut self, from: NodeId, correlation: u64, response: &Response) {
         let accounts = |number: u64| self.exchanges.get(number as usize).map_or_else(Vec::new, Exchange::accounts);
         if let Response::Map(done) = response {
-            let shards = (0..done.map.owners.len() as u16).map(ShardId);
-            self.map.shards.learn(shards.filter_map(|shard| done.map.ownership(shard)));
-            self.map.guests.learn(&accounts((MAP - correlation).wrapping_sub(1)), &done.map, &done.located);
-            self.learn_groups(done);
+            let asked = accounts((MAP - correlation).wrapping_sub(1));
+            self.map.learn(&asked, done);
+            self.listed.learn(done, &mut self.routes);
         } else if self.options.moving && says_moved(response) {
             let number = correlation / COPIES;
             let request = Request {

@@ -350,6 +350,9 @@ pub struct Swarm {
     pub greedy: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
     pub moves: Option<u64>,
+    /// Mean time between two customers of the [shop](crate::shop), in microseconds, if there is one. Only a
+    /// [`Plan`](crate::plan::Plan) draws it.
+    pub payments: Option<u64>,
     /// Mean time between two turns of a client that asks for trial balances, in microseconds, if there is one.
     pub audits: Option<u64>,
     /// Mean time between two turns of a client that follows the change stream, in microseconds, if there is one.
@@ -435,6 +438,7 @@ impl Swarm {
             greedy: false,
             wrong_majority,
             moves,
+            payments: None,
             audits: None,
             stream: None,
             restores: false,
@@ -541,7 +545,8 @@ impl Swarm {
         // Pending transfers end by themselves once they have expired and their coordinator was notified again. A date
         // that was ahead runs at half speed.
         let slowness = if self.wrong_majority { 2 } else { 1 };
-        let expiry = if self.clients.pending_accounts > 0 { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
+        let has_holds = self.clients.pending_accounts > 0 || self.payments.is_some();
+        let expiry = if has_holds { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
         let moves = if self.clients.moving { MOVE + 8 * self.late_moves } else { 0 };
         // Each step of a change may need an election, and clients must then find nodes that they have never heard of.
         let members = if self.clients.changing { CHANGE + 2 * election + 2 * request } else { 0 };

@@ -16,6 +16,7 @@ use crate::client::names;
 use crate::client::pending_accounts::PendingAccounts;
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
+use crate::shop;
 
 /// The accounts that the operator moves.
 pub struct Accounts {
@@ -38,6 +39,9 @@ impl Accounts {
         }
         if swarm.clients.names > 0 {
             busy.extend(names::accounts().map(|new| new.id));
+        }
+        if swarm.payments.is_some() {
+            busy.extend(shop::accounts().iter().map(|new| new.id));
         }
         Accounts { named: BTreeMap::new(), orders: Vec::new(), busy, percent: swarm.account_moves }
     }

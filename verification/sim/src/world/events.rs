@@ -17,6 +17,7 @@ use drachma_protocol::role::Input;
 use crate::client::Alarm;
 use crate::faults::Fall;
 use crate::network::{Arrival, Link, Weather};
+use crate::shop::ShopAlarm;
 
 /// An event at a point in simulated time. Those with a `boot` are void after that run of the process.
 #[derive(Debug)]
@@ -37,6 +38,7 @@ pub(super) enum Event {
         client: u32,
         alarm: Alarm,
     },
+    Shop(ShopAlarm),
     Timer {
         node: usize,
         boot: u32,

@@ -16,7 +16,7 @@ use drachma_protocol::model::Member;
 use super::census::Group;
 use super::events::{Change, Event};
 use super::wire::REST_OF_FRAME;
-use super::{REST_EVERY, World, upgrade};
+use super::{REST_EVERY, World, paying, upgrade};
 use crate::clock::Drift;
 use crate::disk::Crash;
 use crate::draw::{between, shuffle};
@@ -56,6 +56,8 @@ impl World<'_> {
             self.clients[client].stop(self.now, &mut self.history);
             self.grant(client as u32);
         }
+        self.shop.stop(self.now);
+        paying::carry_out(self);
         self.at(self.now + REST_EVERY, Event::Rest);
     }
 

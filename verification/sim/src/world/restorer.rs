@@ -223,18 +223,14 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
         let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
         is_own(*id, told).then(|| (*id, kind, to_vec(&vec![*it])))
     }));
-    let mut transactions =
-        Vec::from_iter(old.transactions.iter().chain(&old.pending_accounts).filter_map(|(id, record)| {
-            let (it, told) = (&record.transaction, record.answers.first()?.outcome);
-            let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
-            let kind = if it.participants(map).are_several() {
-                CommandKind::TransactionAcross
-            } else {
-                CommandKind::Transaction
-            };
-            let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
-            (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
-        }));
+    let mut transactions = Vec::from_iter(old.all_transactions().filter_map(|(id, record)| {
+        let (it, told) = (&record.transaction, record.answers.first()?.outcome);
+        let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
+        let kind =
+            if it.participants(map).are_several() { CommandKind::TransactionAcross } else { CommandKind::Transaction };
+        let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
+        (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
+    }));
     shuffle(rng, &mut transfers);
     shuffle(rng, &mut transactions);
     let chosen = transfers.into_iter().take(RETRIES).chain(transactions.into_iter().take(RETRIES));

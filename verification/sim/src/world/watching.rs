@@ -219,7 +219,8 @@ impl World<'_> {
         let transfers = history.transfers.values().filter(|record| !record.answers.is_empty()).count();
         let transactions = history.transactions.values().chain(history.pending_accounts.values());
         let transactions = transactions.filter(|record| !record.answers.is_empty()).count();
-        let (now_answered, now_missing) = (transfers + transactions + self.newest.follower.rows, self.missing());
+        let now_answered = transfers + transactions + self.shop.answers() + self.newest.follower.rows;
+        let now_missing = self.missing();
         if now_answered > answered || now_missing < missing {
             self.progress = Progress { answered: now_answered, missing: now_missing, at: self.now };
             return true;
@@ -240,8 +241,10 @@ impl World<'_> {
 
     /// The first client that lacks an answer.
     pub(super) fn waiting_client(&self) -> Option<String> {
-        let (number, client) = self.clients.iter().enumerate().find(|(_, client)| !client.is_done())?;
-        Some(format!("client {number} still waits for {}", client.describe_open()))
+        let waiting = self.clients.iter().enumerate().find(|(_, client)| !client.is_done());
+        let waiting =
+            waiting.map(|(number, client)| format!("client {number} still waits for {}", client.describe_open()));
+        waiting.or_else(|| self.shop.unrest())
     }
 
     /// The first thing among the healed nodes and the clients that has not recovered yet.

@@ -60,6 +60,15 @@ fn the_bugs_of_names_are_found() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn the_bugs_of_payments_are_found_by_their_checker() {
+    for bug in Bug::ALL.iter().filter(|bug| (Bug::ReversalIgnoresSlot..=Bug::HoldReversed).contains(bug)) {
+        let found = look(&REAL, *bug, seeds(0, FEW));
+        assert_eq!(found.map(|(_, violation)| violation.checker), Some("payments"), "{}", bug.name());
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn b17_b18_b25_the_bugs_of_a_recovery_are_found() {
     for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry] {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());

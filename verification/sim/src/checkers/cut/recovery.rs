@@ -415,7 +415,7 @@ impl Recovered {
     /// Before any loss, it has every outcome that a client had been told. Some rejections are not recorded.
     fn has_answers(&self, truth: &Stream, End { history, .. }: &End<'_>) -> Verdict {
         let transfers = history.transfers.iter().map(|(txn, it)| (txn, it.answers.first().copied()));
-        let transactions = history.transactions.iter().chain(&history.pending_accounts);
+        let transactions = history.all_transactions();
         let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
         let late = truth.transactions.iter().filter(|(_, (at, _))| !self.is_exact(*at));
         let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));

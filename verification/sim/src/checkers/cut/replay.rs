@@ -175,7 +175,7 @@ fn has_acknowledged(
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
 ) -> Verdict {
     let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
-    let transactions = history.transactions.iter().chain(&history.pending_accounts);
+    let transactions = history.all_transactions();
     let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
     for (txn, answer) in transfers.chain(transactions) {
         let is_known = answer.is_some_and(|(at, outcome)| at < invoked && outcome == Outcome::Committed);

@@ -8,6 +8,7 @@ mod keys;
 mod levels;
 mod moves;
 mod orders;
+mod payments;
 mod whole;
 
 use drachma_protocol::ids::{AccountId, Epoch, Slot, TransferId};

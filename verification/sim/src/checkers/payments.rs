@@ -1,0 +1,336 @@
+//! Property 18: the rules of named payments, as the [shop](crate::shop) sees them.
+//!
+//! - A name has one receipt, which every replay and lookup repeats. It answers one request, and the others get conflicts.
+//! - The ledger has done what the receipts say, and nothing else.
+//! - A hold has one end, which ends all its transfers.
+//! - The reversals of a transfer never exceed it, and none is rejected while it fits.
+//! - A sweep takes what was available when it looked.
+//!
+//! It knows only requests, results and the ledger's rows. It reads no note, so it shares no code with the rules that it checks.
+
+use std::collections::BTreeMap;
+
+use drachma_payments::{
+    AccountRef, Action, Amount, Cancellation, Code, Details, Effect, Error, Kind, Line, Payment, Quantity, Receipt,
+};
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::model::{Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
+
+use super::{Checker, End, Verdict};
+use crate::history::{Asked, CallRecord, Ended};
+use crate::shop::CODE;
+
+/// See the module.
+pub struct Payments;
+
+/// A debit account, a credit account and an amount.
+type Movement = (AccountId, AccountId, u128);
+
+/// Everything about one name.
+struct Name<'a> {
+    calls: Vec<&'a CallRecord>,
+    receipt: &'a Receipt,
+    /// When a call first got it.
+    known: u64,
+    outcome: Option<Outcome>,
+    posted: Vec<Movement>,
+    held: Vec<&'a PendingTransfer>,
+}
+
+/// All names, by their ids.
+struct Books<'a>(BTreeMap<TransferId, Name<'a>>);
+
+fn require(is_right: bool, otherwise: impl FnOnce() -> String) -> Verdict {
+    if is_right { Ok(()) } else { Err(otherwise()) }
+}
+
+fn movement(transfer: &Transfer) -> Movement {
+    (transfer.debit, transfer.credit, transfer.amount)
+}
+
+fn units(line: &Line) -> u128 {
+    line.amount.digits()
+}
+
+impl Checker for Payments {
+    fn name(&self) -> &'static str {
+        "payments"
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        let books = Books::of(end)?;
+        for name in books.0.values() {
+            let checked = books.ledger(name).and_then(|()| books.hold(name)).and_then(|()| books.reversals(name));
+            checked.map_err(|text| format!("{}: {text}; its receipt is {:?}", name.receipt.name, name.receipt))?;
+            for call in &name.calls {
+                let checked = books.call(name, call, end.history.has_users);
+                checked
+                    .map_err(|text| format!("{}: {text}: {call:?}; its receipt is {:?}", call.name, name.receipt))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Name<'_> {
+    fn has_committed(&self) -> bool {
+        self.receipt.outcome == Outcome::Committed
+    }
+
+    fn is_rejected(&self, reason: Reason) -> bool {
+        self.receipt.outcome == Outcome::Rejected(reason)
+    }
+
+    /// Its transfers with these effects, if it has committed.
+    fn lines(&self, effects: &[Effect]) -> Vec<&Line> {
+        self.receipt.transfers.iter().filter(|line| self.has_committed() && effects.contains(&line.effect)).collect()
+    }
+
+    /// The transfers that a capture or release ends.
+    fn holds(&self) -> Vec<&Line> {
+        Some(self.lines(&[Effect::Held])).filter(|held| held.iter().any(|line| units(line) > 0)).unwrap_or_default()
+    }
+
+    /// The transfers that a reversal pays back (hazard H23).
+    fn reversible(&self) -> Vec<&Line> {
+        let is_reversal = matches!(self.receipt.kind, Kind::Reversal(_));
+        self.lines(if is_reversal { &[] } else { &[Effect::Posted, Effect::Captured] })
+    }
+
+    /// The requests under it, each with its call.
+    fn requests(&self) -> impl Iterator<Item = (&Payment, &CallRecord)> {
+        self.calls.iter().filter_map(|call| if let Asked::Pay(it) = &call.asked { Some((&**it, *call)) } else { None })
+    }
+
+    /// The requests that were given the receipt as their own.
+    fn owners(&self) -> impl Iterator<Item = &Payment> {
+        let is_own =
+            |call: &CallRecord| matches!(call.ended, Some((_, Ended::Paid(_) | Ended::Failed(Error::Rejected(_)))));
+        self.requests().filter(move |(_, call)| is_own(call)).map(|(payment, _)| payment)
+    }
+}
+
+impl<'a> Books<'a> {
+    fn of(end: &End<'a>) -> Result<Books<'a>, String> {
+        let mut names = BTreeMap::new();
+        for call in &end.history.calls {
+            let Some((at, receipt)) = call.ended.as_ref().and_then(|(at, it)| Some((*at, it.receipt()?))) else {
+                continue;
+            };
+            let (calls, posted, held) = Default::default();
+            let name =
+                names.entry(call.name.id()).or_insert(Name { calls, receipt, known: at, outcome: None, posted, held });
+            name.known = name.known.min(at);
+        }
+        let unknown = |what: String| format!("no receipt explains {what}");
+        for call in &end.history.calls {
+            names.get_mut(&call.name.id()).ok_or_else(|| unknown(format!("{call:?}")))?.calls.push(call);
+        }
+        for (_, replica) in end.furthest() {
+            for (txn, outcome, _) in replica.stored.iter().flat_map(|stored| &stored.names) {
+                names.entry(txn.id).and_modify(|name| name.outcome = Some(*outcome));
+            }
+            for row in replica.posted.iter().filter(|row| row.transfer.code == CODE && row.sides != Sides::Credit) {
+                let name = row.transaction.and_then(|txn| names.get_mut(&txn.id));
+                name.ok_or_else(|| unknown(format!("{row:?}")))?.posted.push(movement(&row.transfer));
+            }
+            for row in replica.pending.iter().filter(|row| row.transfer.code == CODE && row.sides != Sides::Credit) {
+                names.get_mut(&row.begun_by.id).ok_or_else(|| unknown(format!("{row:?}")))?.held.push(row);
+            }
+        }
+        Ok(Books(names))
+    }
+
+    /// The names whose receipts are of one of these kinds.
+    fn of_kind<const N: usize>(&self, kinds: [Kind; N]) -> impl Iterator<Item = &Name<'a>> {
+        self.0.values().filter(move |name| kinds.contains(&name.receipt.kind))
+    }
+
+    /// The captures and releases of a name, also the rejected ones.
+    fn ends(&self, of: &TxnName) -> impl Iterator<Item = &Name<'a>> {
+        self.of_kind([Kind::Capture(of.clone()), Kind::Release(of.clone())])
+    }
+
+    /// The sum for one transfer of the committed reversals that were known before a time.
+    fn reversed(&self, of: &TxnName, index: usize, before: u64) -> u128 {
+        let known = self.of_kind([Kind::Reversal(of.clone())]).filter(|name| name.known < before);
+        known.filter_map(|name| name.lines(&[Effect::Reversed]).get(index).copied().map(units)).sum()
+    }
+
+    /// Checks that the ledger has the receipt's outcome, postings and pending transfers.
+    fn ledger(&self, name: &Name<'_>) -> Verdict {
+        require(name.outcome == Some(name.receipt.outcome), || {
+            format!("the ledger has the outcome {:?}", name.outcome)
+        })?;
+        let held = name.held.iter().map(|row| movement(&row.transfer)).collect();
+        let posting = [Effect::Posted, Effect::Captured, Effect::Reversed];
+        for (what, effects, mut found) in
+            [("posted", &posting[..], name.posted.clone()), ("held", &[Effect::Held], held)]
+        {
+            let told = |it: &Line| (it.from.id(it.ledger.number), it.to.id(it.ledger.number), units(it));
+            let mut told = Vec::from_iter(name.lines(effects).into_iter().map(told).filter(|it| it.2 > 0));
+            told.sort_unstable();
+            found.sort_unstable();
+            require(told == found, || format!("the ledger has {what} {found:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that at most one capture or release has committed, that it has ended every transfer (hazard H11), and that the others
+    /// were given a true reason.
+    fn hold(&self, name: &Name<'_>) -> Verdict {
+        let of = &name.receipt.name;
+        let ends = Vec::from_iter(self.ends(of).filter(|end| end.has_committed()).map(|end| end.receipt));
+        require(ends.len() <= 1, || format!("it has several ends: {ends:?}"))?;
+        for row in &name.held {
+            let is_right = row.ended_by.map(|txn| txn.id) == ends.first().map(|end| end.name.id());
+            require(is_right, || format!("its end is {ends:?}, but the ledger has {row:?}"))?;
+        }
+        let has = |state| name.held.iter().any(|row| row.state == state);
+        let is_true = |end: &&Name<'_>| match end.receipt.outcome {
+            Outcome::Rejected(Reason::NotAHold) => name.holds().is_empty(),
+            _ if name.holds().is_empty() => false,
+            Outcome::Rejected(Reason::PendingAlreadyPosted) => has(PendingState::Posted),
+            Outcome::Rejected(Reason::PendingAlreadyVoided) => has(PendingState::Voided),
+            Outcome::Rejected(Reason::PendingExpired) => has(PendingState::Expired),
+            Outcome::Rejected(Reason::PendingNotFound) => false,
+            _ => true,
+        };
+        self.ends(of).find(|end| !is_true(end)).map_or(Ok(()), |end| Err(format!("it cannot get {:?}", end.receipt)))
+    }
+
+    /// Checks the cap of each transfer (hazard H8), that a full reversal leaves nothing, and that rejections are true.
+    fn reversals(&self, name: &Name<'_>) -> Verdict {
+        let (of, mut left) = (&name.receipt.name, Vec::new());
+        for (index, line) in name.reversible().into_iter().enumerate() {
+            let reversed = self.reversed(of, index, u64::MAX);
+            left.push(units(line).checked_sub(reversed).ok_or_else(|| format!("{reversed} of {line:?} are reversed"))?);
+        }
+        let is_spent = left.iter().all(|left| *left == 0);
+        for reversal in self.of_kind([Kind::Reversal(of.clone())]) {
+            let is_full = reversal.owners().any(|it| matches!(it.action, Action::Reverse { amounts: None, .. }));
+            let is_true = match reversal.receipt.outcome {
+                Outcome::Rejected(Reason::NotReversible) => left.is_empty(),
+                _ if left.is_empty() => false,
+                Outcome::Rejected(Reason::ExceedsReversible) => {
+                    is_spent || reversal.receipt.transfers.iter().zip(&left).any(|(line, left)| units(line) > *left)
+                }
+                Outcome::Committed => is_spent || !is_full,
+                Outcome::Rejected(_) => true,
+            };
+            require(is_true, || format!("{left:?} are left, so it cannot get {:?}", reversal.receipt))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the result of a call.
+    fn call(&self, name: &Name<'_>, call: &CallRecord, has_users: bool) -> Verdict {
+        let Some((_, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
+        let is_same = |it: &Receipt| Receipt { replayed: name.receipt.replayed, ..it.clone() } == *name.receipt;
+        require(ended.receipt().is_none_or(is_same), || "it has another receipt".to_owned())?;
+        let is_cancelled = name.is_rejected(Reason::Cancelled);
+        let (is_right, otherwise) = match (&call.asked, ended) {
+            (Asked::Pay(_), Ended::Paid(_)) if !name.has_committed() => (false, "a rejection counts as paid"),
+            (Asked::Pay(_), Ended::Failed(Error::Rejected(_))) if name.has_committed() => {
+                (false, "a commit is an error")
+            }
+            (Asked::Pay(payment), Ended::Paid(_) | Ended::Failed(Error::Rejected(_))) => {
+                let is_own = self.fits(name, payment) && name.owners().all(|owner| owner == &**payment);
+                (is_cancelled || is_own, "the receipt is not that of this request")
+            }
+            // The user has lost a right since it sent the transaction, so the record may even be its own.
+            (Asked::Pay(_), Ended::Failed(Error::Conflict(None))) if call.is_hidden => {
+                (has_users, "a record is hidden")
+            }
+            (Asked::Pay(payment), Ended::Failed(Error::Conflict(_))) => {
+                let has_rival = name.requests().any(|(other, _)| other != &**payment && self.fits(name, other));
+                (has_rival && name.owners().all(|owner| owner != &**payment), "no other request has the name")
+            }
+            (_, Ended::Settled(cancellation)) => {
+                (*cancellation == Cancellation::from(name.receipt.outcome), "the cancel has found another outcome")
+            }
+            (_, Ended::Found(details)) => (self.are_true(name, details, call.invoked), "the details are not true"),
+            (_, Ended::Failed(Error::Unknown(_))) => (true, ""),
+            (asked, Ended::Failed(Error::Refused(refusal))) => {
+                let wanted = if let Asked::Pay(payment) = asked { payment.action.of() } else { Some(&call.name) };
+                let was_known = wanted.and_then(|it| self.0.get(&it.id())).is_some_and(|it| it.known < call.invoked);
+                let is_right = match refusal.code {
+                    Code::NoSuchTransaction => has_users || !was_known,
+                    code => has_users && code == Code::Denied,
+                };
+                (is_right, "it is refused without a reason")
+            }
+            _ => (false, "this is no result of such a call"),
+        };
+        require(is_right, || otherwise.to_owned())
+    }
+
+    /// Whether the receipt of a name can be that of a request.
+    fn fits(&self, name: &Name<'_>, payment: &Payment) -> bool {
+        let (receipt, original) = (name.receipt, payment.action.of().and_then(|of| self.0.get(&of.id())));
+        let (holds, reversible) = original.map(|it| (it.holds(), it.reversible())).unwrap_or_default();
+        let (kind, effect, earlier, amounts) = match &payment.action {
+            Action::Pay => (Kind::Payment, Effect::Posted, Vec::new(), &None),
+            Action::Capture { of, amounts } => (Kind::Capture(of.clone()), Effect::Captured, holds, amounts),
+            Action::Release { of } => (Kind::Release(of.clone()), Effect::Released, holds, &None),
+            Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), Effect::Reversed, reversible, amounts),
+        };
+        let Some((derived, own)) = receipt.transfers.split_at_checked(earlier.len()) else { return false };
+        let follows = |(index, (line, earlier)): (usize, (&Line, &Line))| {
+            let asked = amounts.as_ref().and_then(|amounts| amounts.get(index).copied());
+            let (from, to, amount) = match effect {
+                Effect::Reversed => (&earlier.to, &earlier.from, asked.unwrap_or(line.amount)),
+                _ => (&earlier.from, &earlier.to, asked.unwrap_or(earlier.amount)),
+            };
+            (line.effect, &line.from, &line.to, line.amount) == (effect, from, to, amount)
+        };
+        let own_effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
+        (&receipt.kind, receipt.hold, &receipt.metadata) == (&kind, payment.hold, &payment.metadata)
+            && derived.iter().zip(earlier).enumerate().all(follows)
+            && own.len() == payment.transfers.len()
+            && own.iter().zip(&payment.transfers).all(|(line, leg)| {
+                let is_amount = match leg.amount {
+                    Quantity::Exactly(amount) => line.amount == amount,
+                    Quantity::All => swept(name, payment, &leg.from).any(|amount| amount == units(line)),
+                };
+                is_amount && (line.effect, &line.from, &line.to) == (own_effect, &leg.from, &leg.to)
+            })
+    }
+
+    /// Whether a lookup shows all that was known when it began, and nothing that never happened. It is no snapshot.
+    fn are_true(&self, name: &Name<'_>, details: &Details, invoked: u64) -> bool {
+        let of = &name.receipt.name;
+        let reversed = Vec::from_iter(details.reversed.iter().flatten().map(|amount| amount.digits()));
+        let is_between = |(index, it): (usize, &u128)| {
+            (self.reversed(of, index, invoked)..=self.reversed(of, index, u64::MAX)).contains(it)
+        };
+        let is_reversal = |it: &TxnName| {
+            self.0.get(&it.id()).is_some_and(|it| it.has_committed() && it.receipt.kind == Kind::Reversal(of.clone()))
+        };
+        let end = self.ends(of).find(|end| end.has_committed());
+        let (taken, has_ended) =
+            end.map(|end| (end.lines(&[Effect::Captured]), end.known < invoked)).unwrap_or_default();
+        let is_taken = |(index, it): (usize, &Amount)| {
+            it.digits() == taken.get(index).copied().map_or(0, units) || (it.digits() == 0 && !has_ended)
+        };
+        let is_state = details.hold.as_ref().map_or(name.holds().is_empty(), |hold| {
+            let is_open = hold.state == PendingState::Open;
+            hold.ended_by.as_ref().is_none_or(|by| end.is_some_and(|end| end.receipt.name == *by))
+                && if is_open { !has_ended } else { name.held.iter().any(|row| row.state == hold.state) }
+        });
+        reversed.len() == name.reversible().len()
+            && reversed.iter().enumerate().all(is_between)
+            && details.reversals.iter().all(is_reversal)
+            && details.captured.iter().flatten().count() == name.holds().len()
+            && details.captured.iter().flatten().enumerate().all(is_taken)
+            && is_state
+    }
+}
+
+/// What a request may take with `all`: the available amount in any read of its calls, less its other transfers from the account.
+fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> impl Iterator<Item = u128> + use<'a> {
+    let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
+    let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
+    let reads = name.requests().filter(|(other, _)| *other == payment).flat_map(|(_, call)| &call.read);
+    Vec::from_iter(reads.map(|account| account.available().magnitude.saturating_sub(others))).into_iter()
+}

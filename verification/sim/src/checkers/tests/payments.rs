@@ -1,0 +1,112 @@
+//! Takes the end of a real run, and makes one thing in it false at a time.
+
+use drachma_payments::{Amount, Cancellation, Error, Kind};
+use drachma_protocol::model::PendingState;
+
+use super::*;
+use crate::history::{CallRecord, Ended};
+use crate::plan::Plan;
+use crate::roles::REAL;
+use crate::run::Simulation;
+use crate::shop::CODE;
+use crate::trace::Keep;
+
+/// Changes a call or a replica; returns `None` if it has nothing of the kind.
+enum Lie {
+    Call(fn(&mut Ended) -> Option<()>),
+    Ledger(fn(&mut ReplicaView) -> Option<()>),
+}
+
+const LIES: [(&str, Lie); 8] = [
+    (
+        "a replay with another date",
+        Lie::Call(|ended| {
+            let Ended::Paid(receipt) = ended else { return None };
+            (receipt.replayed && receipt.at > Date(1)).then(|| receipt.at = Date(1))
+        }),
+    ),
+    (
+        "a replay as a conflict",
+        Lie::Call(|ended| {
+            let Ended::Paid(receipt) = ended.clone() else { return None };
+            receipt.replayed.then(|| *ended = Ended::Failed(Error::Conflict(Some(receipt))))
+        }),
+    ),
+    (
+        "a conflict as a replay",
+        Lie::Call(|ended| {
+            let Ended::Failed(Error::Conflict(Some(receipt))) = ended.clone() else { return None };
+            (receipt.outcome == Outcome::Committed).then(|| *ended = Ended::Paid(receipt))
+        }),
+    ),
+    (
+        "a cancel that misses a commit",
+        Lie::Call(|ended| {
+            matches!(ended, Ended::Settled(Cancellation::AlreadyCommitted))
+                .then(|| *ended = Ended::Settled(Cancellation::Never(Reason::Cancelled)))
+        }),
+    ),
+    (
+        "a lookup with too much reversed",
+        Lie::Call(|ended| {
+            let Ended::Found(details) = ended else { return None };
+            let is_payment = details.receipt.kind == Kind::Payment;
+            details.reversed.iter_mut().flatten().find(|_| is_payment).map(|it| *it = Amount::of(1_000_000, 2))
+        }),
+    ),
+    (
+        "a posting of another amount",
+        Lie::Ledger(|view| {
+            view.posted.iter_mut().find(|row| row.transfer.code == CODE).map(|row| row.transfer.amount += 1)
+        }),
+    ),
+    (
+        "a posting without a name",
+        Lie::Ledger(|view| {
+            view.posted.iter_mut().find(|row| row.transfer.code == CODE).map(|row| row.transaction = None)
+        }),
+    ),
+    (
+        "a captured hold that stays open",
+        Lie::Ledger(|view| {
+            let row = view.pending.iter_mut().find(|row| row.transfer.code == CODE && row.ended_by.is_some());
+            row.map(|row| (row.state, row.ended_by) = (PendingState::Open, None))
+        }),
+    ),
+];
+
+struct Liar;
+
+impl Checker for Liar {
+    fn name(&self) -> &'static str {
+        "liar"
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        use crate::checkers::payments::Payments;
+        Payments.at_end(end)?;
+        for (what, lie) in LIES {
+            let (mut history, mut groups) = (end.history.clone(), end.groups.clone());
+            let lies = match lie {
+                Lie::Call(lie) => {
+                    history.calls.iter_mut().filter_map(|CallRecord { ended, .. }| lie(&mut ended.as_mut()?.1)).count()
+                }
+                Lie::Ledger(lie) => groups.values_mut().flatten().filter_map(lie).count(),
+            };
+            if lies == 0 || Payments.at_end(&End::new(end.shape, &history, &groups, None)).is_ok() {
+                return Err(format!("{what} passes, in {lies} places"));
+            }
+        }
+        Err("all were found".to_owned())
+    }
+}
+
+#[test]
+fn every_lie_about_a_payment_is_found() {
+    let checkers = || Checkers { checkers: vec![Box::new(Liar)], ..Checkers::none() };
+    let calm =
+        "groups=1,kinds=none,loss=0,members=0,shard-moves=0,upgrade=0,rights=0,stream=0,disasters=0,operations=0";
+    let with = format!("{calm},payments=30000,safety=3s").parse().unwrap();
+    let outcome = Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 1, with }, Keep::NOTHING, u64::MAX);
+    assert_eq!(outcome.violation.unwrap().text, "all were found");
+}

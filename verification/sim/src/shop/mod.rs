@@ -1,0 +1,414 @@
+//! A shop whose services pay, hold, capture, release, sweep, reverse, cancel and look up by name, with the state machines of the
+//! client library: [`Payer`] and [`Lookup`].
+//!
+//! `orders` draws the calls, and `transport` routes their requests. The calls share the connections of the raw clients, and with
+//! those their faults and their changing rights. A call may give up at any step; the same request then usually begins again on
+//! another connection. Now and then a raw cancel takes the id that a reversal or a hold is about to use. At the end of the run, every
+//! name without a receipt is cancelled and looked up. The checker [`payments`](crate::checkers::payments) judges the results.
+
+mod orders;
+mod transport;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use drachma_payments::{Answer, Code, Effect, Error, Kind, Lookup, Payer, Quantity, Question, Receipt, Titles, title};
+use drachma_protocol::ids::{NodeId, TxnId};
+use drachma_protocol::message::client::{Request, Response};
+use drachma_protocol::model::{Operation, Outcome, Reason, RecordReply, Reply, Status, TxnName};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::rng::Rng;
+
+pub use orders::{CODE, Order, accounts};
+use orders::{Orders, ledger};
+use transport::{CORRELATIONS, Got, Transport, Wanted};
+
+use crate::draw::{between, exponential};
+use crate::faults::Swarm;
+use crate::history::{Asked, CallRecord, Ended, History};
+
+/// The kinds of committed payments that a hunt counts the seeds of.
+pub const COMMITS: &[&str] = &["payment", "hold", "capture", "release", "sweep", "reversal"];
+/// The other things that it counts.
+pub const TURNS: &[&str] = &[
+    "replay",
+    "replay after a conflict",
+    "name reused",
+    "slot taken",
+    "name cancelled",
+    "reversal too large",
+    "hold ended before",
+    "hold expired",
+    "refused",
+    "given up",
+    "looked up",
+];
+
+/// Maximum number of calls in progress before the end of the run.
+const CALLS_LIMIT: usize = 24;
+/// How long most calls wait for their results, in microseconds.
+const PATIENCE: u64 = 5_000_000;
+
+/// What the shop asks of the world.
+#[derive(Debug)]
+pub enum ShopAction {
+    /// Send a request.
+    Send {
+        /// The client whose connection it uses.
+        client: u32,
+        /// The target.
+        node: NodeId,
+        /// The correlation id, which the response repeats.
+        correlation: u64,
+        /// The request.
+        request: Request,
+    },
+    /// Set an alarm.
+    Wake {
+        /// The time in microseconds.
+        at: u64,
+        /// The purpose.
+        alarm: ShopAlarm,
+    },
+    /// Count one of [`COMMITS`] or [`TURNS`].
+    Count(&'static str),
+}
+
+/// The purpose of an alarm.
+#[derive(Debug)]
+pub enum ShopAlarm {
+    /// The next customer comes.
+    Customer,
+    /// Begin a call.
+    Begin(Box<Order>),
+    /// The pause of this call is over.
+    Resume(usize),
+    /// The deadline of this call has passed.
+    GiveUp(usize),
+    /// Repeat a request.
+    Retry {
+        /// The correlation id of its last copy.
+        correlation: u64,
+        /// Whether that copy has had no response.
+        is_silent: bool,
+    },
+}
+
+enum Machine {
+    Pay(Box<Payer<'static>>),
+    Lookup(Box<Lookup>),
+    Cancel,
+}
+
+/// A call in progress.
+struct Running {
+    client: u32,
+    machine: Machine,
+    /// The replies to each request of its question.
+    parts: Vec<Option<Vec<Reply>>>,
+}
+
+/// See the module.
+pub struct Shop {
+    /// Mean time between two customers, in microseconds; `None` once it has stopped.
+    mean: Option<u64>,
+    clients: u32,
+    founding: ShardMap,
+    rng: Rng,
+    orders: Orders,
+    transport: Transport,
+    /// By their index in the history.
+    calls: BTreeMap<usize, Running>,
+    /// Every name in use, with whether a call has got its receipt.
+    names: BTreeMap<TxnName, bool>,
+    answers: usize,
+}
+
+impl Machine {
+    fn question(&self) -> Option<Question<'_>> {
+        match self {
+            Machine::Pay(payer) => Some(payer.question()),
+            Machine::Lookup(lookup) => Some(lookup.question()),
+            Machine::Cancel => None,
+        }
+    }
+}
+
+impl Shop {
+    /// The shop of a run. It stays closed if the run has no payments or no clients.
+    pub fn new(swarm: &Swarm, mut rng: Rng) -> Shop {
+        Shop {
+            mean: swarm.payments.filter(|_| swarm.client_count > 0),
+            clients: swarm.client_count,
+            founding: swarm.shape.map.clone(),
+            orders: Orders::new(rng.fork()),
+            transport: Transport::new(swarm, rng.fork()),
+            rng,
+            calls: BTreeMap::new(),
+            names: BTreeMap::new(),
+            answers: 0,
+        }
+    }
+
+    /// Whether a response on a client's connection is the shop's.
+    pub fn has_asked(&self, client: u32, correlation: u64) -> bool {
+        client < self.clients && CORRELATIONS.contains(&correlation)
+    }
+
+    /// Removes and returns the requested actions.
+    pub fn actions(&mut self) -> Vec<ShopAction> {
+        std::mem::take(&mut self.transport.actions)
+    }
+
+    /// The number of final responses so far.
+    pub fn answers(&self) -> usize {
+        self.answers
+    }
+
+    /// What it still waits for.
+    pub fn unrest(&self) -> Option<String> {
+        if let Some(running) = self.calls.values().next() {
+            return Some(format!(
+                "{} calls of the shop still wait, the first for {:?}",
+                self.calls.len(),
+                running.machine.question()
+            ));
+        }
+        self.names.iter().find(|(_, is_known)| !**is_known).map(|(name, _)| format!("{name} has no receipt"))
+    }
+
+    /// Takes no more orders, and forces an outcome for every name without a receipt. The calls in progress go on.
+    pub fn stop(&mut self, now: u64) {
+        self.mean = None;
+        let open = Vec::from_iter(self.names.iter().filter(|(_, is_known)| !**is_known).map(|(name, _)| name.clone()));
+        self.schedule(now, open.into_iter().map(|name| Order { after: 0, name, asked: Asked::Cancel }));
+    }
+
+    /// Handles an alarm.
+    pub fn on_alarm(&mut self, now: u64, alarm: ShopAlarm, history: &mut History) {
+        match (alarm, self.mean) {
+            (ShopAlarm::Customer, Some(mean)) => {
+                let (at, orders) = (now + 1 + exponential(&mut self.rng, mean), self.orders.draw());
+                self.wake(at, ShopAlarm::Customer);
+                self.schedule(now, orders);
+            }
+            (ShopAlarm::Begin(order), Some(_)) if self.calls.len() < CALLS_LIMIT => self.begin(now, *order, history),
+            (ShopAlarm::Begin(order), None) if self.is_unsettled(&order.name) => self.begin(now, *order, history),
+            (ShopAlarm::Resume(call), _) => self.answer(now, call, Ok(Answer::Paused), history),
+            (ShopAlarm::GiveUp(call), Some(_)) => self.answer(now, call, Err(Status::Unknown.into()), history),
+            (ShopAlarm::Retry { correlation, is_silent }, _) => self.transport.retry(now, correlation, is_silent),
+            (ShopAlarm::Customer | ShopAlarm::Begin(_) | ShopAlarm::GiveUp(_), _) => {}
+        }
+    }
+
+    /// Handles a node's response.
+    pub fn on_response(&mut self, now: u64, from: (NodeId, u64), response: &Response, history: &mut History) {
+        let Some(((call, place), got)) = self.transport.on_response(now, from, response, history) else { return };
+        let Some(running) = self.calls.get_mut(&call) else { return };
+        self.answers += 1;
+        let answer = match (got, running.machine.question()) {
+            (Got::Settled(outcome), _) => return self.end(now, call, Ended::Settled(outcome.into()), history),
+            // As in the client library, only a read turns its status into an error.
+            (Got::Failed(status), Some(Question::Transact(_))) => {
+                Ok(Answer::Transacted { status, replayed: false, decision: None })
+            }
+            (Got::Transacted(outcome, done), _) => {
+                Ok(Answer::Transacted { status: outcome.into(), replayed: done.replayed, decision: done.decision })
+            }
+            (Got::Failed(status), _) => Err(status.into()),
+            (Got::Replies(_), None) => unreachable!("a cancel reads nothing"),
+            (Got::Replies(replies), Some(question)) => {
+                running.parts[place] = Some(replies);
+                let Some(parts) = running.parts.iter().cloned().collect::<Option<Vec<_>>>() else { return };
+                Ok(answer_of(&question, parts.concat()))
+            }
+        };
+        self.answer(now, call, answer, history);
+    }
+
+    fn is_unsettled(&self, name: &TxnName) -> bool {
+        self.names.get(name) == Some(&false)
+    }
+
+    fn wake(&mut self, at: u64, alarm: ShopAlarm) {
+        self.transport.actions.push(ShopAction::Wake { at, alarm });
+    }
+
+    fn count(&mut self, what: &'static str) {
+        self.transport.actions.push(ShopAction::Count(what));
+    }
+
+    fn schedule(&mut self, now: u64, orders: impl IntoIterator<Item = Order>) {
+        orders.into_iter().for_each(|order| self.wake(now + order.after, ShopAlarm::Begin(Box::new(order))));
+    }
+
+    fn begin(&mut self, now: u64, Order { name, asked, .. }: Order, history: &mut History) {
+        let machine = match &asked {
+            Asked::Pay(payment) => {
+                let payer = Payer::new(&name, Cow::Owned((**payment).clone()));
+                Machine::Pay(Box::new(payer.expect("the shop draws valid payments")))
+            }
+            Asked::Lookup => Machine::Lookup(Box::new(Lookup::new(&name))),
+            Asked::Cancel => Machine::Cancel,
+        };
+        let (call, client) = (history.calls.len(), self.rng.below(self.clients.into()) as u32);
+        self.names.entry(name.clone()).or_default();
+        self.calls.insert(call, Running { client, machine, parts: Vec::new() });
+        history.calls.push(CallRecord { name, asked, invoked: now, read: Vec::new(), is_hidden: false, ended: None });
+        let patience = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { PATIENCE };
+        self.wake(now + patience, ShopAlarm::GiveUp(call));
+        self.ask(now, call, history);
+    }
+
+    /// Sends the requests for the question of a call.
+    fn ask(&mut self, now: u64, call: usize, history: &mut History) {
+        let Some(Running { client, machine, parts }) = self.calls.get_mut(&call) else { return };
+        let (name, mut coveted) = (&history.calls[call].name, None);
+        let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
+            let reads = |ids: &[TxnId]| Wanted::Query(ids.iter().copied().map(read).collect());
+            Vec::from_iter(ids.chunk_by(|one, other| one.first == other.first).map(reads))
+        };
+        let question = machine.question();
+        let requests = match &question {
+            None => vec![Wanted::Cancel(name.txn(&self.founding), Some(name.clone()))],
+            Some(Question::Ledger(_)) => Vec::new(),
+            Some(Question::Record(name) | Question::Rival(name)) => {
+                each(&[name.txn(&self.founding)], Operation::Record)
+            }
+            Some(Question::Accounts(ids)) => ids.iter().copied().map(Wanted::Read).collect(),
+            Some(Question::Outcomes(ids)) => {
+                coveted = ids.first().copied().filter(|_| history.calls[call].asked != Asked::Lookup);
+                each(ids, Operation::Outcome)
+            }
+            Some(Question::Holds(ids)) => each(ids, Operation::Hold),
+            Some(Question::Titles(ids)) => each(ids, Operation::Record),
+            Some(Question::Transact(transaction)) => {
+                coveted = transaction.operations.iter().find_map(Operation::named);
+                vec![Wanted::Transact(name.txn(&self.founding), (*transaction).clone())]
+            }
+            Some(Question::Pause) => {
+                let at = now + exponential(&mut self.rng, 5_000);
+                self.count("slot taken");
+                return self.wake(at, ShopAlarm::Resume(call));
+            }
+        };
+        if let Some(question) = question.filter(|_| requests.is_empty()) {
+            let answer = answer_of(&question, Vec::new());
+            return self.answer(now, call, Ok(answer), history);
+        }
+        if let Some(id) = coveted.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
+            self.transport.ask(now, *client, Wanted::Cancel(id, None), None);
+        }
+        *parts = vec![None; requests.len()];
+        for (place, wanted) in requests.into_iter().enumerate() {
+            self.transport.ask(now, *client, wanted, Some((call, place)));
+        }
+    }
+
+    /// Passes an answer to a call, unless that has ended.
+    fn answer(&mut self, now: u64, call: usize, answer: Result<Answer, Error>, history: &mut History) {
+        let Some(running) = self.calls.get_mut(&call) else { return };
+        match &answer {
+            Ok(Answer::Accounts(found)) => history.calls[call].read.extend(found.iter().flatten()),
+            Ok(Answer::Record(RecordReply::Hidden)) => history.calls[call].is_hidden = true,
+            _ => {}
+        }
+        let has_record = matches!(answer, Ok(Answer::Record(_)));
+        let ended = match &mut running.machine {
+            Machine::Pay(payer) => payer.on_answer(answer).map(|result| result.map(|it| Ended::Paid(Box::new(it)))),
+            Machine::Lookup(lookup) => lookup.on_answer(answer).map(|it| it.map(|it| Ended::Found(Box::new(it)))),
+            Machine::Cancel => answer.err().map(Err),
+        };
+        if has_record && matches!(ended, Some(Ok(Ended::Paid(_)))) {
+            self.count("replay after a conflict");
+        }
+        match ended {
+            Some(ended) => self.end(now, call, ended.unwrap_or_else(Ended::Failed), history),
+            None => self.ask(now, call, history),
+        }
+    }
+
+    /// Records the result of a call, and decides what follows.
+    fn end(&mut self, now: u64, call: usize, ended: Ended, history: &mut History) {
+        self.calls.remove(&call);
+        self.transport.abandon(call);
+        let CallRecord { name, asked, .. } = &history.calls[call];
+        turn(&ended).into_iter().for_each(|what| self.count(what));
+        let again = |asked, after| Some(Order { after, name: name.clone(), asked });
+        let next = match (&ended, ended.receipt()) {
+            (_, Some(receipt)) => {
+                if self.names.insert(name.clone(), true) != Some(true) {
+                    commit(receipt, asked).into_iter().for_each(|what| self.count(what));
+                    let orders = self.orders.follow(receipt);
+                    self.schedule(now, orders);
+                }
+                None
+            }
+            (Ended::Settled(_), _) => again(Asked::Lookup, 0),
+            (Ended::Failed(error), _) if error.is_final() => None,
+            _ if self.mean.is_none() || self.rng.chance(70) => {
+                again(asked.clone(), exponential(&mut self.rng, 200_000))
+            }
+            _ => None,
+        };
+        self.schedule(now, next);
+        history.calls[call].ended = Some((now, ended));
+    }
+}
+
+/// The answer that the replies to a question's reads make.
+fn answer_of(question: &Question<'_>, replies: Vec<Reply>) -> Answer {
+    let record = |reply| if let Reply::Record(record) = reply { record } else { RecordReply::Absent };
+    let mut replies = replies.into_iter();
+    match question {
+        Question::Ledger(_) => Answer::Ledger(ledger()),
+        Question::Record(_) | Question::Rival(_) => Answer::Record(replies.next().map_or(RecordReply::Absent, record)),
+        Question::Accounts(_) => {
+            Answer::Accounts(replies.map(|it| if let Reply::Account(it) = it { Some(it) } else { None }).collect())
+        }
+        Question::Outcomes(_) => {
+            Answer::Outcomes(replies.map(|it| if let Reply::Recorded(it) = it { Some(*it?) } else { None }).collect())
+        }
+        Question::Holds(_) => {
+            Answer::Holds(replies.map(|it| if let Reply::Hold(it) = it { Some(*it?) } else { None }).collect())
+        }
+        Question::Titles(ids) => Answer::Titles(
+            ids.iter().zip(replies).filter_map(|(id, it)| Some((*id, title(record(it))?))).collect::<Titles>(),
+        ),
+        Question::Transact(_) | Question::Pause => unreachable!("these are no reads"),
+    }
+}
+
+/// Which of [`COMMITS`] a receipt is, if any. Only a call that has asked for `all` can tell a sweep.
+fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
+    let moved = receipt.transfers.iter().rfind(|line| line.amount.digits() > 0)?;
+    let is_sweep = matches!(asked, Asked::Pay(it) if it.transfers.iter().any(|leg| leg.amount == Quantity::All));
+    let what = match receipt.kind {
+        Kind::Capture(_) => "capture",
+        Kind::Release(_) => "release",
+        Kind::Reversal(_) => "reversal",
+        _ if moved.effect == Effect::Held => "hold",
+        _ if is_sweep && receipt.transfers.last() == Some(moved) => "sweep",
+        _ => "payment",
+    };
+    (receipt.outcome == Outcome::Committed).then_some(what)
+}
+
+/// Which of [`TURNS`] the result of a call is, if any.
+fn turn(ended: &Ended) -> Option<&'static str> {
+    Some(match ended {
+        Ended::Paid(receipt) if receipt.replayed => "replay",
+        Ended::Found(_) => "looked up",
+        Ended::Failed(Error::Conflict(_)) => "name reused",
+        Ended::Failed(Error::Unknown(_)) => "given up",
+        Ended::Failed(error) if error.code() == Some(Code::Denied) => "refused",
+        Ended::Failed(Error::Rejected(receipt)) => match receipt.outcome {
+            Outcome::Rejected(Reason::Cancelled) => "name cancelled",
+            Outcome::Rejected(Reason::ExceedsReversible) => "reversal too large",
+            Outcome::Rejected(Reason::PendingAlreadyPosted | Reason::PendingAlreadyVoided) => "hold ended before",
+            Outcome::Rejected(Reason::PendingExpired) => "hold expired",
+            _ => return None,
+        },
+        _ => return None,
+    })
+}

@@ -1,0 +1,272 @@
+//! Routes and retries the shop's requests, as the client library does. Each connection has its own idea of owners and leaders.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
+use drachma_protocol::message::client::{
+    Call, CancelCall, MapCall, QueryCall, ReadCall, Refused, Request, Response, TransactionDone, Why,
+};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::{
+    Operation, Outcome, Reason, Reply, Status, Subject, Transaction, TransferResult, TxnName,
+};
+use drachma_protocol::placement::routes::Routes;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::{Nothing, to_vec};
+
+use super::{ShopAction, ShopAlarm};
+use crate::client::ClientOptions;
+use crate::client::groups::Listed;
+use crate::client::owners::{Whereabouts, says_moved};
+use crate::draw::{exponential, permille, pick};
+use crate::faults::Swarm;
+use crate::history::History;
+
+/// The shop's correlation ids. The raw client on the same connection uses those below and above.
+pub(super) const CORRELATIONS: Range<u64> = 1 << 62..1 << 63;
+/// The low bits of a correlation id, which distinguish the copies of a request. The last is for its questions about the map.
+const COPIES: u64 = 1 << 24;
+/// Mean pause before a retry, in microseconds.
+const PAUSE: u64 = 30_000;
+
+/// The content of a request.
+#[derive(Debug)]
+pub(super) enum Wanted {
+    Transact(TxnId, Transaction),
+    Read(AccountId),
+    /// Reads of the history of one account.
+    Query(Vec<Operation>),
+    Cancel(TxnId, Option<TxnName>),
+}
+
+/// The final response to a request.
+pub(super) enum Got {
+    Transacted(Outcome, TransactionDone),
+    Replies(Vec<Reply>),
+    Settled(Outcome),
+    Failed(Status),
+}
+
+/// A call, and the place of a request among those of its question.
+pub(super) type Part = (usize, usize);
+
+#[derive(Debug)]
+struct Exchange {
+    client: u32,
+    wanted: Wanted,
+    /// `None` if no call waits for it any more. Responses are still evidence.
+    part: Option<Part>,
+    invoked: u64,
+    /// Where each copy went.
+    copies: Vec<(GroupId, NodeId)>,
+}
+
+/// What one connection knows about the cluster.
+struct Router {
+    map: Whereabouts,
+    listed: Listed,
+    routes: Routes,
+}
+
+/// See the module.
+pub(super) struct Transport {
+    options: ClientOptions,
+    nodes: Vec<NodeId>,
+    rng: Rng,
+    routers: Vec<Router>,
+    exchanges: Vec<Exchange>,
+    pub(super) actions: Vec<ShopAction>,
+}
+
+impl Wanted {
+    /// The account whose group gets it.
+    fn first(&self) -> AccountId {
+        if let Wanted::Transact(txn, _) = self { txn.first } else { self.accounts()[0] }
+    }
+
+    /// The accounts to locate after `Moved`.
+    fn accounts(&self) -> Vec<AccountId> {
+        match self {
+            Wanted::Transact(_, transaction) => transaction.subjects().filter_map(Subject::anchor).collect(),
+            Wanted::Read(account) | Wanted::Cancel(TxnId { first: account, .. }, _) => vec![*account],
+            Wanted::Query(reads) => reads.iter().take(1).filter_map(|it| it.subjects()[0]?.account()).collect(),
+        }
+    }
+}
+
+impl Transport {
+    pub(super) fn new(swarm: &Swarm, rng: Rng) -> Transport {
+        let router = |_| {
+            let listed = Listed::new(&swarm.shape);
+            Router { map: Whereabouts::new(&swarm.shape.map), routes: listed.routes(), listed }
+        };
+        let (routers, nodes) = ((0..swarm.client_count).map(router).collect(), swarm.shape.nodes());
+        Transport { options: swarm.clients.clone(), nodes, rng, routers, exchanges: Vec::new(), actions: Vec::new() }
+    }
+
+    /// Sends a request until it has a final response; only once if it is no part of a call.
+    pub(super) fn ask(&mut self, now: u64, client: u32, wanted: Wanted, part: Option<Part>) {
+        self.exchanges.push(Exchange { client, wanted, part, invoked: now, copies: Vec::new() });
+        for _ in 0..=u8::from(permille(&mut self.rng, self.options.second_copy)) {
+            self.send(now, self.exchanges.len() - 1);
+        }
+    }
+
+    /// Stops waiting for the requests of a call. Their copies may still arrive.
+    pub(super) fn abandon(&mut self, call: usize) {
+        for exchange in &mut self.exchanges {
+            exchange.part.take_if(|part| part.0 == call);
+        }
+    }
+
+    fn send(&mut self, now: u64, number: usize) {
+        let Exchange { client, wanted, copies, .. } = &mut self.exchanges[number];
+        let Router { map, routes, .. } = &self.routers[*client as usize];
+        let group = map.owner_of(wanted.first()).expect("named accounts and names have owners");
+        // Any node can say that it has no such group.
+        let node = routes.target(group).unwrap_or_else(|| pick(&mut self.rng, &self.nodes));
+        let (deadline, epoch) = (Span(self.options.deadline), map.epoch);
+        let call = match &*wanted {
+            Wanted::Transact(_, transaction) => {
+                let (across, at_once) = (map.participants(transaction).are_several(), self.rng.chance(60));
+                let batch = || to_vec(&vec![transaction.clone()]);
+                let (kind, body) = match (across, at_once && transaction.is_small()) {
+                    (false, false) => (CommandKind::Transaction, to_vec(transaction)),
+                    (true, false) => (CommandKind::TransactionAcross, to_vec(transaction)),
+                    (false, true) => (CommandKind::TransactionsAtOnce, batch()),
+                    (true, true) => (CommandKind::TransactionsAcrossAtOnce, batch()),
+                };
+                let (session, body) = (None, body.into());
+                Call::Command(ClientCommand { kind, session, sequence: 0, deadline, epoch, count: 1, body })
+            }
+            Wanted::Read(account) => Call::Read(ReadCall { account: *account, deadline, epoch }),
+            Wanted::Query(reads) => {
+                Call::Query(QueryCall { operations: reads.clone(), confirmed: true, deadline, epoch })
+            }
+            Wanted::Cancel(txn, name) => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
+        };
+        let correlation = CORRELATIONS.start + number as u64 * COPIES + copies.len() as u64;
+        copies.push((group, node));
+        self.actions.push(ShopAction::Send { client: *client, node, correlation, request: Request { group, call } });
+        let alarm = ShopAlarm::Retry { correlation, is_silent: true };
+        self.actions.push(ShopAction::Wake { at: now + self.options.timeout, alarm });
+    }
+
+    /// Sends another copy, unless this one was not the last.
+    pub(super) fn retry(&mut self, now: u64, correlation: u64, is_silent: bool) {
+        let (number, copy) = split(correlation);
+        let exchange = &self.exchanges[number];
+        if exchange.part.is_none() || exchange.copies.len() != copy + 1 {
+            return;
+        }
+        let (Router { routes, listed, .. }, (group, node)) =
+            (&mut self.routers[exchange.client as usize], exchange.copies[copy]);
+        // Otherwise several waiting requests would redirect each other past the leader.
+        if is_silent && routes.target(group) == Some(node) {
+            routes.unanswered(group);
+        }
+        if self.options.changing && listed.is_due(now) {
+            let node = pick(&mut self.rng, &self.nodes);
+            self.ask_for_map(number, node);
+        }
+        self.send(now, number);
+    }
+
+    fn ask_for_map(&mut self, number: usize, node: NodeId) {
+        let Exchange { client, ref wanted, .. } = self.exchanges[number];
+        let call = Call::Map(MapCall { epoch: self.routers[client as usize].map.epoch, accounts: wanted.accounts() });
+        let correlation = CORRELATIONS.start + (number as u64 + 1) * COPIES - 1;
+        self.actions.push(ShopAction::Send {
+            client,
+            node,
+            correlation,
+            request: Request { group: GroupId::NONE, call },
+        });
+    }
+
+    /// Handles a response; returns it if it is final, and a call waits for it.
+    pub(super) fn on_response(
+        &mut self,
+        now: u64,
+        (from, correlation): (NodeId, u64),
+        response: &Response,
+        history: &mut History,
+    ) -> Option<(Part, Got)> {
+        let (number, copy) = split(correlation);
+        let exchange = &self.exchanges[number];
+        let Router { map, listed, routes } = &mut self.routers[exchange.client as usize];
+        if let Response::Map(done) = response {
+            map.learn(&exchange.wanted.accounts(), done);
+            listed.learn(done, routes);
+        }
+        let (group, _) = *exchange.copies.get(copy)?;
+        let mut after = 0;
+        match response {
+            Response::Refused(refused) => {
+                after = refused.after.0;
+                if matches!(refused.why, Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode) {
+                    routes.redirect(group, from, refused.leader, refused.why == Why::NoQuorum);
+                }
+            }
+            _ => routes.confirm(group, from),
+        }
+        if let Some(got) = exchange.judge(now, response, (exchange.client.into(), correlation), history) {
+            return Some((self.exchanges[number].part.take()?, got));
+        }
+        if says_moved(response) {
+            self.ask_for_map(number, from);
+        }
+        let at = now + 1 + after.max(exponential(&mut self.rng, PAUSE));
+        self.actions.push(ShopAction::Wake { at, alarm: ShopAlarm::Retry { correlation, is_silent: false } });
+        None
+    }
+}
+
+/// The number of a request, and of its copy.
+fn split(correlation: u64) -> (usize, usize) {
+    let own = correlation - CORRELATIONS.start;
+    ((own / COPIES) as usize, (own % COPIES) as usize)
+}
+
+impl Exchange {
+    /// Records a response; returns what it says, unless the request must be repeated.
+    fn judge(&self, now: u64, response: &Response, request: (u64, u64), history: &mut History) -> Option<Got> {
+        // Another copy may have taken effect with other rights (hazard H26).
+        let is_in_doubt = self.copies.len() > 1 && matches!(self.wanted, Wanted::Transact(..) | Wanted::Cancel(..));
+        let denied = Got::Failed(if is_in_doubt { Status::Unknown } else { Status::Denied });
+        let done = match response {
+            Response::Transaction(done) => Some(done),
+            Response::Transactions(done) => done.items.first().map(|item| &item.done),
+            Response::Late(item) => Some(&item.done),
+            _ => None,
+        };
+        match (&self.wanted, response, done) {
+            (_, Response::Refused(Refused { why: Why::Denied, .. }), _) => Some(denied),
+            (_, Response::Refused(refused), _) if refused.why != Why::Malformed => None,
+            (Wanted::Transact(txn, transaction), _, Some(done)) => match done.result {
+                TransferResult::Done(outcome) => {
+                    // A cancel answers every content.
+                    if done.decision.is_some() && outcome != Outcome::Rejected(Reason::Cancelled) {
+                        history.answer_payment((self.invoked, now), request, (*txn, transaction), (outcome, done));
+                    }
+                    Some(Got::Transacted(outcome, done.clone()))
+                }
+                TransferResult::Denied => Some(denied),
+                _ => None,
+            },
+            (Wanted::Read(_), Response::Read(done), _) => {
+                Some(Got::Replies(vec![done.account.map_or(Reply::Done(Nothing {}), Reply::Account)]))
+            }
+            (Wanted::Query(_), Response::Queried(done), _) => {
+                let replies = Vec::from_iter(done.found.as_ref()?.iter().map(|found| found.reply.clone()));
+                (!replies.iter().any(|reply| matches!(reply, Reply::Later(_)))).then_some(Got::Replies(replies))
+            }
+            (Wanted::Cancel(..), Response::Outcome(done), _) => done.outcome.map(Got::Settled),
+            (wanted, ..) => {
+                history.surprises.push(format!("{wanted:?} was answered {response:?}"));
+                None
+            }
+        }
+    }
+}
