@@ -54,8 +54,11 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start all configured nodes as local processes
-    #[command(after_help = "The cluster is ready when every group has a leader.")]
+    /// Start a cluster on this machine
+    #[command(
+        after_help = "The cluster is ready when every group has a leader. Its data directory keeps --single and --port, \
+                            so later commands, including `up`, need neither."
+    )]
     Up(UpArgs),
     /// Stop all nodes that `up` started
     Down,
@@ -283,6 +286,7 @@ mod tests {
         for line in [
             "up --detach --fresh",
             "up --fresh --yes",
+            "up --single --port 0",
             "down",
             "stop n1",
             "fail n1,n2",
@@ -396,7 +400,7 @@ mod tests {
             "backup verify b --key k",
             "cert create --dir new",
             "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
-            "token create shop --role poster --ledgers 978 --names shop",
+            "token create shop --role poster --ledgers EUR,978 --names shop",
             "token revoke 0123456789ab",
             "console --port 8080 --no-open",
             "cert show a.pem",
@@ -431,9 +435,12 @@ mod tests {
             "transfer list --ledger 1",
             "transfer list --code 1 --limit 0",
             "up --yes",
+            "up --port 65536",
+            "up --single --join n2",
             "rolling-restart --binary a --command b",
             "recover g1",
             "recover merge out --suspense EUR",
+            "recover merge out --suspense EUR=9000",
             "ping --timeout 5",
             "frobnicate",
         ]

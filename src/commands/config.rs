@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use clap::Subcommand;
-use drachma_config::Settings;
 use drachma_protocol::placement::layout::Layout;
 
 use super::join::Survey;
-use super::{Context, data_dir};
+use super::{Context, configured, data_dir};
 use crate::exit::{Exit, Outcome};
 use crate::globals::Globals;
 use crate::local::{data, tls};
@@ -39,7 +38,7 @@ pub async fn export(context: &Context) -> Outcome {
 /// # Errors
 /// Exit status 2, with the location, if it is invalid.
 pub fn check(globals: &Globals) -> Outcome {
-    let written = Settings::load(globals.config.as_deref())?;
+    let written = configured(globals)?;
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
     let users = super::cert::shared_names(&tls::directory(&settings, &data_dir(globals, &settings)));
     let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);

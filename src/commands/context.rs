@@ -16,7 +16,7 @@ use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, Operator
 use super::level::LevelArgs;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::{data, tls};
+use crate::local::{Variant, data, tls};
 use crate::named::{LedgerArg, Target};
 use crate::output::{self, Format};
 use crate::target::Topology;
@@ -215,16 +215,28 @@ pub(super) fn unexpected(answer: &OperatorAnswer) -> Failure {
     Error::unexpected(answer).into()
 }
 
-/// The configuration specified by the global options. Its warnings go to standard error.
+/// The configuration specified by the global options, with the `--single` and `--port` that `up` has left in its data directory.
+///
+/// # Errors
+/// Exit status 2 if it is invalid.
+pub fn configured(globals: &Globals) -> Result<Settings, Failure> {
+    let settings = Settings::load(globals.config.as_deref())?;
+    Ok(Variant::load(&settings, &data_dir(globals, &settings))?.apply(settings)?)
+}
+
+/// The same; its warnings go to standard error.
 ///
 /// # Errors
 /// Exit status 2 if it is invalid.
 pub fn settings(globals: &Globals) -> Result<Settings, Failure> {
-    let settings = Settings::load(globals.config.as_deref())?;
+    configured(globals).inspect(warn)
+}
+
+/// Prints the warnings of a configuration.
+pub(super) fn warn(settings: &Settings) {
     for warning in settings.warnings() {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
-    Ok(settings)
 }
 
 /// The settings with the nodes and groups that the data directories on this machine know; unchanged without intact ones.

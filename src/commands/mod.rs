@@ -55,4 +55,4 @@ mod verdict;
 pub mod version;
 mod watch;
 
-pub use context::{Context, ask, block_on, connect, data_dir, identity, present, settings, timeout};
+pub use context::{Context, ask, block_on, configured, connect, data_dir, identity, present, settings, timeout};

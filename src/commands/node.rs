@@ -22,7 +22,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::join::{Applicant, cannot_listen, missing, wait_for_name};
-use super::{block_on, data_dir};
+use super::{block_on, configured, data_dir};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::data;
@@ -80,7 +80,7 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     let (id, seeds) = (args.id, args.join.as_deref());
     let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
     let globals = &Globals { identity: identity(globals), ..globals.clone() };
-    let written = Settings::load(globals.config.as_deref())?.with_node_identity(globals.identity.clone());
+    let written = configured(globals)?.with_node_identity(globals.identity.clone());
     let root = data_dir(globals, &written);
     let applicant = Applicant { node: id, settings: &written, root: &root, seeds, own: &own, globals };
     if args.format {

@@ -10,7 +10,6 @@ use clap::Args;
 use drachma_admin::restart::{self, Step};
 use drachma_admin::upgrade::Survey;
 use drachma_admin::{Admin, Error};
-use drachma_config::Settings;
 use drachma_config::address::split;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
@@ -18,7 +17,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::version::known_level;
-use super::{Context, block_on, data_dir, rights};
+use super::{Context, block_on, configured, data_dir, rights};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::LocalCluster;
@@ -102,7 +101,7 @@ pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome 
 
 /// The cluster of `drachma up`, with a program that is known to run.
 async fn attach(args: &RollingRestartArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
-    let settings = Settings::load(globals.config.as_deref())?;
+    let settings = configured(globals)?;
     let data = data_dir(globals, &settings);
     let refusal =
         |why: String| Failure::usage(why).hint("for other nodes, name the command that restarts one with --command");

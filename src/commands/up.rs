@@ -11,14 +11,16 @@ use drachma_actors::storage;
 use drachma_admin::count;
 use drachma_client::books::Books;
 use drachma_client::{Client, ClientError};
+use drachma_config::address::split;
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::LedgerDefinition;
 
+use super::context::warn;
 use super::{block_on, data_dir, settings};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::{LocalCluster, LocalOptions, data};
+use crate::local::{LocalCluster, LocalOptions, Variant, data, http_port, ports};
 use crate::output::{self, Cell, Format};
 
 /// `drachma up`.
@@ -27,7 +29,14 @@ pub struct UpArgs {
     /// Return when the nodes are ready, and leave them running
     #[arg(long)]
     pub detach: bool,
-    /// Delete all existing data first; asks for confirmation
+    /// Run all groups on one node, for development and tests
+    #[arg(long, conflicts_with = "join")]
+    pub single: bool,
+    /// The port of the HTTP API and the console; all other ports move with it, so n1 gets the next one. 0 picks free ports
+    /// [default: from the configuration; 7100 in the sample]
+    #[arg(long, conflicts_with = "join")]
+    pub port: Option<u16>,
+    /// Delete all existing data first, and forget an earlier --single or --port; asks for confirmation
     #[arg(long)]
     pub fresh: bool,
     /// Delete without asking; required without a terminal
@@ -49,19 +58,29 @@ pub(super) const READY: Duration = Duration::from_secs(60);
 /// # Errors
 /// Exit status 2 if the data or a node prevents the start, 3 if a group elects no leader.
 pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
-    let settings = settings(globals)?;
-    let data = data_dir(globals, &settings);
     if !args.join.is_empty() {
+        let settings = settings(globals)?;
+        let data = data_dir(globals, &settings);
         return join(LocalCluster::attach(settings, data)?, &args, globals);
     }
+    let written = Settings::load(globals.config.as_deref())?;
+    let data = data_dir(globals, &written);
+    let variant = variant(&written, &data, &args)?;
+    let settings = variant.apply(written).inspect(warn)?;
+    // With --port the user expects HTTP at that port. Otherwise the cluster can do without.
+    let needs_http = variant.port.is_some();
     if !data.exists() {
         // Checked first, so that a failed start leaves no files behind.
-        ports_are_free(&settings)?;
+        ports_are_free(&settings, needs_http)?;
     }
     let mut cluster =
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
-    ports_are_free(cluster.settings())?;
+    ports_are_free(cluster.settings(), needs_http)?;
     let old = prepare(&mut cluster, &args)?;
+    variant.save(cluster.settings(), cluster.data())?;
+    if args.port.is_some() {
+        cluster.move_joined()?;
+    }
     if !matches!(old, OldData::Kept) {
         cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
     }
@@ -110,13 +129,61 @@ fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome 
     Ok(Exit::Done)
 }
 
+/// The options of this start, together with those that the data directory keeps.
+fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Failure> {
+    let kept = if args.fresh { Variant::default() } else { Variant::load(written, data)? };
+    if args.single && !args.fresh && !kept.single && data::inspect(written, data)?.filled.len() > 1 {
+        return Err(Failure::usage(format!(
+            "{} has a cluster of several nodes, so --single cannot apply",
+            data.display()
+        ))
+        .hint("start it without --single; or add --fresh to delete it, or --data DIR to keep both"));
+    }
+    let variant = Variant { single: args.single || kept.single, port: args.port.or(kept.port) };
+    if variant.port != Some(0) {
+        return Ok(variant);
+    }
+    let unmoved = Variant { port: None, ..variant }.apply(written.clone())?;
+    let needed = |port| {
+        let all = listeners(&unmoved.clone().at_port(port).ok()?, true).ok()?;
+        Some(all.iter().map(|(address, _)| split(address).1).collect())
+    };
+    let port = ports::find(crate::id::random()? as u64, needed);
+    Ok(Variant {
+        port: Some(port.ok_or_else(|| Failure::usage("found no free ports; name one with --port"))?),
+        ..variant
+    })
+}
+
+/// The addresses on which the nodes listen, each with its purpose. Unless the configuration has HTTP, that needs `with_http`.
+fn listeners(settings: &Settings, with_http: bool) -> Result<Vec<(String, String)>, Failure> {
+    let mut all = Vec::new();
+    for node in settings.nodes() {
+        let (id, mut http) = (node.id, settings.http_address(node.id));
+        if http.is_none() && with_http && settings.tls_mode() != TlsMode::Off {
+            let too_low =
+                || Failure::usage(format!("{id} would have no HTTP port, because these count down from --port"));
+            http = Some(format!("127.0.0.1:{}", http_port(settings, id).ok_or_else(too_low)?));
+        }
+        let own = [
+            (Some(node.address.clone()), "listen"),
+            (http, "serve HTTP"),
+            (settings.metrics_address(id), "serve metrics"),
+        ];
+        all.extend(own.into_iter().filter_map(|(address, verb)| Some((address?, format!("{id} cannot {verb}")))));
+    }
+    Ok(all)
+}
+
 /// Usually nodes cannot start because another cluster, started in a different directory, uses the same ports.
-fn ports_are_free(settings: &Settings) -> Result<(), Failure> {
+fn ports_are_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
     let taken = |address: &str| TcpListener::bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-    let Some(node) = settings.nodes().iter().find(|node| taken(&node.address)) else { return Ok(()) };
-    Err(Failure::usage(format!("{} is in use, so {} cannot listen on it", node.address, node.id)).hint(
+    let Some((address, so)) = listeners(settings, with_http)?.into_iter().find(|(address, _)| taken(address)) else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!("{address} is in use, so {so} on it")).hint(
         "if another cluster uses it, run `drachma down` in the directory where it was started; otherwise choose other \
-         ports with `base_port` in the configuration",
+         ports with --port, where 0 picks free ones",
     ))
 }
 
@@ -172,9 +239,7 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
         storage::refuse_collected(&data::directory(cluster.data(), *node)).map_err(Failure::usage)?;
     }
     cluster.join()?;
-    for warning in cluster.settings().warnings() {
-        output::remark(format!("warning: {}: {warning}", cluster.settings().origin()));
-    }
+    warn(cluster.settings());
     // New nodes in the configuration do not belong to the cluster, so they have not lost anything.
     let mut found = data::inspect(cluster.settings(), cluster.data())?;
     found.empty.retain(|node| data::is_local(cluster.settings(), cluster.data(), *node));
@@ -264,7 +329,7 @@ fn first_steps(cluster: &LocalCluster, has_demo: bool) -> Option<String> {
         ),
         false => format!("A first request:\n  curl {url}/v1/whoami {token}"),
     };
-    Some(format!("Console: {url} (sign in with the token in {file}, or run `drachma console`)\n{request}"))
+    Some(format!("HTTP API and console: {url} (sign in with the token in {file}, or run `drachma console`)\n{request}"))
 }
 
 /// What became of the data that was there before the start.
@@ -323,6 +388,9 @@ fn announce(
     }
     output::line(old.told(cluster.data()))?;
     output::line(format!("up: {nodes}, {groups}, every group has a leader ({} ms)", took.as_millis()))?;
+    if let Some(first) = settings.nodes().first() {
+        output::line(format!("Endpoint: {} ({}; for --endpoints and the Rust client)", first.address, first.id))?;
+    }
     first_steps(cluster, has_demo).iter().try_for_each(output::line)?;
     let how = match (&globals.data, &globals.config) {
         _ if !detached => "Ctrl-C".to_owned(),

@@ -2,12 +2,19 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
-use drachma_config::TlsMode;
 use drachma_config::address::{on_this_machine, split};
+use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::Token;
 
 use super::{LocalCluster, LocalError, ports};
+
+/// The HTTP port of a node unless the configuration has one: below n1's own port, counting down. `None` if that would be below 1.
+pub fn http_port(settings: &Settings, node: NodeId) -> Option<u16> {
+    let first = settings.nodes().first()?;
+    let base = split(&first.address).1.checked_sub(first.id.0)?;
+    (base + 1).checked_sub(node.0).filter(|port| *port > 0)
+}
 
 impl LocalCluster {
     /// Lets the nodes serve HTTP on loopback; call it before they start. Unless the configuration has an address, n1 gets the
@@ -33,11 +40,12 @@ impl LocalCluster {
     }
 
     fn counted_port(&self, node: NodeId) -> Result<u16, LocalError> {
-        let base = self.settings.nodes().first().and_then(|first| split(&first.address).1.checked_sub(first.id.0));
-        let port = base.and_then(|base| (base + 1).checked_sub(node.0)).unwrap_or(0);
+        let port = http_port(&self.settings, node).unwrap_or(0);
         let is_free = || TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         if port == 0 || self.settings.user_of(&format!("127.0.0.1:{port}")).is_some() || !is_free() {
-            return Err(LocalError::State(format!("{node} cannot use port {port}; choose others with [http] address")));
+            return Err(LocalError::State(format!(
+                "{node} cannot use port {port}; choose others with --port or [http] address"
+            )));
         }
         Ok(port)
     }

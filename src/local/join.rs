@@ -83,16 +83,36 @@ impl LocalCluster {
         self.is_paused(node) || map.is_ok_and(|map| others.iter().all(|other| map.node(*other).is_some()))
     }
 
-    /// The known address of a node; else the port that follows from its id as with `base_port`; else a free one.
-    fn address_for(&mut self, node: NodeId) -> Result<String, LocalError> {
-        if let Some(known) = self.settings.node_address(node).or(self.settings.listed_address(node)) {
-            return Ok(known.to_owned());
+    /// Lets the nodes that have joined here follow the configured ones to their new ports; call it before they start.
+    ///
+    /// # Errors
+    /// If no port is free.
+    pub fn move_joined(&mut self) -> Result<(), LocalError> {
+        for node in self.local_nodes() {
+            if self.settings.listed_address(node).is_none() {
+                let address = self.new_address(node)?;
+                self.moved.insert(node, address);
+            }
         }
+        Ok(())
+    }
+
+    /// The known address of a node; else a new one.
+    fn address_for(&mut self, node: NodeId) -> Result<String, LocalError> {
+        match self.settings.node_address(node).or(self.settings.listed_address(node)) {
+            Some(known) => Ok(known.to_owned()),
+            None => self.new_address(node),
+        }
+    }
+
+    /// The port that follows from a node's id as with `base_port`; else a free one.
+    fn new_address(&mut self, node: NodeId) -> Result<String, LocalError> {
         let counted = self.settings.nodes().first().filter(|_| self.ports.is_empty()).and_then(|first| {
             let address: SocketAddr = first.address.parse().ok()?;
             Some(SocketAddr::new(address.ip(), address.port().checked_add(node.0)?.checked_sub(first.id.0)?))
         });
-        let is_unused = |address: &String| self.settings.nodes().iter().all(|other| other.address != *address);
+        let is_unused =
+            |address: &String| self.settings.nodes().iter().all(|it| it.id == node || it.address != *address);
         if let Some(address) =
             counted.filter(|it| TcpListener::bind(it).is_ok()).map(|it| it.to_string()).filter(is_unused)
         {

@@ -14,6 +14,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 pub mod tls;
+mod variant;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,9 @@ use rustix::process::Signal;
 use ports::Ports;
 use process::{Process, Progress, Start};
 
+pub use http::http_port;
 pub use temporary::temporary_directory;
+pub use variant::Variant;
 
 /// How long a node may take to shut down before it is killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
@@ -110,6 +113,8 @@ pub struct LocalCluster {
     ports: Vec<Ports>,
     // The HTTP addresses that the configuration lacks, by the number of the node.
     http: BTreeMap<u16, String>,
+    // The new addresses of nodes that have joined, and so have none in the configuration.
+    moved: BTreeMap<NodeId, String>,
 }
 
 impl LocalCluster {
@@ -226,6 +231,7 @@ impl LocalCluster {
             identity: None,
             ports: Vec::new(),
             http: BTreeMap::new(),
+            moved: BTreeMap::new(),
         };
         cluster.refresh();
         Ok(cluster)
@@ -322,7 +328,8 @@ impl LocalCluster {
             return Err(LocalError::State(format!("there is no node {node} in {}", self.settings.origin())));
         }
         // The configuration of a local cluster decides where its nodes run, even if it has changed.
-        let address = self.settings.listed_address(node).map(|address| ["--address", address].map(str::to_owned));
+        let address = self.settings.listed_address(node).or(self.moved.get(&node).map(String::as_str));
+        let address = address.map(|address| ["--address", address].map(str::to_owned));
         self.start_with(node, address.as_ref().map_or(&[], |words| words))
     }
 

@@ -43,6 +43,18 @@ pub fn take(count: usize, seed: u64) -> io::Result<Ports> {
     Ok(taken)
 }
 
+/// A port for `up --port` whose `needed` ports are all free and in no reserved block. They are not reserved: the nodes take them
+/// at once. `needed` returns `None` if a port does not suit. `seed` determines where the search starts.
+pub fn find(seed: u64, needed: impl Fn(u16) -> Option<Vec<u16>>) -> Option<u16> {
+    const ATTEMPTS: u64 = 200;
+    /// A prime, so that the attempts spread over the range.
+    const STRIDE: u64 = 1009;
+    let is_free = |port: u16| bind(port).is_ok() && bind(port - port % BLOCK).is_ok();
+    let range = u64::from(end() - FIRST);
+    let mut candidates = (0..ATTEMPTS).map(|step| FIRST + (seed.wrapping_add(step * STRIDE) % range) as u16);
+    candidates.find(|port| needed(*port).is_some_and(|ports| ports.into_iter().all(is_free)))
+}
+
 fn bind(port: u16) -> io::Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))
 }
@@ -68,5 +80,8 @@ mod tests {
         assert_eq!((first.ports.len(), second.ports.len()), (40, 9));
         assert!(second.ports.iter().all(|port| !first.ports.contains(port)));
         assert!(first.ports.iter().all(|port| *port < end()));
+        let reserved = first.ports[0];
+        let found = find(u64::from(reserved - FIRST), |port| Some(vec![port]));
+        assert!(found.is_some_and(|port| port != reserved), "{found:?}");
     }
 }

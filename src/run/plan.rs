@@ -17,7 +17,7 @@ use drachma_protocol::placement::map::ShardMap;
 use super::args::RunArgs;
 use super::expect::Expectation;
 use super::identity::{Identities, Work};
-use crate::commands::present;
+use crate::commands::{configured, present};
 use crate::exit::Failure;
 use crate::globals::Globals;
 use crate::output::Format;
@@ -64,7 +64,8 @@ impl Plan {
         let settings = match &globals.config {
             // A configuration in the working directory belongs to another cluster.
             None if args.embedded => Settings::by_range().with_tls(TlsMode::Required),
-            config => Settings::load(config.as_deref())?,
+            Some(config) if args.embedded => Settings::load(Some(config))?,
+            _ => configured(globals)?,
         };
         let present = if args.embedded { settings.clone() } else { present(globals, &settings) };
         let nodes: Vec<NodeId> = present.nodes().iter().map(|node| node.id).collect();

@@ -12,11 +12,10 @@ mod lines;
 mod words;
 
 use clap::Args;
-use drachma_config::Settings;
 
 use crate::cli::grammar;
 use crate::commands::level::LevelArgs;
-use crate::commands::{block_on, present};
+use crate::commands::{block_on, configured, present};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::output::{self, Cell, Format};
@@ -55,7 +54,7 @@ pub struct ShellArgs {
 /// If standard input fails. The exit status is that of the first line that failed, or 0 at a terminal.
 pub fn shell(args: &ShellArgs, globals: &Globals) -> Outcome {
     // An invalid configuration is reported at once, before the first line.
-    let settings = Settings::load(globals.config.as_deref())?;
+    let settings = configured(globals)?;
     block_on(async {
         let grammar = grammar(&own(), false);
         let lines = Lines::open(grammar.clone(), Names::from(&present(globals, &settings)));

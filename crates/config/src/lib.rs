@@ -7,6 +7,7 @@
 pub mod address;
 mod check;
 mod http;
+mod local;
 mod node;
 mod placement;
 mod present;
@@ -205,7 +206,7 @@ impl Settings {
 
     /// Whether this is the built-in sample, because there is no configuration.
     pub fn is_sample(&self) -> bool {
-        self.origin == SAMPLE_ORIGIN
+        self.origin.starts_with(SAMPLE_ORIGIN)
     }
 
     /// The cluster that scenario files are written for: like the sample, but accounts 1 to 3000 are in g1, 3001 to 6000

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::member::disk;
-use drachma_config::Settings;
 use drachma_protocol::ids::{NodeId, ReplicaId};
 use drachma_protocol::message::operator::ReplaceDiskEnd;
 use tokio::time::Instant;
 
-use crate::commands::{Context, advice, data_dir};
+use crate::commands::{Context, advice, configured, data_dir};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::{LocalCluster, data};
@@ -78,7 +77,7 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
 
 /// Ensures that the node runs, if `up` has started its cluster here.
 async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
-    let settings = Settings::load(globals.config.as_deref())?;
+    let settings = configured(globals)?;
     let (node, root) = (args.node, data_dir(globals, &settings));
     let mut cluster = match LocalCluster::attach(settings, root.clone()) {
         Ok(cluster) => cluster,

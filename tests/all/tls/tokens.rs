@@ -123,7 +123,7 @@ fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
     let rest = "[tls]\n[timers]\ndeadline = '20s'\n[data_set]\naccounts = 2\ninitial_balance = 10\n";
     scratch.file("cluster.toml", &format!("[cluster]\nname = 'sample'\nbase_port = {port}\n{nodes}{rest}"));
     let (_down, said) = (Down(&scratch), text(&scratch.run(&["up", "--detach"]).stdout));
-    assert!(said.contains(&format!("Console: http://127.0.0.1:{} ", port - 1)), "{said}");
+    assert!(said.contains(&format!("HTTP API and console: http://127.0.0.1:{} ", port - 1)), "{said}");
     let curl = &said[said.find("curl").unwrap()..said.find("`drachma down`").unwrap()];
     let paid = Command::new("sh").args(["-c", curl]).current_dir(&scratch.0).output().unwrap();
     if paid.status.code() == Some(127) {
