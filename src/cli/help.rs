@@ -1,7 +1,8 @@
 //! Groups the commands in the top-level help.
 
-/// The commands by topic, the most used first. Each command is in exactly one group.
+/// The commands by topic, in the order in which a new user needs them. Each command is in exactly one group.
 pub(super) const GROUPS: [(&str, &[&str]); 9] = [
+    ("Local cluster", &["up", "down", "start", "stop", "fail"]),
     (
         "Ledger",
         &["account", "transfer", "balance", "pending", "lookup", "txn", "changes", "ledger", "trial-balance", "export"],
@@ -27,17 +28,23 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config"]),
     ("Upgrade", &["rolling-restart", "upgrade"]),
     ("Backup and recovery", &["backup", "restore", "recover"]),
-    ("Local cluster", &["up", "down", "start", "stop", "fail"]),
     ("Other", &["shell", "run", "completions", "man", "version"]),
     (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),
 ];
 /// The group of the commands that other executables run.
 pub(super) const TOOLS: &str = "Test tools";
 
+/// As many names as fit in 80 columns of `-h`.
+const NAMES_PER_ROW: usize = 6;
+/// The first steps. `tests/all/cluster/first_steps.rs` runs them.
+const EXAMPLE: &str = "  drachma up --single --detach         # start one node, whose accounts 1 to 9000 have 10 each
+  drachma transfer 1 2 5 --name first  # pay 5; a name never pays twice
+  drachma balance 2                    # prints 15";
+
 /// An extension of [`clap::Command`], so that `#[command(...)]` can call it.
 pub(super) trait GroupedHelp {
     /// Lists the visible subcommands by group: their names for `-h`, with descriptions for `--help`. Those in no group, a shell's
-    /// own words, come last.
+    /// own words, come last. Outside a shell, an example comes first.
     fn grouped_help(self) -> Self;
 }
 
@@ -57,15 +64,23 @@ impl GroupedHelp for clap::Command {
                 .unzip();
             if !names.is_empty() {
                 let note = if title == TOOLS { " (separate executables)" } else { "" };
-                short.push(format!("  {title:14} {literal}{}{literal:#}{note}", names.join(" ")));
+                // Wrapped here, because clap would not indent the rest.
+                for (title, row) in std::iter::once(title).chain(std::iter::repeat("")).zip(names.chunks(NAMES_PER_ROW))
+                {
+                    short.push(format!("  {title:20} {literal}{}{literal:#}{note}", row.join(" ")));
+                }
                 long.push(format!("{header}{title}{note}:{header:#}\n{}", lines.join("\n")));
             }
         }
+        let example = match self.is_no_binary_name_set() {
+            true => String::new(),
+            false => format!("{header}Example:{header:#}\n{EXAMPLE}\n\n"),
+        };
         // clap has only one heading for subcommands, so the lists take the place of another part.
         self.before_help(format!("{header}Commands:{header:#}\n{}", short.join("\n")))
             .before_long_help(long.join("\n\n"))
             .help_template(format!(
-                "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{{before-help}}{header}Options:{header:#}\n\
+                "{{about-with-newline}}\n{example}{{usage-heading}} {{usage}}\n\n{{before-help}}{header}Options:{header:#}\n\
                  {{options}}{{after-help}}"
             ))
     }
@@ -93,10 +108,12 @@ mod tests {
         let mut cli = Cli::command().term_width(100);
         let (short, long) = (cli.render_help().to_string(), cli.render_long_help().to_string());
         assert!(
-            short.contains("\n  Ledger         account transfer balance ") && short.contains("--endpoints"),
+            short.contains("\n  Ledger               account transfer balance ") && short.contains("--endpoints"),
             "{short}"
         );
         assert!(long.contains("\nLedger:\n  account      ") && !long.contains("Shell:"), "{long}");
+        assert!(short.contains("Commands:\n  Local cluster        up "), "{short}");
+        assert!(long.contains("<COMMAND>\n\nLocal cluster:\n  up "), "{long}");
         for command in Cli::command().get_subcommands() {
             let line = format!("  {:14} {}", command.get_name(), command.get_about().unwrap());
             assert!(line.len() <= 82, "shorten this, and move the details to `after_help`: {line}");

@@ -139,6 +139,6 @@ mod tests {
     fn where_only_questions_are_possible_help_has_no_others() {
         let help = grammar(&own(), true).render_long_help().to_string();
         assert!(help.contains("  balance ") && help.contains("  exit"), "{help}");
-        assert!(!help.contains("  down ") && !help.contains("  shell "), "{help}");
+        assert!(!help.contains("  down ") && !help.contains("  shell ") && !help.contains("drachma up"), "{help}");
     }
 }
