@@ -1,19 +1,21 @@
-//! `drachma cert`: creates and shows certificates. It needs no running cluster.
+//! `drachma cert`: creates and shows certificates. It needs a running cluster only to look up the names of ledgers.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use drachma_config::{Settings, TlsMode};
+use drachma_formats::literals::{LedgerWord, read};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{UserName, UserRole};
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{Certificate, Directory, FileError, JOIN_DAYS, Keys, NODE_DAYS, NewUser, USER_DAYS, expiry};
 
 use super::context::present;
-use super::{data_dir, settings};
+use super::{Context, block_on, configured, data_dir, settings};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::tls;
+use crate::named::request;
 use crate::output::{self, Cell, Format};
 
 /// `drachma cert`.
@@ -73,9 +75,9 @@ pub(super) struct RightsArgs {
     /// reader, poster, importer, manager or operator; several are comma-separated
     #[arg(long, value_delimiter = ',')]
     role: Vec<UserRole>,
-    /// The numbers of the user's ledgers, comma-separated [default: all]
-    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
-    ledgers: Option<Vec<u32>>,
+    /// The user's ledgers, comma-separated, such as `EUR,840`; names need a running cluster [default: all]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = read::<LedgerWord>, requires = "role")]
+    ledgers: Option<Vec<LedgerWord>>,
     /// Prefixes of the user's transaction names, comma-separated: `shop` allows only `shop:...` [default: all names]
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
     names: Option<Vec<String>>,
@@ -86,11 +88,37 @@ pub(super) struct RightsArgs {
 
 impl RightsArgs {
     /// The entry for `access.toml`; `None` without a role, which means an existing user.
-    pub(super) fn user(self, name: &UserName) -> Option<NewUser> {
+    pub(super) fn user(
+        self,
+        name: &UserName,
+        directory: &Directory,
+        globals: &Globals,
+    ) -> Result<Option<NewUser>, Failure> {
         let RightsArgs { role: roles, ledgers, names, keys } = self;
+        let ledgers = ledgers.map(|ledgers| numbers(&ledgers, directory, globals)).transpose()?;
         let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
-        (!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names })
+        Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names }))
     }
+}
+
+/// The numbers of ledgers, as `access.toml` needs them. Only names are looked up in the cluster.
+fn numbers(ledgers: &[LedgerWord], directory: &Directory, globals: &Globals) -> Result<Vec<u32>, Failure> {
+    let Some(name) = ledgers.iter().find_map(LedgerWord::name) else {
+        return Ok(ledgers.iter().filter_map(LedgerWord::number).collect());
+    };
+    // With --dir, the owner's file is not where the configuration says.
+    let identity = tls::identity(&configured(globals)?, globals.identity.as_deref(), directory.owner()).file();
+    block_on(async {
+        let context = Context::connect(&Globals { identity, ..globals.clone() }).await.map_err(|failure| {
+            Failure { message: format!("cannot look up the ledger {name}: {}", failure.message), ..failure }
+                .hint("a name needs the running cluster: start it, or name it with --endpoints. A number, such as 978, needs none")
+        })?;
+        let mut numbers = Vec::new();
+        for ledger in ledgers {
+            numbers.push(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?.number);
+        }
+        Ok(numbers)
+    })
 }
 
 /// The warning if users of different ledgers can use up each other's transaction names.
@@ -123,7 +151,7 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
         CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
         CertCommand::Create => create(&directory, &settings)?,
-        CertCommand::User(args) => user(&directory, args)?,
+        CertCommand::User(args) => user(&directory, args, globals)?,
         CertCommand::Renew { names, days } => renew(&directory, &names, days)?,
         CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
         CertCommand::Join { node, zone } => {
@@ -163,12 +191,12 @@ fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileErr
     Ok((created, advice))
 }
 
-fn user(directory: &Directory, args: UserArgs) -> Result<Created, FileError> {
+fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Result<Created, Failure> {
     let UserArgs { name, rights, days } = args;
     // The file is the only record of the serial number.
     let old = certificates(&directory.identity(&name)).ok().and_then(|all| all.into_iter().next());
     let serial = old.map(|old| format!(" ({})", old.serial)).unwrap_or_default();
-    let Some(user) = rights.user(&name) else {
+    let Some(user) = rights.user(&name, directory, globals)? else {
         let advice = format!("The previous certificate{serial} stays valid unless you revoke it in access.toml");
         return Ok((vec![directory.renew_user(&name, days)?], advice));
     };

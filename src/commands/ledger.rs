@@ -19,7 +19,7 @@ pub(crate) enum LedgerCommand {
     Define {
         /// The name, such as EUR
         name: LedgerName,
-        /// The ledger's number in raw requests and in users' rights, such as 978 (the ISO 4217 code of the euro)
+        /// The ledger's number in raw requests and in access.toml, such as 978 (the ISO 4217 code of the euro)
         #[arg(long, value_parser = read::<u32>)]
         number: u32,
         /// Digits after the decimal point, such as 2 for cents

@@ -1,4 +1,5 @@
-//! `drachma token`: creates, lists and revokes bearer tokens for the HTTP API. It edits `access.toml`, and needs no running cluster.
+//! `drachma token`: creates, lists and revokes bearer tokens for the HTTP API. It edits `access.toml`, and needs a running
+//! cluster only to look up the names of ledgers.
 
 use std::path::PathBuf;
 
@@ -57,7 +58,7 @@ pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     let row = |(user, hash): (UserName, TokenHash)| vec![Cell::text(user), Cell::text(hash.id())];
     match args.command {
         TokenCommand::Create { user, rights } => {
-            let new = rights.user(&user);
+            let new = rights.user(&user, &directory, globals)?;
             let token = directory.add_token(&user, new.as_ref())?;
             match format {
                 // Alone, for `TOKEN=$(drachma token create shop)`.

@@ -57,7 +57,7 @@ type Mistake = (Range<usize>, String);
 struct User {
     name: Text,
     roles: Vec<Text>,
-    ledgers: Option<Vec<u32>>,
+    ledgers: Option<Vec<Spanned<Value>>>,
     keys: Option<Spanned<Value>>,
     names: Option<Vec<String>>,
     certificate: Option<Text>,
@@ -112,6 +112,7 @@ impl Access {
         let roles = user.roles.iter().map(|role| role.get_ref().parse().map_err(|form| expected(form, role)));
         let roles: Vec<UserRole> = roles.collect::<Result<_, _>>()?;
         let keys = user.keys.as_ref().map_or(Ok(Some(Vec::new())), keys)?;
+        let ledgers = user.ledgers.as_ref().map(|all| all.iter().map(ledger).collect()).transpose()?;
         if roles == [UserRole::Operator]
             && (user.ledgers.is_some() || user.names.is_some() || keys.as_ref().is_some_and(|keys| !keys.is_empty()))
         {
@@ -119,7 +120,7 @@ impl Access {
                 "{name} is an operator, who reads everything: omit its ledgers, names and keys"
             )));
         }
-        let grant = Grant::new(name.clone(), &roles, user.ledgers.clone(), keys)
+        let grant = Grant::new(name.clone(), &roles, ledgers, keys)
             .and_then(|grant| grant.with_names(user.names.clone()))
             .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?;
         let certified = match &user.certificate {
@@ -249,6 +250,13 @@ fn user_name(written: &Text) -> Result<UserName, Mistake> {
         return Err(expected("a name other than `ca` and those of nodes", written));
     }
     name.parse().map_err(|form| expected(form, written))
+}
+
+/// Nodes need this file before they can read any ledger, so it cannot have names.
+fn ledger(written: &Spanned<Value>) -> Result<u32, Mistake> {
+    let advice = "a ledger must be a number here, such as 978: `drachma ledger list` shows the number of each name";
+    let number = written.get_ref().as_integer().and_then(|number| u32::try_from(number).ok());
+    number.ok_or_else(|| (written.span(), advice.to_owned()))
 }
 
 fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, Mistake> {

@@ -87,7 +87,9 @@ struct MergeArgs {
 
 fn suspense(text: &str) -> Result<(u32, AccountId), String> {
     let pair = text.split_once('=').and_then(|(ledger, account)| ledger.parse().ok().zip(account.parse().ok()));
-    pair.ok_or_else(|| "expected the number of a ledger and the number of an account, such as 1=9000".to_owned())
+    let advice = "expected the number of a ledger and the number of an account, such as 978=9000, because a stopped cluster \
+                  cannot look up names. Without this option, the merge prints the numbers of the ledgers that need it";
+    pair.ok_or_else(|| advice.to_owned())
 }
 
 /// Runs `drachma recover`.
