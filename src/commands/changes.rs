@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use drachma_backup::Backup;
-use drachma_client::books::LedgerRef;
+use drachma_client::books::LedgerName;
 use drachma_client::{
     ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
 };
@@ -17,7 +17,7 @@ use drachma_protocol::stream::Opening;
 
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::named::{LedgerArg, Target};
+use crate::named::{LedgerArg, Target, not_in_backup};
 use crate::output::{self, Format};
 
 /// The arguments of `drachma changes`.
@@ -214,8 +214,8 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
     if (from.timestamp, from.txn) > (end.timestamp, end.txn) {
         return Err(Failure::usage(format!("--from is beyond the end of the backup, {end}")));
     }
-    let ledger = match args.ledger.named() {
-        Some(name) => Some(defined(&backup, &name).await?),
+    let ledger = match args.ledger.name() {
+        Some(name) => Some(defined(&backup, name).await?),
         None => args.ledger.number(),
     };
     let filter = args.filter(ledger)?;
@@ -239,19 +239,21 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
 }
 
 /// Finds the number of a ledger in a backup.
-async fn defined(backup: &Backup, name: &LedgerRef) -> Result<u32, Failure> {
-    let mut windows = backup.windows(Timestamp(0));
+async fn defined(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
+    let (mut windows, mut others) = (backup.windows(Timestamp(0)), Vec::new());
     while let Some(window) = windows.next().await? {
         for row in window.rows {
             if let Changed::Transition(transition) = row.what
                 && let Transition::Created((_, Some(Label::Ledger(ledger)))) = *transition
-                && matches!(name, LedgerRef::Name(name) if *name == ledger.name)
             {
-                return Ok(ledger.number);
+                if ledger.name == *name {
+                    return Ok(ledger.number);
+                }
+                others.push(ledger.name);
             }
         }
     }
-    Err(Failure::failed(format!("the backup has no ledger {name}")))
+    Err(Failure::failed(not_in_backup(name, others)))
 }
 
 fn print(cluster: ClusterId, window: &Window) -> std::io::Result<()> {

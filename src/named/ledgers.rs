@@ -1,9 +1,9 @@
-//! Looks up the ledgers of run files, to find the numbers of their accounts.
+//! Looks up the ledgers of run files, to find the numbers of their accounts, and reports those that a backup lacks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use drachma_client::books::{AccountRef, Books, Code, Ledger};
+use drachma_client::books::{AccountRef, Books, Code, Ledger, LedgerName};
 use drachma_formats::literals::{LedgerWord, Word};
 use drachma_formats::run_file::{Action, Scenario};
 use drachma_protocol::ids::AccountId;
@@ -51,6 +51,13 @@ impl Ledgers {
             None => action.accounts().collect(),
         }
     }
+}
+
+/// The message for a name that is not among the ledgers that a backup has `defined`.
+pub fn not_in_backup(name: &LedgerName, defined: impl IntoIterator<Item = LedgerName>) -> String {
+    let similar = defined.into_iter().find(|other| other.as_str().eq_ignore_ascii_case(name.as_str()));
+    let advice = similar.map(|other| format!("; did you mean {other}?")).unwrap_or_default();
+    format!("the backup has no ledger named {name} at that moment{advice}")
 }
 
 /// The ledger and the accounts of a named row.

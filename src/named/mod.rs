@@ -9,11 +9,11 @@ pub mod rows;
 
 use clap::Args;
 use drachma_client::Status;
-use drachma_client::books::{AccountRef, Error, LedgerRef, Receipt, Refusal};
+use drachma_client::books::{AccountRef, Error, LedgerName, LedgerRef, Receipt, Refusal};
 use drachma_formats::literals::{LedgerWord, Word, read};
 use drachma_protocol::ids::AccountId;
 
-pub use ledgers::Ledgers;
+pub use ledgers::{Ledgers, not_in_backup};
 
 /// The option `--ledger` of a command that takes accounts.
 #[derive(Args, Clone, Debug, Default)]
@@ -33,9 +33,14 @@ pub enum Target {
 }
 
 impl LedgerArg {
+    /// The ledger's name, if it is given by that.
+    pub fn name(&self) -> Option<&LedgerName> {
+        self.ledger.as_ref()?.name()
+    }
+
     /// The ledger, if it is given by its name.
     pub fn named(&self) -> Option<LedgerRef> {
-        self.ledger.as_ref()?.name().cloned().map(LedgerRef::Name)
+        self.name().cloned().map(LedgerRef::Name)
     }
 
     /// The ledger, if it is given by its number.

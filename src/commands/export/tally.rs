@@ -21,7 +21,7 @@ use drachma_protocol::time::{Date, Timestamp};
 use super::source::{End, Source, SourceArgs};
 use crate::commands::Context;
 use crate::exit::Failure;
-use crate::named::request;
+use crate::named::{not_in_backup, request};
 
 /// What identifies a transaction to people.
 #[derive(Clone)]
@@ -213,7 +213,7 @@ pub(crate) async fn trial_balance(
         (None, LedgerWord::Name(name)) => tally
             .ledgers()
             .find(|it| it.name.as_ref() == Some(name))
-            .ok_or_else(|| Failure::usage(format!("the backup has no ledger named {name} at that moment")))?,
+            .ok_or_else(|| Failure::usage(not_in_backup(name, tally.ledgers().filter_map(|it| it.name))))?,
     };
     let sums = tally.trial_balance(ledger.number);
     Ok(books::TrialBalance::of(ledger, &sums)?)

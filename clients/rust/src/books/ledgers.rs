@@ -1,20 +1,24 @@
 //! Defines and looks up ledgers, and adds them up.
 
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use drachma_payments::{Ledgers, Stored};
 use drachma_types::ids::AccountId;
-use drachma_types::model::{Label, LedgerDefinition, Reason, SCALE_LIMIT, Transaction};
+use drachma_types::model::{Label, LedgerDefinition, LedgerName, Reason, SCALE_LIMIT, Transaction};
 use tokio::time::Instant;
 
 use super::{Books, Code, Error, Ledger, LedgerRef, Made, Receipt, TrialBalance, Until};
+use crate::batch::join_all;
 use crate::{Status, new_id};
 
 /// Maximum number of entries in the cache, which has two for each ledger.
 const CACHED: usize = 4096;
 /// How long a number counts as undefined before it is looked up again.
 const UNDEFINED_FOR: Duration = Duration::from_secs(1);
+/// How long an unknown name's error may wait for a suggestion, which may need another group.
+const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Books {
     /// Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.
@@ -31,11 +35,10 @@ impl Books {
         }
         let (until, value) = (self.until(deadline), Ledger::from(definition.clone()));
         let different = |detail: String| Error::refused(Code::ExistsDifferent, detail + "; a definition never changes");
-        match self.resolve(&definition.name.clone().into(), until).await {
-            Ok(known) if known == value => return Ok(Made { value, is_new: false }),
-            Ok(it) => return Err(different(format!("{it} is ledger {} with scale {}", it.number, it.scale))),
-            Err(error) if error.code() == Some(Code::NoSuchLedger) => {}
-            Err(error) => return Err(error),
+        match self.named(&definition.name, until.left()).await? {
+            Some(known) if known == value => return Ok(Made { value, is_new: false }),
+            Some(it) => return Err(different(format!("{it} is ledger {} with scale {}", it.number, it.scale))),
+            None => {}
         }
         match self.client.transact(&Transaction::define(new_id(), definition.clone()), until.left()).await.status {
             Status::Committed => {
@@ -52,7 +55,7 @@ impl Books {
     /// A ledger. A number without a definition is a ledger without a name, and with scale 0.
     ///
     /// # Errors
-    /// [`Code::NoSuchLedger`] for an unknown name.
+    /// [`Code::NoSuchLedger`] for an unknown name; its detail suggests `EUR` for `eur`.
     pub async fn ledger(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<Ledger, Error> {
         self.resolve(ledger, self.until(deadline)).await
     }
@@ -74,13 +77,10 @@ impl Books {
 
     async fn look_up(&self, wanted: &LedgerRef, until: Until) -> Result<Ledger, Error> {
         match wanted {
-            LedgerRef::Name(name) => {
-                let account = self.client.read_account(name.account(), until.left()).await.account?;
-                let definition = account.and_then(|account| LedgerDefinition::in_account(name, &account));
-                let unknown =
-                    || Error::refused(Code::NoSuchLedger, format!("no ledger is named {name}; define it first"));
-                definition.map(Ledger::from).ok_or_else(unknown)
-            }
+            LedgerRef::Name(name) => match self.named(name, until.left()).await? {
+                Some(ledger) => Ok(ledger),
+                None => Err(self.unknown(name, until).await),
+            },
             LedgerRef::Number(number) => {
                 match self.client.labels(&[AccountId::of_ledger(*number)], until.left()).await?.pop() {
                     Some(Some(Label::Ledger(definition))) => Ok(definition.into()),
@@ -88,6 +88,31 @@ impl Books {
                 }
             }
         }
+    }
+
+    async fn named(&self, name: &LedgerName, deadline: Option<Duration>) -> Result<Option<Ledger>, Error> {
+        if let Some(ledger) = self.cached(&name.clone().into()) {
+            return Ok(Some(ledger));
+        }
+        let account = self.client.read_account(name.account(), deadline).await.account?;
+        let definition = account.and_then(|account| LedgerDefinition::in_account(name, &account));
+        Ok(definition.map(Ledger::from).inspect(|ledger| self.remember(ledger)))
+    }
+
+    /// The error for an unknown name. A definition is permanent, so it must not advise one for `eur` if `EUR` exists. It tries the
+    /// usual spellings, because a list of all ledgers would let one wrong request ask every group.
+    async fn unknown(&self, name: &LedgerName, until: Until) -> Error {
+        let (upper, lower) = (name.as_str().to_ascii_uppercase(), name.as_str().to_ascii_lowercase());
+        let capitalised = upper.chars().take(1).chain(lower.chars().skip(1)).collect();
+        let others = BTreeSet::from([upper, lower, capitalised]).into_iter().filter(|other| other != name.as_str());
+        let deadline = until.left().min(Some(SUGGESTION_TIMEOUT));
+        let found =
+            join_all(others.map(|other| async move { self.named(&other.parse().ok()?, deadline).await.ok()? })).await;
+        let advice = match found.into_iter().flatten().next() {
+            Some(other) => format!("did you mean {other}? Names are case-sensitive"),
+            None => "define it first".to_owned(),
+        };
+        Error::refused(Code::NoSuchLedger, format!("no ledger is named {name}; {advice}"))
     }
 
     fn remember(&self, ledger: &Ledger) {
