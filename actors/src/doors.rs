@@ -50,8 +50,9 @@ impl Doors {
         let (main, server, metrics) = (self.main.into_std()?, self.server, metrics.transpose()?);
         let (security, counters, tasks) = (reloader.security.clone(), server.counters.clone(), server.tasks.clone());
         let (arrivals, arrived) = mpsc::channel(listener::AT_ONCE);
+        let (cluster, limits) = (server.identity.cluster, server.limits);
         let handshakes =
-            Handshakes { security: security.clone(), limits: server.limits, counters: counters.clone(), arrivals };
+            Handshakes { cluster, security: security.clone(), limits, counters: counters.clone(), arrivals };
         tasks.spawn(admission::judge_again(server.clone(), security));
         tasks.spawn(listener::receive(arrived, server));
         let thread = Arbiter::new();

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use drachma_config::NodeLimits;
+use drachma_protocol::ids::ClusterId;
 use drachma_protocol::message::hello::Refusal;
 use drachma_protocol::wire::frame::{self, Kind};
 use drachma_tls::{FIRST_BYTE, Incoming, Proof, Records};
@@ -29,6 +30,7 @@ const TLS_REQUIRED: &str = "this cluster requires TLS: name your identity file, 
 
 /// Performs handshakes, and passes the connections on.
 pub(crate) struct Handshakes {
+    pub(crate) cluster: ClusterId,
     pub(crate) security: Arc<Security>,
     pub(crate) limits: NodeLimits,
     pub(crate) counters: Arc<Counters>,
@@ -66,6 +68,8 @@ impl Handshakes {
         let tls = match first {
             [FIRST_BYTE] => self.shake_hands(&mut stream, seat).await.map(Some),
             _ if self.security.allows_plain => Ok(None),
+            // The first letter of a method. As the length of a frame, it would exceed every limit.
+            [b'A'..=b'Z'] => Err(refuse_http(&mut stream, self.cluster).await),
             _ => Err(refuse_plain(&mut stream).await),
         };
         match tls {
@@ -88,6 +92,22 @@ impl Handshakes {
         self.counters.handshakes.bump();
         Ok((Box::new(Records::new(stream.into_inner().1)), proof))
     }
+}
+
+/// Tells an HTTP client that it has the wrong port. After `wrong_cluster`, clients try their other endpoints and then stop at once.
+async fn refuse_http(stream: &mut TcpStream, cluster: ClusterId) -> io::Error {
+    let problem = concat!(
+        r#"{"type":"/problems/wrong_cluster","title":"Wrong port","status":421,"code":"wrong_cluster","#,
+        r#""detail":"This port is for nodes, the command line and the Rust client. The HTTP API and the console have their own, "#,
+        r#"such as 7100: see the output of `drachma up`, or [http] in the configuration.","outcome":"refused","final":false}"#,
+        "\n"
+    );
+    let response = format!(
+        "HTTP/1.1 421 Misdirected Request\r\nContent-Type: application/problem+json\r\nDrachma-Cluster: {cluster}\r\n\
+         Content-Length: {}\r\nConnection: close\r\n\r\n{problem}",
+        problem.len()
+    );
+    stream.write_all(response.as_bytes()).await.err().unwrap_or_else(|| io::Error::other("the caller uses HTTP"))
 }
 
 /// Tells a caller without TLS why it is refused, in a frame that it can read.

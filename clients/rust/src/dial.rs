@@ -1,18 +1,21 @@
 //! Opens a connection to a node: TCP or a tunnel through another node, then TLS if the client has an identity, then Hello.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use drachma_framing::{ReadError, greet};
 use drachma_tls::{Credentials, Purpose};
 use drachma_types::ids::NodeId;
 use drachma_types::message::hello::Hello;
-use drachma_types::wire::frame::{self, Kind, LIMIT_PEER};
+use drachma_types::wire::frame::{self, Kind, LIMIT_HELLO, LIMIT_PEER};
 use futures_util::StreamExt;
-use tokio::io::{AsyncWriteExt, BufReader, Join, join};
+use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, Join, ReadBuf, join};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Notify;
 use tokio::time::error::Elapsed;
@@ -37,6 +40,11 @@ const STAGGER: Duration = Duration::from_millis(100);
 /// Once an entry has said that it cannot reach a node, the others have this much time left.
 const SECOND_OPINION: Duration = Duration::from_millis(250);
 
+/// The beginning of every HTTP response.
+const HTTP: [u8; 4] = *b"HTTP";
+/// What to use instead of an address for HTTP.
+const OWN_PORT: &str = "The command line and the Rust client need a node's own HOST:PORT, such as 127.0.0.1:7101";
+
 /// How a client introduces itself, and where it can enter the cluster.
 #[derive(Clone)]
 pub(crate) struct Dialer {
@@ -60,6 +68,9 @@ impl Dialer {
         accepted: &AtomicBool,
     ) -> Result<Greeted, ConnectionError> {
         let opened = async {
+            if address.contains("://") {
+                return Err(ConnectionError::Protocol(format!("this is a URL, as for the HTTP API. {OWN_PORT}")));
+            }
             let sockets = timeout(CONNECT_TIMEOUT, lookup_host(address)).await.map_err(late)?.map_err(ReadError::Io)?;
             self.open_any(sockets.collect(), node, accepted).await
         };
@@ -124,7 +135,10 @@ impl Dialer {
         node: Option<NodeId>,
     ) -> Result<Greeted, ConnectionError> {
         let greeted = match &self.identity {
-            Some(file) => timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(join(reader, writer), file, node))).await,
+            Some(file) => {
+                let stream = join(NotHttp { reader, is_checked: false }, writer);
+                timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(stream, file, node))).await
+            }
             None => timeout(HELLO_TIMEOUT, self.greet(reader, writer)).await,
         };
         let greeted = greeted.map_err(|_| ConnectionError::Silent("no response to Hello".to_owned()))??;
@@ -140,7 +154,7 @@ impl Dialer {
 
     async fn greet_tls(
         &self,
-        stream: Join<Reader, Writer>,
+        stream: Join<NotHttp, Writer>,
         file: &Path,
         node: Option<NodeId>,
     ) -> Result<Greeted, ConnectionError> {
@@ -179,8 +193,32 @@ fn late(_: Elapsed) -> ConnectionError {
 }
 
 fn of_handshake(error: ReadError) -> ConnectionError {
-    let ReadError::Io(cause) = &error else { return error.into() };
-    drachma_tls::explain(cause).map_or_else(|| error.into(), ConnectionError::Identity)
+    let http = || ConnectionError::Protocol(format!("this port serves HTTP. {OWN_PORT}"));
+    match &error {
+        // Read as a frame, the response begins with an impossible length.
+        ReadError::Frame(found) if frame::length(&HTTP, LIMIT_HELLO).as_ref() == Err(found) => http(),
+        ReadError::Io(cause) if cause.get_ref().is_some_and(|it| it.is::<IsHttp>()) => http(),
+        ReadError::Io(cause) => drachma_tls::explain(cause).map_or_else(|| error.into(), ConnectionError::Identity),
+        _ => error.into(),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the response is HTTP")]
+struct IsHttp;
+
+/// Fails with [`IsHttp`] if the first bytes are an HTTP response. TLS could not tell that from a node without TLS.
+struct NotHttp {
+    reader: Reader,
+    is_checked: bool,
+}
+
+impl AsyncRead for NotHttp {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.reader).poll_read(cx, buffer))?;
+        let is_http = !std::mem::replace(&mut self.is_checked, true) && buffer.filled().starts_with(&HTTP);
+        Poll::Ready(if is_http { Err(io::Error::other(IsHttp)) } else { Ok(()) })
+    }
 }
 
 #[cfg(test)]
