@@ -313,15 +313,29 @@ impl Applicant<'_> {
         match result {
             ClusterResult::Done(_) => None,
             ClusterResult::IdTaken(_) => Some(self.id_taken(map)),
-            ClusterResult::AddressTaken(other) => {
-                Some(Failure::usage(format!("{other} already has the address {address}")))
-            }
+            ClusterResult::AddressTaken(other) => Some(address_taken(self.node, *other, address, map)),
             _ => Some(Failure::usage(format!(
                 "the cluster refuses {}: ids begin at n1, and their number is limited",
                 self.node
             ))),
         }
     }
+}
+
+/// A node keeps its address until it is removed, even if it is dead.
+fn address_taken(node: NodeId, other: NodeId, address: &str, map: &ClusterMap) -> Failure {
+    let advice = match map.data_groups().any(|group| group.has(other)) {
+        true => format!(
+            "if this machine takes the place of {other}, keep that id: run this command with `--id {other} --format` and the \
+             certificate of {other}, start the node, and run `drachma member replace-disk {other}`. Otherwise give {node} another --address; once it runs, `drachma member \
+             replace {other} {node}` and `drachma node remove {other}` retire {other}"
+        ),
+        false => format!(
+            "if {other} is gone for good, run `drachma node remove {other}`, and repeat this command. Otherwise give {node} another \
+             --address"
+        ),
+    };
+    Failure::usage(format!("{other} already has the address {address}, and keeps it while it is down")).hint(advice)
 }
 
 /// Waits until the name in an address to listen on resolves to this machine. A container may start before its name exists, or
