@@ -38,6 +38,16 @@ async function search(word) {
   await browser.enter(word);
 }
 
+/** Checks that the icon and the texts of each empty state are centred in its card, one below the other. */
+async function emptyStatesAreCentred() {
+  const crooked = await browser.run(() => [...document.querySelectorAll('.empty')].filter(empty => {
+    const [card, ...parts] = [empty.parentNode, ...empty.querySelectorAll('.emblem > .icon, :scope > p')].map(it => it.getBoundingClientRect());
+    const middle = box => box.left + box.width / 2;
+    return parts.some((part, at) => Math.abs(middle(part) - middle(card)) > 1 || part.top < parts[at - 1]?.bottom);
+  }).map(empty => empty.innerText));
+  assert.deepEqual(crooked, [], 'misaligned empty states');
+}
+
 /** Checks the open page as a screen reader and a phone get it. */
 async function isUsable() {
   await until('the page to load', async () => (await browser.texts('.loading')).length === 0);
@@ -47,7 +57,9 @@ async function isUsable() {
   assert.equal(exposed.filter(node => node.role?.value === 'main').length, 1);
   assert.equal((await browser.texts('h1')).length, 1);
   assert.doesNotMatch((await browser.texts('body'))[0], /undefined|NaN|\[object/);
+  await emptyStatesAreCentred();
   await browser.device({ width: 360, height: 740 });
+  await emptyStatesAreCentred();
   assert.ok(await browser.run(() => document.documentElement.scrollWidth <= innerWidth), 'the page is wider than a phone');
   await browser.device({});
 }
@@ -163,6 +175,18 @@ const checks = {
     await browser.sees('.banner', /Committed/);
   },
 
+  async 'empty states are centred, whatever their icon'() {
+    await search('nothing');
+    await browser.sees('.empty', /Nothing found/);
+    await isUsable();
+    const routes = { shards: /No changes yet/, 'in-doubt': /None/, 'ledgers/eur': /No such ledger.*did you mean EUR/, nowhere: /Nothing is at this address/ };
+    for (const [route, text] of Object.entries(routes)) {
+      await visit(route);
+      await browser.sees('.empty', text);
+      await isUsable();
+    }
+  },
+
   async 'markup in metadata, references and the address is only text (H15)'() {
     const isInert = async () => assert.deepEqual(await browser.texts('main :is(img, script)'), []);
     await search(MARKUP);
@@ -178,8 +202,6 @@ const checks = {
     await isUsable();
     await visit('transactions/%');
     await browser.sees('h1', /No such page/);
-    await search('nothing');
-    await browser.sees('.empty', /Nothing found/);
     // Even a bug could not turn data into markup. The browser complains about this attempt, which shows that complaints arrive.
     assert.deepEqual(browser.complaints, []);
     await assert.rejects(browser.run(markup => (document.body.innerHTML = markup), MARKUP), /TrustedHTML/);

@@ -133,8 +133,9 @@ export function table(columns, rows, { tone = () => {}, total } = {}) {
     total && h('tfoot', line(total))));
 }
 
+/** `name` is an icon's. It must not become a class: `search` and `shards` are classes of other parts. */
 export const empty = (name, title, detail) =>
-  h('.empty', { class: name }, h('span.emblem', icon(name)), h('p.headline', title), detail && h('p.detail', prose(detail)));
+  h('.empty', { class: name === 'warn' && 'warn' }, h('span.emblem', icon(name)), h('p.headline', title), detail && h('p.detail', prose(detail)));
 
 export const loading = () => h('.loading', { role: 'status' }, spoken('Loading'), h('i'), h('i'), h('i'));
 
