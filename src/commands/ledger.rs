@@ -33,9 +33,9 @@ pub(crate) enum LedgerCommand {
 /// `drachma trial-balance`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TrialBalanceArgs {
-    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units
-    #[arg(long, default_value = "1", value_parser = read::<LedgerWord>)]
-    ledger: LedgerWord,
+    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units [default: 1]
+    #[arg(long, value_parser = read::<LedgerWord>)]
+    ledger: Option<LedgerWord>,
     /// Print the rows in the format of an export instead of a table
     #[arg(long = "as", value_name = "FORMAT", value_enum)]
     format: Option<FileFormat>,
@@ -69,11 +69,12 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand) -> Outcom
 /// # Errors
 /// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
 pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalanceArgs, format: Format) -> Outcome {
+    let ledger = args.ledger.clone().unwrap_or_default();
     let found = match context.filter(|_| args.source.is_live()) {
-        Some(context) => context.books.trial_balance(&request::ledger(&args.ledger), Some(context.timeout)).await?,
-        None => export::trial_balance(context, &args.source, &args.ledger).await?,
+        Some(context) => context.books.trial_balance(&request::ledger(&ledger), Some(context.timeout)).await?,
+        None => export::trial_balance(context, &args.source, &ledger).await?,
     };
-    let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
+    let scale = if ledger.name().is_some() { found.ledger.scale } else { 0 };
     let shown = |it: Amount| {
         rows::decimal(Amount::signed(Balance { negative: it.is_negative(), magnitude: it.digits() }, scale))
     };
@@ -93,6 +94,9 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
             table.rows.into_iter().try_for_each(|row| sheet.add(row))?;
             output::line(String::from_utf8_lossy(&sheet.finish()?.0).trim_end())?;
         }
+    }
+    if args.ledger.is_none() && format == Format::Table {
+        output::remark("This is ledger 1 only; choose another with --ledger");
     }
     if found.total.balance.digits() != 0 {
         return Err(Failure::failed("debits and credits differ").hint("`drachma audit` shows where"));
