@@ -70,13 +70,18 @@ def typescript(project: Path, sources: list[str]) -> list[list[str | Path]]:
     return [["node", file.with_suffix(".mjs")] for file in files]
 
 
+def go_module(project: Path) -> None:
+    """Installs the client as its README says, and checks the format of the project's files."""
+    run("bash", "-ec", blocks("clients/go/README.md", "sh").replace("/path/to/drachma", str(ROOT)), cwd=project)
+    assert run("gofmt", "-d", ".", cwd=project) == ""
+
+
 def go(project: Path, sources: list[str]) -> list[list[str | Path]]:
     if not shutil.which("go"):
         return []
     files = write(project, "p{}/main.go", sources)
-    install = blocks("clients/go/README.md", "sh").replace("/path/to/drachma", str(ROOT))
-    run("bash", "-ec", f"{install}go build -o bin/ ./...", cwd=project, CGO_ENABLED="0")
-    assert run("gofmt", "-d", ".", cwd=project) == ""
+    go_module(project)
+    run("go", "build", "-o", "bin/", "./...", cwd=project, CGO_ENABLED="0")
     return [[project / "bin" / file.parent.name] for file in files]
 
 

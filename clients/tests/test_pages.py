@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import sys
+from contextlib import suppress
+from pathlib import Path
+
 import pytest
+from conftest import BINARY, go_module, typescript
 from rig import PAGES, Cluster, Programs, blocks, run
 
 
@@ -28,3 +35,29 @@ def test_a_page_prints_what_it_shows_and_a_second_run_moves_nothing(
     after = totals(cluster)
     printed()
     assert before != after == totals(cluster)
+
+
+@pytest.mark.parametrize(("language", "passed"), [("python", "1 passed"), ("ts", "pass 1"), ("go", "--- PASS")])
+def test_an_application_starts_and_stops_its_own_node(language: str, passed: str, tmp_path: Path) -> None:
+    """`tests/all/cluster/application.rs` has the page's Rust code."""
+    source = blocks("docs/guides/test-an-application.md", language)
+    project, temporary = tmp_path / "project", tmp_path / "temporary"
+    project.mkdir()
+    temporary.mkdir()
+    commands: list[list[str | Path]] = []
+    if language == "python":
+        (project / "test_wallet.py").write_text(source)
+        commands = [[sys.executable, "-m", "pytest"]]
+    elif language == "ts":
+        commands = typescript(project, [source])
+    elif shutil.which("go"):
+        (project / "wallet_test.go").write_text(source)
+        go_module(project)
+        commands = [["go", "test", "-v"]]
+    if not commands:
+        pytest.skip(f"the tools for {language} are missing")
+    path = f"{BINARY.parent}{os.pathsep}{os.environ['PATH']}"
+    assert passed in run(*commands[0], cwd=project, PATH=path, TMPDIR=str(temporary), CGO_ENABLED="0")
+    for process in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            assert bytes(temporary) not in process.read_bytes(), "the node still runs"

@@ -54,6 +54,7 @@ fn a_mistake_in_access_toml_is_reported_with_its_line() {
     for (more, expected) in [
         ("ledger = [1]", "4: unknown field"),
         ("ledgers = [-1]", "4: "),
+        ("ledgers = [1,\n'EUR']", "5: a ledger must be a number here"),
         ("keys = 'orders'", "4: keys must be"),
         ("keys = ['a/b']", "2: the rights of pay"),
         ("revoked = ['']", "4: expected a hexadecimal"),

@@ -39,6 +39,21 @@ fn addresses() -> (ports::Ports, [String; 2]) {
     (taken, addresses)
 }
 
+#[test]
+fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
+    let (mut rig, machine) = (three("join-dead", ""), Scratch::new("dead"));
+    let (seed, address) = (rig.address(N1), rig.address(N3));
+    rig.cluster.kill(N3).unwrap();
+    let join = |id| vec!["node", "--id", id, "--join", &seed, "--address", &address, "--timeout", "30s"];
+    let ways = ["`--id n3 --format`", "`drachma member replace-disk n3`", "`drachma member replace n3 n10`"];
+    machine.refused(&join("n10"), 2, &ways);
+    let formatted = machine.run(&[join("n3"), vec!["--format"]].concat());
+    assert!(formatted.status.success(), "{formatted:?}");
+    let _node = Running(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
+    assert!(run(&rig, "member replace-disk n3").contains("admitted"));
+}
+
 fn three(name: &str, more: &str) -> Rig {
     Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more))
 }
@@ -148,7 +163,11 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     for id in ["n10", "n10", "n1"] {
         other.refused(&join(id, &second), 2, &["is already a node of this cluster", "such as n11"]);
     }
-    other.refused(&join("n11", &first), 2, &["n10 already has the address"]);
+    other.refused(
+        &join("n11", &first),
+        2,
+        &["n10 already has the address", "run `drachma node remove n10`, and repeat"],
+    );
     other.refused(&join("n11", "10.1.1.1:7000"), 2, &["without TLS"]);
     other.refused(&join("n11", &seed), 2, &["cannot listen"]);
     other.refused(&["node", "--id", "n11", "--join", &seed], 2, &["needs --address"]);

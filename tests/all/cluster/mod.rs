@@ -2,6 +2,7 @@
 //!
 //! Environment variables set the duration, see `docs/internals/testing.md`.
 
+mod application;
 mod backup;
 mod balance;
 mod books;
@@ -15,6 +16,7 @@ mod disks;
 mod events;
 mod example;
 mod export;
+mod first_steps;
 mod growth;
 mod health;
 mod hot;
