@@ -110,6 +110,7 @@ impl<K: Eq + Hash, V> Table<K, V> {
     }
 }
 
+#[inline]
 fn part_of(hash: u64, parts: usize) -> usize {
     // The table itself uses the lowest bits and the highest seven.
     (hash >> 32) as usize & (parts - 1)

@@ -66,6 +66,7 @@ impl Span {
 
 impl Time {
     /// The duration from `earlier` to this time; zero if `earlier` is later.
+    #[inline]
     pub fn since(self, earlier: Time) -> Span {
         Span(self.0.saturating_sub(earlier.0))
     }
@@ -73,6 +74,7 @@ impl Time {
 
 impl Add<Span> for Time {
     type Output = Time;
+    #[inline]
     fn add(self, span: Span) -> Time {
         Time(self.0.saturating_add(span.0))
     }
@@ -80,6 +82,7 @@ impl Add<Span> for Time {
 
 impl Sub<Span> for Time {
     type Output = Time;
+    #[inline]
     fn sub(self, span: Span) -> Time {
         Time(self.0.saturating_sub(span.0))
     }
@@ -87,6 +90,7 @@ impl Sub<Span> for Time {
 
 impl Date {
     /// The duration from `earlier` to this date; zero if `earlier` is later.
+    #[inline]
     pub fn since(self, earlier: Date) -> Span {
         Span(self.0.saturating_sub(earlier.0))
     }
@@ -156,6 +160,7 @@ impl Decode for Moment {
 
 impl Add<Span> for Date {
     type Output = Date;
+    #[inline]
     fn add(self, span: Span) -> Date {
         Date(self.0.saturating_add(span.0))
     }
@@ -163,6 +168,7 @@ impl Add<Span> for Date {
 
 impl Add<Span> for LogTime {
     type Output = LogTime;
+    #[inline]
     fn add(self, span: Span) -> LogTime {
         LogTime(self.0.saturating_add(span.0))
     }

@@ -110,6 +110,7 @@ impl Command {
     }
 
     /// The home and the target of a bundle that can have this command of `group` as a step.
+    #[inline]
     pub fn bundled_between(&self, group: GroupId) -> Option<(GroupId, GroupId)> {
         let (attempt, fits) = match self {
             Command::Begin(Begin { txn, attempt, age, action, .. })

@@ -79,6 +79,7 @@ impl PaxosMessage {
     }
 
     /// The highest ballot in the message, not counting its entries.
+    #[inline]
     pub fn highest_ballot(&self) -> Option<Ballot> {
         match self {
             PaxosMessage::PreVoteRequest(message) => Some(message.ballot),

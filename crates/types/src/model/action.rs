@@ -36,6 +36,7 @@ impl Action {
     }
 
     /// See [`Transaction::steps`].
+    #[inline]
     pub fn steps(&self) -> usize {
         self.transaction().map_or(0, Transaction::steps)
     }

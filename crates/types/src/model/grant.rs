@@ -247,6 +247,7 @@ impl Grant {
     }
 
     /// Whether the user has this role, or one that includes it.
+    #[inline]
     pub fn has(&self, role: UserRole) -> bool {
         self.0.as_ref().is_none_or(|rights| rights.roles & role.bits() == role.bits())
     }
@@ -268,6 +269,7 @@ impl Grant {
     }
 
     /// Whether the user has this role in all ledgers and for all keys.
+    #[inline]
     pub fn has_everywhere(&self, role: UserRole) -> bool {
         self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none() && rights.keys.is_none())
     }

@@ -264,6 +264,7 @@ impl Operation {
     }
 
     /// The accounts and keys that it uses, in the order in which they are written.
+    #[inline]
     pub fn subjects(&self) -> [Option<Subject<'_>>; 2] {
         match self {
             Operation::Transfer(Transfer { debit, credit, .. })

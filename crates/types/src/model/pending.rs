@@ -90,6 +90,7 @@ wire_struct!(PendingTransfer {
 impl PendingTransfer {
     /// The same with only these sides. The debit side alone expires.
     #[must_use]
+    #[inline]
     pub fn with_sides(self, sides: Sides) -> PendingTransfer {
         PendingTransfer { sides, expires_at: self.expires_at.filter(|_| sides != Sides::Credit), ..self }
     }

@@ -99,6 +99,7 @@ wire_struct!(Decision { outcome, blame, at });
 
 impl Decision {
     /// A rejection, or with `None` a commit, at a date.
+    #[inline]
     pub fn of(rejection: Option<Rejection>, at: Date) -> Decision {
         let outcome = rejection.map_or(Outcome::Committed, |it| Outcome::Rejected(it.reason));
         Decision { outcome, blame: rejection.and_then(|it| it.blame), at }
@@ -144,6 +145,7 @@ wire_struct!(Record { name, decision, ledgers, operations, labels, note });
 
 impl Record {
     /// The record that a transaction leaves with this decision; `None` if it has no name.
+    #[inline]
     pub fn of(transaction: &Transaction, decision: Decision) -> Option<Record> {
         let Naming { name, note, .. } = transaction.naming.as_deref()?;
         if decision.outcome == Outcome::Rejected(Reason::Cancelled) {

@@ -184,6 +184,7 @@ impl Transaction {
     }
 
     /// Its name, and all accounts, keys and names that it uses, in the order in which they are written.
+    #[inline]
     pub fn subjects(&self) -> impl Iterator<Item = Subject<'_>> {
         let conditions = self.conditions.iter().filter_map(Condition::subject);
         let name = self.name().filter(|_| planted!(Bug::NameAtFirstAccount => self.operations.is_empty(), else true));
@@ -223,6 +224,7 @@ impl Transaction {
     }
 
     /// Whether a grant allows its name, its labels, and the ledgers that it declares.
+    #[inline]
     pub fn has_names_within(&self, by: &Grant) -> bool {
         let reads = |ledger: &u32| by.has_in_ledger(UserRole::Reader, *ledger);
         let allows_label = |label: &Label| match label {
@@ -252,6 +254,7 @@ impl Transaction {
     }
 
     /// The work of its conditions and operations, in the steps of applying an entry; 0 for a small transaction.
+    #[inline]
     pub fn steps(&self) -> usize {
         let note = self.naming.as_ref().map_or(0, |naming| naming.note.len() + naming.ledgers.len());
         self.parts() / OPERATIONS_PER_STEP + note / NOTE_BYTES_PER_STEP

@@ -42,12 +42,14 @@ pub trait Hosts {
 }
 
 impl Hosts for () {
+    #[inline]
     fn host(&self, _: AccountId) -> Option<ShardId> {
         None
     }
 }
 
 impl Hosts for BTreeMap<AccountId, ShardId> {
+    #[inline]
     fn host(&self, account: AccountId) -> Option<ShardId> {
         self.get(&account).copied()
     }
@@ -95,6 +97,7 @@ pub struct Directory {
 }
 
 impl Hosts for Directory {
+    #[inline]
     fn host(&self, account: AccountId) -> Option<ShardId> {
         self.hosts.host(account)
     }
@@ -170,6 +173,7 @@ pub struct Locations {
 }
 
 impl Hosts for Locations {
+    #[inline]
     fn host(&self, account: AccountId) -> Option<ShardId> {
         self.known.get(&account).copied().flatten().map(|(shard, _)| shard)
     }

@@ -126,7 +126,9 @@ impl Layout {
 
     /// The shard for a number that is derived from a name.
     fn spread(&self, number: u128) -> ShardId {
-        ShardId((number % self.shards() as u128) as u16)
+        let shards = self.shards() as u128;
+        // Dividing 128 bits is a call of 40 instructions, and a transaction needs dozens of them.
+        ShardId(if shards.is_power_of_two() { number & (shards - 1) } else { number % shards } as u16)
     }
 
     /// The shard of a key, determined by a hash of its part, so that keys with the same part are together.

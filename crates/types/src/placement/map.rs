@@ -115,6 +115,7 @@ impl ShardMap {
 
     /// The birth shard of an account; `None` if the id is outside all ranges. For its present shard, see
     /// [`Hosts`](super::guests::Hosts).
+    #[inline]
     pub fn shard_of(&self, account: AccountId) -> Option<ShardId> {
         self.layout.shard_of(account)
     }
@@ -125,6 +126,7 @@ impl ShardMap {
     }
 
     /// The group that owns a shard.
+    #[inline]
     pub fn owner(&self, shard: ShardId) -> GroupId {
         self.owners[usize::from(shard.0)]
     }
@@ -135,6 +137,7 @@ impl ShardMap {
     }
 
     /// The group of an account's birth shard; `None` if the id is outside all ranges.
+    #[inline]
     pub fn owner_of(&self, account: AccountId) -> Option<GroupId> {
         self.shard_of(account).map(|shard| self.owner(shard))
     }

@@ -46,6 +46,7 @@ pub struct Share<'a> {
 
 impl Hosts for [(AccountId, ShardId)] {
     /// The pairs must be sorted.
+    #[inline]
     fn host(&self, account: AccountId) -> Option<ShardId> {
         self.binary_search_by_key(&account, |(account, _)| *account).ok().map(|at| self[at].1)
     }
@@ -140,26 +141,31 @@ impl Participants {
     }
 
     /// The shards that a group answers for; none if it does not take part.
+    #[inline]
     pub fn shards_of(&self, group: GroupId) -> &[ShardId] {
         self.iter().find(|(other, _)| *other == group).map_or(&[], |(_, shards)| shards)
     }
 
     /// The part that a group carries out.
+    #[inline]
     pub fn share(&self, group: GroupId) -> Share<'_> {
         Share { shards: self.shards_of(group), relocated: &self.relocated }
     }
 
     /// The group that decides; `None` if the list is empty.
+    #[inline]
     pub fn coordinator(&self) -> Option<GroupId> {
         self.groups().next()
     }
 
     /// The groups that prepare the transaction and receive the decision.
+    #[inline]
     pub fn others(&self) -> impl Iterator<Item = GroupId> + use<'_> {
         self.groups().skip(1)
     }
 
     /// All groups, the coordinator first.
+    #[inline]
     pub fn groups(&self) -> impl ExactSizeIterator<Item = GroupId> + use<'_> {
         self.groups.iter().map(|(group, _)| *group)
     }

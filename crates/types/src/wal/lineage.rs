@@ -80,6 +80,7 @@ impl Lineage {
     }
 
     /// The mark of the log's first `length` entries, and at least of its newest leader's first entry.
+    #[inline]
     pub fn mark(&self, length: Slot) -> Option<LogMark> {
         let after = |leadership: Leadership| Slot(leadership.slot.0.saturating_add(1));
         self.last().map(|leadership| LogMark { leadership, length: length.max(after(leadership)) })

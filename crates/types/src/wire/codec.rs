@@ -86,6 +86,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// A reader at the start of `bytes`.
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, shared: None }
     }
@@ -94,11 +95,13 @@ impl<'a> Reader<'a> {
     ///
     /// # Panics
     /// If the offset is beyond the end.
+    #[inline]
     pub fn sharing(bytes: &'a Bytes, offset: usize) -> Reader<'a> {
         Reader { bytes: &bytes[offset..], shared: Some(bytes) }
     }
 
     /// The number of bytes left.
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.bytes.len()
     }
@@ -319,6 +322,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If bytes are left.
+    #[inline]
     pub fn finish(&self) -> Result<(), DecodeError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
     }
@@ -378,6 +382,7 @@ pub fn encode_bin(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// The encoded size of an array's head.
+#[inline]
 pub const fn array_head_len(len: usize) -> usize {
     match len {
         ..16 => 1,
@@ -387,6 +392,7 @@ pub const fn array_head_len(len: usize) -> usize {
 }
 
 /// The encoded size of a byte string.
+#[inline]
 const fn bin_len(len: usize) -> usize {
     len + match len {
         ..=0xff => 2,
@@ -396,6 +402,7 @@ const fn bin_len(len: usize) -> usize {
 }
 
 /// The encoded size of a number.
+#[inline]
 const fn uint_len(value: u64) -> usize {
     match value {
         ..=0x7f => 1,
@@ -437,6 +444,7 @@ macro_rules! unsigned {
             fn encode(&self, out: &mut Vec<u8>) {
                 encode_uint(u64::from(*self), out);
             }
+            #[inline]
             fn encoded_len(&self) -> usize {
                 uint_len(u64::from(*self))
             }
@@ -706,9 +714,11 @@ impl<A: Decode, B: Decode, C: Decode> Decode for (A, B, C) {
 macro_rules! wire_newtype {
     ($($name:ident),+ $(,)?) => {$(
         impl $crate::wire::codec::Encode for $name {
+            #[inline]
             fn encode(&self, out: &mut Vec<u8>) {
                 $crate::wire::codec::Encode::encode(&self.0, out);
             }
+            #[inline]
             fn encoded_len(&self) -> usize {
                 $crate::wire::codec::Encode::encoded_len(&self.0)
             }
