@@ -38,7 +38,7 @@ if command -v valgrind >/dev/null; then
   part codec 4 8189
   part apply-batch 4 8189
   part apply-singles 16 1024
-  part append 1000 1
+  part append 40 8189
   part bundles 4 4096
   part group-batch 2 8189
   part group-singles 8 1024

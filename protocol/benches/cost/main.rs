@@ -12,13 +12,15 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use cluster::Cluster;
-use drachma_protocol::ids::{AccountId, Ballot, BundleId, Epoch, GroupId, NodeId, ReplicaId, Slot, TransferId};
+use drachma_protocol::ids::{
+    AccountId, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Slot, TransferId,
+};
 use drachma_protocol::ledger::{Genesis, Ledger, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{
     BUNDLE_LIMIT, Bundle, BundleEnd, ClientCommand, Command, CommandKind, Content, Entry, FORMAT,
 };
-use drachma_protocol::message::paxos::{Accept, Synchronise};
+use drachma_protocol::message::paxos::{Accept, Prepare, Synchronise};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{
     Condition, Grant, Key, KeyIs, Operation, Pend, Put, Transaction, Transfer, TxnName, Value,
@@ -29,6 +31,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
+use drachma_protocol::wal::record::Record;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 const GROUP: GroupId = GroupId(1);
@@ -156,23 +159,27 @@ fn append(rounds: usize) -> usize {
     let from = address(NodeId(2), RoleKind::Leader);
     let start = Slot(0);
     let sync = Synchronise { ballot, from: start, start, entries: Vec::new(), last: true, chosen: start, life: 1 };
-    let mut now = Time(0);
+    let (accepted, incarnation, reached) = (Ballot::default(), Incarnation(2), Some(start));
+    let prepare = Prepare { ballot, accepted, length: start, chosen: start, incarnation, reached, question: 1 };
+    let (mut now, mut appended) = (Time(0), 0);
     let mut step = |replica: &mut Replica, message| {
         now = now + Span(1);
         replica.step(now, Input::Message { from, message: Message::Paxos(message) }, &mut effects);
         while let Some(effect) = effects.pop() {
             if let Effect::Persist { token, records } = effect {
-                black_box(records);
+                appended += records.iter().filter(|record| matches!(record, Record::Accept(_))).count();
                 replica.step(now, Input::Persisted(token), &mut effects);
             }
         }
     };
+    step(&mut replica, PaxosMessage::Prepare(prepare));
     step(&mut replica, PaxosMessage::Synchronise(sync));
     let entry = Source::new().entry(1, BATCH);
     for slot in 0..rounds as u64 {
         let accept = Accept { ballot, slot: Slot(slot), chosen: Slot(0), entry: entry.clone() };
         step(&mut replica, PaxosMessage::Accept(accept));
     }
+    assert_eq!(appended, rounds, "the follower has accepted every entry");
     rounds * BATCH
 }
 
