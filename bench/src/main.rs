@@ -43,7 +43,13 @@ fn main() -> ExitCode {
     {
         return drachma::cli::main();
     }
-    let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {
+    let cli = drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    if drachma::commands::version::is_debug_build() {
+        eprintln!(
+            "note: this is a debug build, which is several times slower; measure with `cargo build --release --workspace`"
+        );
+    }
+    let outcome = match cli.command {
         Command::Run(options) => run::main(&options),
         Command::Move(options) => on_one_thread(moves::measure(&options)),
         Command::Reclaim(options) => on_one_thread(reclaim::measure(&options)),

@@ -48,6 +48,9 @@ impl ResultFile {
 pub(crate) struct RunResult {
     pub(crate) name: String,
     pub(crate) version: String,
+    /// `release` or `debug`; empty in the files of version 0.2.0.
+    #[serde(default)]
+    pub(crate) build: String,
     pub(crate) seed: u64,
     /// The options, as text for the reader.
     pub(crate) configuration: Value,
@@ -182,6 +185,7 @@ impl Measured {
         RunResult {
             name: self.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            build: drachma::commands::version::BUILD.to_owned(),
             seed: self.seed,
             configuration: serde_json::to_value(&self.options).unwrap_or_default(),
             batch: self.options.batch(),

@@ -103,6 +103,9 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     let storage = StorageConfig { known_level: super::version::known_level(), ..config.storage };
     let config = NodeConfig { seeds: applicant.given_seeds(), zone, storage, ..config };
     start_logging(settings.log())?;
+    if super::version::is_debug_build() {
+        tracing::info!("this is a debug build; for production, use a package or `cargo build --release`");
+    }
     for warning in written.warnings().iter().chain(settings.warnings()).collect::<BTreeSet<_>>() {
         tracing::warn!("{}: {warning}", settings.origin());
     }

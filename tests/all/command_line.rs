@@ -147,6 +147,7 @@ fn version_and_completions_need_nothing() {
     let version = drachma(&scratch.0, "version --output json");
     let value: serde_json::Value = serde_json::from_slice(&version.stdout).unwrap();
     assert_eq!(value["drachma"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(value["build"], if cfg!(debug_assertions) { "debug" } else { "release" });
     let completions = drachma(&scratch.0, "completions bash");
     assert!(String::from_utf8(completions.stdout).unwrap().contains("_drachma"));
 }

@@ -1,0 +1,8 @@
+//! Tells the program whether it is a release build, for `drachma version`.
+
+fn main() {
+    // `release` for that profile and those that inherit from it, otherwise `debug`.
+    let profile = std::env::var("PROFILE").expect("cargo sets it");
+    println!("cargo::rustc-env=DRACHMA_BUILD={profile}");
+    println!("cargo::rerun-if-changed=build.rs");
+}
