@@ -26,7 +26,7 @@ with_cargo=(tests slow-tests lints docs)
 # They wait for much of their time. Some use fixed ports, so they share a lane, too.
 on_clusters=(faults examples growth python clients openapi console)
 # They run at the lowest priority, in the time that the others leave idle.
-computing=(seeds models scripts)
+computing=(size seeds models scripts)
 gate=(build "${without_build[@]}" "${with_cargo[@]}" "${on_clusters[@]}" "${computing[@]}")
 after_gate=(generated scenarios release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
 
@@ -37,9 +37,6 @@ from=$((0x$(git rev-parse --short=7 HEAD 2>/dev/null || echo 1)))
 # No node starts from a build with planted bugs, so the tests that need nodes are left out.
 planted=(--release --workspace --exclude drachma --exclude drachma-client --exclude drachma-bench
   --features drachma-verification/planted --target-dir "$target/planted" --quiet)
-
-# Incremental compilation makes the first build a third slower, and pays from the second one on.
-[ -d "$target/debug/incremental" ] || export CARGO_INCREMENTAL=0
 
 # Fewer than .cargo/config.toml says on two cores, because other steps run beside the tests.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))}
@@ -68,7 +65,7 @@ build_versions() {
 
 step_format() { cargo fmt --all --check; }
 
-step_lints() { cargo clippy --workspace --all-targets --quiet -- -D warnings; }
+step_lints() { cargo clippy --profile test --workspace --all-targets --quiet -- -D warnings; }
 
 step_build() { build_debug; }
 
@@ -86,7 +83,7 @@ step_slow-tests() {
 
 step_docs() {
   # Public documentation links to private modules, so these are included.
-  RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --document-private-items --quiet
+  RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --profile test --workspace --no-deps --document-private-items --quiet
 }
 
 step_book() {
@@ -123,6 +120,11 @@ step_unit() {
   rm -r "$copy"
   [ -z "$said" ] || { echo "$said"; return 1; }
   systemd-analyze security --offline=true --threshold=20 "$PWD/deploy/systemd/drachma.service" | tail -n 1
+}
+
+step_size() {
+  build_debug
+  bench/size.sh test "$drachma"
 }
 
 step_seeds() {
@@ -257,6 +259,7 @@ step_scenarios() {
 
 step_release() {
   build_release
+  bench/size.sh release "$target/release/drachma" || [ $? -eq 77 ]
   "$target/release/drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
   "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1 --http
 }
@@ -285,7 +288,7 @@ step_kubernetes() {
 
 # The comparison with other systems, briefly. It skips those that are not installed.
 step_compare() {
-  cargo clippy --workspace --features drachma-bench/compare --all-targets --quiet -- -D warnings
+  cargo clippy --profile test --workspace --features drachma-bench/compare --all-targets --quiet -- -D warnings
   cargo run --release -p drachma-bench --features compare --quiet -- compare --clients 4 --duration 1s
 }
 

@@ -12,7 +12,7 @@ use crate::rig::{Rig, Scratch, skip, text};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// `cargo run` stands for the binary under test, with a deadline that suits a debug build on a busy machine.
-const CARGO: &str = r#"cargo() { [ "$1 $2 $3" = "run --release --" ] && shift 3 && drachma "$@" --deadline 60s; }"#;
+const CARGO: &str = r#"cargo() { [ "$1 $2" = "run --" ] && shift 2 && drachma "$@" --deadline 60s; }"#;
 /// The same for `curl`. `$HTTP` stands for the address in the pages.
 const CURL: &str =
     "curl() { command curl --noproxy '*' --connect-to \"127.0.0.1:7100:$HTTP\" -H 'Prefer: wait=30' \"$@\"; }";
