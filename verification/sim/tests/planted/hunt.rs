@@ -16,10 +16,10 @@ fn class(finding: &Finding) -> Option<Class> {
     finding.found.as_ref().map(|(_, violation)| violation.class)
 }
 
-/// Two that show at once, so that a debug build covers something, too.
+/// Three that show at once, so that a debug build covers something, too.
 #[test]
-fn a_bug_of_replication_and_one_of_commits_are_found() {
-    for bug in [Bug::AcceptedBeforeSync, Bug::SameAttempt] {
+fn bugs_of_replication_commits_and_payments_are_found() {
+    for bug in [Bug::AcceptedBeforeSync, Bug::SameAttempt, Bug::ReusedNameReplayed] {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }
