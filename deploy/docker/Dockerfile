@@ -5,13 +5,13 @@
 # To use a binary that you have built, add `--build-context binary=DIR`, where DIR contains `drachma`.
 # deploy/packages/build.sh does that, and replaces the stage `licences` to add those of the dependencies.
 
-# Needs cargo and a C compiler.
+# Needs cargo, a C compiler and bash.
 ARG BUILD_IMAGE=rust:1.95-slim-trixie
 # Needs bash, coreutils, setpriv, and a C library at least as new as the one that the binary was built with.
 ARG BASE_IMAGE=debian:trixie-slim
 
 FROM ${BUILD_IMAGE} AS build
-# `dist` optimises everything fully, and builds for longer.
+# `dist` also optimises audits, exports and restores fully, and builds for longer.
 ARG PROFILE=release
 WORKDIR /source
 COPY . .

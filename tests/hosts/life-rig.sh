@@ -125,7 +125,7 @@ presents() {
   [ "$(serial_of /dev/stdin <<<"$seen")" = "$(serial_of "$2")" ]
 }
 
-# download_next_version FILE: a debug build only knows the next level if it has the variable.
+# download_next_version FILE: the build of `cargo test` only knows the next level if it has the variable.
 download_next_version() {
   if [ "$(/run/next version)" != "$(command drachma version)" ]; then
     install /run/next "$1"

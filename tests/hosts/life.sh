@@ -3,7 +3,7 @@
 #
 #   tests/hosts/life.sh BINARY NEXT_BINARY
 #
-# NEXT_BINARY is built with `--features next-level`. Or pass a debug build twice. The script needs root, jq, Node.js and the built
+# NEXT_BINARY is built with `--features next-level`. Or pass the build of `cargo test` twice. The script needs root, jq, Node.js and the built
 # TypeScript client; without them it ends with status 77. It leaves nothing behind, except for the logs if it fails.
 #
 # Read it as an operator's shell on the admin machine. `follow` runs the commands of a guide's section, straight from the page.

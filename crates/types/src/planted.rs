@@ -1,7 +1,7 @@
 //! Known bugs that can be injected, one at a time, to check that the simulator and the model checker find them.
 //!
-//! Debug builds, and release builds with the feature `planted`, contain all of them, disabled; [`plant`] enables one
-//! for the whole process. In a release build without the feature, [`is_planted`] is the constant `false`, so the wrong
+//! Builds with debug assertions, and builds with the feature `planted`, contain all of them, disabled; [`plant`] enables one
+//! for the whole process. In all other builds, [`is_planted`] is the constant `false`, so the wrong
 //! code is not compiled. A node refuses to start from a build with the feature.
 //!
 //! Each bug is one expression, at a line that a good team could have got wrong. `planted!` has the right expression
