@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable
 from datetime import datetime, timezone
 from decimal import Decimal
+from enum import Enum
 
 import pytest
 
@@ -27,6 +28,7 @@ from drachma.books import (
     Range,
     Receipt,
     Refused,
+    with_home,
 )
 
 
@@ -194,3 +196,16 @@ def test_an_untrusted_certificate_and_a_wrong_token_are_named(node: Node) -> Non
         client.whoami()
     with drachma.Client(node.url, "drm_wrong", tls=node.ca) as client, pytest.raises(Refused, match="unauthenticated"):
         client.whoami()
+
+
+async def test_members_of_an_enum_are_their_values_and_a_generator_is_a_batch(books: Books) -> None:
+    class Name(str, Enum):
+        PAYMENT = "enum-1"
+        ACCOUNT = "enum-fees"
+
+    await books.create("CHF", Name.ACCOUNT)
+    [receipt] = await books.batch(Payment(Name.PAYMENT, legs("bank enum-fees 1.00")) for _ in range(1))  # type: ignore[arg-type]
+    assert isinstance(receipt, Receipt)
+    with pytest.raises(AlreadyCommitted):
+        await books.cancel(Name.PAYMENT)
+    assert with_home(Name.PAYMENT, 756, Name.ACCOUNT) == "enum-1@756:enum-fees"

@@ -115,6 +115,7 @@ class Books:
         Returns the receipt or the error of each, in order. **Check each: a failed payment does not raise.** It raises
         only if the batch is refused as a whole, so that none of it had an effect.
         """
+        payments = list(payments)  # A generator would be empty the second time.
         names = [checked_name(it.name) for it in payments]
         items = [{"id": it.name, **requests.payment(it.transfers, it.extras)} for it in payments]
         call, unsettled = Call(self._transport, timeout), list(range(len(items)))

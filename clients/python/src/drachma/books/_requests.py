@@ -19,10 +19,15 @@ def _invalid(rule: str, value: object, field: str) -> Refused:
     return Refused("invalid_request", f"{rule}; got {value!r:.80}", field)
 
 
+def _plain(text: str) -> str:
+    """An f-string would show a member of a `(str, Enum)` as `Class.MEMBER`, which is another valid name."""
+    return str.__str__(text)
+
+
 def checked_name(name: str, field: str = "name") -> str:
     """A payment's name. A header would lose the spaces or quotes around one, and so name another payment."""
     if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name):
-        return name
+        return _plain(name)
     rule = "a name has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit"
     raise _invalid(f"{rule}. It may end in its home, as in @978:alice or @~42", name, field)
 
@@ -36,11 +41,11 @@ def with_home(name: str, ledger: int, account: str) -> str:
     The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and
     cancel.
     """
-    if "@" in checked_name(name):
+    if "@" in (name := checked_name(name)):
         raise _invalid("a name has only one home", name, "name")
     if type(ledger) is not int or not 0 <= ledger < 1 << 32:
         raise _invalid("a home needs the ledger's number, such as 978", ledger, "ledger")
-    if not _segment(account, "account").startswith("~"):
+    if not (account := _segment(account, "account")).startswith("~"):
         return checked_name(f"{name}@{ledger}:{account}")
     result = checked_name(f"{name}@{account}")
     if int(account[1:]) >> 96:
@@ -51,7 +56,7 @@ def with_home(name: str, ledger: int, account: str) -> str:
 def _segment(text: object, field: str) -> str:
     """A part of a path. With a slash, or as `..`, it would lead to another resource."""
     if isinstance(text, str) and _SEGMENT.fullmatch(text):
-        return text
+        return _plain(text)
     raise _invalid("a name has 1 to 255 letters, digits and -_.:=@, and begins with a letter or digit", text, field)
 
 
