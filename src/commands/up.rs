@@ -132,7 +132,11 @@ fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome 
 /// The options of this start, together with those that the data directory keeps.
 fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Failure> {
     let kept = if args.fresh { Variant::default() } else { Variant::load(written, data)? };
-    if args.single && !args.fresh && !kept.single && data::inspect(written, data)?.filled.len() > 1 {
+    // A host of a larger cluster has only one directory, so the map in it decides.
+    let has_several = || -> Result<bool, Failure> {
+        Ok(!data::inspect(written, data)?.filled.is_empty() && data::joined_by_all(written, data)?.nodes().len() > 1)
+    };
+    if args.single && !args.fresh && !kept.single && has_several()? {
         return Err(Failure::usage(format!(
             "{} has a cluster of several nodes, so --single cannot apply",
             data.display()

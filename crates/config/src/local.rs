@@ -30,7 +30,7 @@ impl Settings {
         let counted = || self.listed.first().map(|it| i32::from(split(&it.address).1) - i32::from(it.id.0));
         let first = self.http.address.as_deref().map(|it| split(it).1.into()).or_else(counted);
         let (distance, option) = (i32::from(port) - first.unwrap_or(0), format!("--port {port}"));
-        let origin = format!("{} with {option}", self.origin);
+        let origin = self.origin_with(&option);
         let moved = |old: u16| {
             let new = i32::from(old) + distance;
             u16::try_from(new).ok().filter(|new| *new > 0).ok_or_else(|| {
@@ -48,10 +48,15 @@ impl Settings {
         self.checked_again(&option)
     }
 
+    /// Such as `cluster.toml with --single --port 8000`.
+    fn origin_with(&self, option: &str) -> String {
+        let with = if self.origin.contains(" with --") { "" } else { " with" };
+        format!("{}{with} {option}", self.origin)
+    }
+
     /// Applies the rules of a written configuration, and adds the option that has changed it to its origin.
     fn checked_again(self, option: &str) -> Result<Settings, SettingsError> {
-        let with = if self.origin.contains(" with --") { "" } else { " with" };
-        let origin = format!("{}{with} {option}", self.origin);
+        let origin = self.origin_with(option);
         // The user has never seen this text, so a position in it would mislead.
         Settings::parse(&shape::to_toml(&self, &self.read_only), &origin).map_err(|it| SettingsError { at: None, ..it })
     }

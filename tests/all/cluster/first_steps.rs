@@ -115,6 +115,11 @@ fn a_directory_keeps_single_and_port_until_it_is_fresh() {
     assert_eq!(desk.up("--fresh --yes"), [port + 2, port + 1, port]);
     desk.says("down");
     desk.refuses("up --single", 2, "add --fresh to delete it");
+    // As on one host of that cluster.
+    std::fs::remove_dir_all(desk.0.path("data/n3")).unwrap();
+    std::fs::rename(desk.0.path("data/n2"), desk.0.path("n2")).unwrap();
+    desk.refuses("up --single", 2, "has a cluster of several nodes");
+    std::fs::rename(desk.0.path("n2"), desk.0.path("data/n2")).unwrap();
     assert_eq!(desk.up("--single --fresh --yes"), [port + 2]);
     assert!(!desk.0.0.join("data/n2").exists());
 }
