@@ -119,8 +119,9 @@ impl LogSettings {
     /// # Errors
     /// If a level is unknown, or an item has several `=`.
     pub fn filter(level: &str) -> Result<Targets, ParseError> {
-        // An empty item, as after a last comma, would count as `error`.
-        Vec::from_iter(level.split(',').map(str::trim).filter(|item| !item.is_empty())).join(",").parse()
+        // `Targets` takes an empty item or level for `error`, and refuses the filters of spans, which nodes do not have.
+        let items = level.split(',').map(|item| item.trim().trim_end_matches('='));
+        Vec::from_iter(items.filter(|item| !item.is_empty() && !item.contains(['[', ']']))).join(",").parse()
     }
 }
 

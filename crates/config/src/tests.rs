@@ -500,3 +500,9 @@ fn fewer_than_eight_shards_for_each_group_get_a_warning() {
     let with = |shards| Settings::parse(&super::SAMPLE.replace("shards = 64", &format!("shards = {shards}")), "a");
     assert_eq!([3, 23, 24].map(|shards| with(shards).unwrap().layout_warnings().len()), [0, 1, 0]);
 }
+
+#[test]
+fn a_log_filter_ignores_spans_and_empty_items() {
+    let filter = |level| crate::LogSettings::filter(level).unwrap();
+    assert_eq!(filter("info,[span{a=1}]=debug, audit=,"), filter("info,audit=trace"));
+}
