@@ -41,7 +41,12 @@ impl<K: Eq + Hash, V> Table<K, V> {
     }
 
     /// The value of `key`.
+    #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
+        // The tables of locks and waiting transactions are mostly empty, and every transfer asks them.
+        if self.is_empty() {
+            return None;
+        }
         let hash = self.hasher.hash_one(key);
         self.parts[self.part(hash)].find(hash, |row| row.0 == *key).map(|row| &row.1)
     }

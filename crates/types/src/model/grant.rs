@@ -167,6 +167,7 @@ impl Encode for Grant {
         self.0.encode(out);
     }
 
+    #[inline]
     fn encoded_len(&self) -> usize {
         self.0.encoded_len()
     }
@@ -253,6 +254,7 @@ impl Grant {
     }
 
     /// The rights whose bounds apply to a role; `None` if there are no bounds. Operators read everything.
+    #[inline]
     fn bounds(&self, role: UserRole) -> Option<&Rights> {
         self.0.as_deref().filter(|_| role != UserRole::Reader || !self.has(UserRole::Operator))
     }

@@ -116,6 +116,7 @@ impl Participants {
     }
 
     /// The groups with their shards.
+    #[inline]
     fn iter(&self) -> impl Iterator<Item = (GroupId, &[ShardId])> {
         let mut from = 0;
         self.groups.iter().map(move |(group, end)| {
