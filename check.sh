@@ -21,13 +21,11 @@ cd "$(dirname "$0")"
 quick=(format lints tests docs)
 # The gate runs these lanes side by side: the first during the build, and the others after it.
 without_build=(format book workflow licences alerts unit typescript go)
-# Cargo locks its directory, so its steps share a lane.
-with_cargo=(tests slow-tests lints docs)
-# They wait for much of their time. Some use fixed ports, so they share a lane, too.
-on_clusters=(faults examples growth python clients openapi console)
-# They run at the lowest priority, in the time that the others leave idle.
-computing=(size seeds models scripts)
-gate=(build "${without_build[@]}" "${with_cargo[@]}" "${on_clusters[@]}" "${computing[@]}")
+# They start clusters, whose elections fail tests if the machine is overloaded. So they run one after the other.
+on_clusters=(tests slow-tests faults examples growth python clients openapi console)
+# They run at the lowest priority, in the time that the others leave idle. The last two hold cargo's lock, which the tests need first.
+computing=(size seeds models scripts lints docs)
+gate=(build "${without_build[@]}" "${on_clusters[@]}" "${computing[@]}")
 after_gate=(generated scenarios release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -403,7 +401,6 @@ if [[ ${1:-gate} =~ ^(gate|full)$ ]]; then
   run_step build
   wait_for_lanes
   [ -e "$work/has-debug" ] || { echo "== FAILED: the build" >&2; exit 1; }
-  lane 0 "${with_cargo[@]}"
   lane 0 "${on_clusters[@]}"
   lane 19 "${computing[@]}"
   wait_for_lanes
