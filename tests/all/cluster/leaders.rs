@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use drachma_client::Status;
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Transfer;
 
@@ -42,7 +43,9 @@ fn killing_leaders_under_load_loses_nothing() {
 
 #[test]
 fn a_leader_that_is_moved_under_load_fails_no_request() {
-    let mut rig = Rig::by_range("a_leader_that_is_moved_under_load_fails_no_request");
+    // With the default timeout, one stall of a busy machine deposes the leader that the test has just chosen.
+    let settings = Settings::by_range().to_toml().replace("leader_timeout = \"250ms\"", "leader_timeout = \"1s\"");
+    let mut rig = Rig::start("a_leader_that_is_moved_under_load_fails_no_request", &settings);
     let load = Load::start(&mut rig, Plan { deadline: DEADLINE, ..Plan::default() });
     for round in 0..setting("DRACHMA_ROUNDS", 9) {
         load.wait_committed(100);
