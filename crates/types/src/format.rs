@@ -7,8 +7,11 @@
 /// The level of version 0.2.0, the first whose data later versions read.
 pub const FIRST: u8 = 1;
 
+/// The level of version 0.3.0. `docs/internals/levels.md` lists what it changes.
+pub const SECOND: u8 = 2;
+
 /// The highest level that a released node of this version knows, and the level of a new cluster.
-pub const FORMAT: u8 = 1;
+pub const FORMAT: u8 = SECOND;
 
 /// The last level that has changed the change stream, and so the contents of backups. Clients read both, so a level that changes
 /// neither must not lock them out (hazard B27).
