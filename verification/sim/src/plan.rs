@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use drachma_protocol::format::{FIRST, FORMAT};
 use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::rng::Rng;
 
@@ -33,9 +34,12 @@ impl Plan {
         let mut rng = Rng::new(self.seed);
         let mut swarm = Swarm::draw(&mut rng);
         // From its own stream, so that the other runs stay as they are. A run without faults has no restarts either.
-        let upgrade =
-            pick(&mut Rng::new(self.seed ^ 0x0075_7067_7261_6465), &[None, None, None, Some(1_000_000), Some(300_000)]);
+        let mut own = Rng::new(self.seed ^ 0x0075_7067_7261_6465);
+        let upgrade = pick(&mut own, &[None, None, None, Some(1_000_000), Some(300_000)]);
         swarm.upgrade = upgrade.filter(|_| !swarm.kinds.is_empty());
+        if own.chance(if upgrade.is_some() { 60 } else { 15 }) {
+            swarm.shape.level = FORMAT - 1;
+        }
         let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
         swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
         self.with.apply(&mut swarm);
@@ -126,6 +130,7 @@ const KNOBS: &[Knob] = &[
     knob("policies", 60_000_000, |s| s.policies.unwrap_or(0), |s, n| s.policies = (n > 0).then_some(n)),
     knob("zones", 100, |s| s.shape.zones.into(), |s, n| s.shape.zones = n as u16),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
+    knob("format", FORMAT as u64, |s| s.shape.level.into(), |s, n| s.shape.level = n as u8).at_least(FIRST as u64),
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob(
@@ -177,6 +182,7 @@ witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at mo
 placement=N (1 to found a placement group; 0 for none) \
 policies=N (microseconds between two load reports; 0 for no balancing and repair) zones=N (0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
+format=N (the format level at which the cluster is founded) \
 upgrade=N (microseconds between two restarts with another version, or orders to raise a format level; 0 for none) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 greedy=1 (a client that aims at every limit; 0 for none) \

@@ -217,9 +217,9 @@ fn overrides(bug: Bug) -> Overrides {
                 .expect("it is a valid list")
         }
         Bug::LeaderWritesOwnLevel | Bug::ApplyFollowsBuild | Bug::RaisedByMajority | Bug::MessageOfOwnLevel => {
-            "upgrade=1000000".parse().expect("it is a valid list")
+            "format=2,upgrade=1000000".parse().expect("it is a valid list")
         }
-        Bug::MoveAcrossLevels => "upgrade=1000000,shard-moves=400000".parse().expect("it is a valid list"),
+        Bug::MoveAcrossLevels => "format=2,upgrade=1000000,shard-moves=400000".parse().expect("it is a valid list"),
         // With this interval, the disk of n1 is too full.
         Bug::DiskLimitIgnored => {
             "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")

@@ -4,7 +4,7 @@
 
 use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::{Content, Entry, FORMAT};
+use drachma_protocol::message::command::{Content, Entry};
 use drachma_protocol::message::paxos::ChosenEntries;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::{ClusterOrder, Duty, GroupFact, GroupStage};
@@ -62,7 +62,8 @@ impl World<'_> {
 
     fn forge_entry(&mut self, node: usize, from: Address) {
         let start = Slot(self.chosen.get(&from.group).map_or(0, Vec::len) as u64);
-        let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
+        let format = self.swarm.shape.level;
+        let entry = Entry { format, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
         let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
         let (to, message) = (Address { node: self.nodes[node].id, ..from }, PaxosMessage::ChosenEntries(entries));
         self.count(Kind::Growth, "entry forged");
