@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use drachma::local::ports::{self, Ports};
 use drachma_client::{Client, Identity, Options};
+use drachma_protocol::format::{FORMAT, NEXT};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_tls::{Authority, Credentials, Domain, files};
@@ -155,9 +156,9 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
     let (_n1, n2, n3) = (new("n1"), new("n2"), site.node("n3"));
     site.pay(1, "");
     let (status, said) = says("upgrade finish");
-    assert!(status == Some(1) && said.contains("format level 2 is unknown to n3"), "{said}");
+    assert!(status == Some(1) && said.contains(&format!("format level {NEXT} is unknown to n3")), "{said}");
     assert!(says("status").1.contains("`drachma upgrade finish`"));
-    assert_eq!(levels(), BTreeSet::from([1]));
+    assert_eq!(levels(), BTreeSet::from([FORMAT.into()]));
 
     // The old version reads what the new one has written.
     drop(n2);
@@ -168,9 +169,9 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
     site.pay(3, "");
     for _ in 0..2 {
         let (status, said) = says("upgrade finish");
-        assert!(status == Some(0) && said.contains("All groups are at format level 2"), "{said}");
+        assert!(status == Some(0) && said.contains(&format!("All groups are at format level {NEXT}")), "{said}");
     }
-    assert_eq!(levels(), BTreeSet::from([2]));
+    assert_eq!(levels(), BTreeSet::from([NEXT.into()]));
     assert!(!says("status").1.contains("upgrade"));
     site.pay(4, "");
 
@@ -183,7 +184,8 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
     };
     let before = data();
     assert_ne!(site.spawn("exec drachma node --id n3").status(), Some(0));
-    assert!(site.log().contains("written by a newer version of Drachma, at format level 2"), "{}", site.log());
+    let refusal = format!("written by a newer version of Drachma, at format level {NEXT}");
+    assert!(site.log().contains(&refusal), "{}", site.log());
     assert!(data() == before, "the old version has changed the directory");
     let _n3 = new("n3");
     site.pay(5, "");

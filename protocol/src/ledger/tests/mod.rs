@@ -82,8 +82,14 @@ impl World {
     }
 
     pub(super) fn with(group: GroupId, limits: Limits) -> World {
+        World::at_level(FORMAT, group, limits)
+    }
+
+    /// A group that was founded at this format level.
+    pub(super) fn at_level(format: u8, group: GroupId, limits: Limits) -> World {
         let mut world = World { ledger: Ledger::new(7, &genesis(group, limits)), time: 0, log: Vec::new() };
-        world.lead(1);
+        let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
+        world.entry_at(format, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
         world
     }
 
@@ -100,7 +106,11 @@ impl World {
     }
 
     pub(super) fn entry(&mut self, content: Content) -> Vec<Output> {
-        let entry = to_vec(&Entry { format: FORMAT, time: LogTime(self.time), date: Date(self.time), content });
+        self.entry_at(FORMAT, content)
+    }
+
+    fn entry_at(&mut self, format: u8, content: Content) -> Vec<Output> {
+        let entry = to_vec(&Entry { format, time: LogTime(self.time), date: Date(self.time), content });
         let mut outputs = Vec::new();
         self.ledger.begin(self.ledger.applied(), entry.clone());
         while !self.ledger.apply(512, &mut outputs) {
