@@ -11,6 +11,7 @@ mod orders;
 mod payments;
 mod whole;
 
+use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Epoch, Slot, TransferId};
 use drachma_protocol::ledger::Limits as LedgerLimits;
 use drachma_protocol::message::address::RoleKind;
@@ -34,6 +35,7 @@ fn swarm() -> Swarm {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let nodes = |first: u16| (first..first + 3).map(NodeId).collect();
     swarm.shape = Shape {
+        level: FORMAT,
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
         has_placement: false,
         zones: 0,
