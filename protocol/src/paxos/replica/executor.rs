@@ -325,6 +325,9 @@ impl Replica {
                     },
                     else {}
                 );
+                if ledger.applied() == Slot(1) {
+                    self.transfer.on_founded(ledger.level());
+                }
                 self.on_state(effects);
                 self.scans.begin(&mut self.executor.ledger);
                 self.exports.begin_rounds(&mut self.executor.ledger);

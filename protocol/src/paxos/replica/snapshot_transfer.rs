@@ -70,6 +70,11 @@ impl InTransit {
         if common.is_witness() { common.config.known_level } else { self.stored_level }
     }
 
+    /// The group's first entry has this level, so the log has nothing older, even without a snapshot.
+    pub(super) fn on_founded(&mut self, level: u8) {
+        self.stored_level = self.stored_level.max(level);
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.state, SnapshotTransfer::Idle)
     }
