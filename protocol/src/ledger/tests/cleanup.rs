@@ -4,6 +4,7 @@ use super::keys::{of, pay};
 use super::lists::{ALL, listed};
 use super::moving::{Moving, S0, moves};
 use super::*;
+use crate::format::FORMAT;
 use crate::ids::{BundleId, ShardId};
 use crate::ledger::snapshot::{KnownRows, LinkedRows, SnapshotDecoder};
 use crate::lsm::MemoryDevice;
@@ -28,8 +29,7 @@ struct Pair {
 impl Pair {
     fn new(group: GroupId) -> Pair {
         let ledger = Ledger::with_parts(3, &genesis(group, Limits::default()), 1);
-        let mut world = World { ledger, time: 0, log: Vec::new() };
-        world.lead(1);
+        let mut world = World::found(FORMAT, ledger);
         Pair { other: world.clone(), swept: world, device: MemoryDevice::default() }
     }
 

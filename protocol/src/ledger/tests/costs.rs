@@ -2,6 +2,7 @@
 
 use super::keys::{Over, all_done, at_once, command, done, key_of, of, put, voted};
 use super::*;
+use crate::format::FORMAT;
 use crate::message::client::{Response, TransactionsDone};
 use crate::model::{Add, CreateResult, Key, Operation, Put, Scan, Transaction, UserRole, VALUE_LIMIT, Value};
 use crate::wire::frame::LIMIT_CLIENT;
@@ -167,8 +168,7 @@ fn a_group_has_no_more_ledgers_than_its_totals_have_room_for() {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let map = ShardMap::new(Layout::Range(vec![range(1, 10), range(11, 20), range(101, 100_000)]), vec![G1, G2, G1]);
     let ledger = Ledger::new(7, &Genesis { map, ..genesis(G1, Limits::default()) });
-    let mut world = World { ledger, time: 0, log: Vec::new() };
-    world.lead(1);
+    let mut world = World::found(FORMAT, ledger);
     let new = |id: u32, ledger| NewAccount { id: AccountId(id.into()), ledger, code: 1, ..NewAccount::default() };
     let all = Vec::from_iter((1..16_384).map(|ledger| new(1000 + ledger, ledger)));
     all.chunks(8000).for_each(|accounts| world.create(accounts));

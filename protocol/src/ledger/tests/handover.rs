@@ -5,6 +5,7 @@ use super::lists::{ALL, ids, listed};
 use super::moving::{Moving, S0, move_shard, moves, progress, reloaded};
 use super::phases::{pend, post, void};
 use super::*;
+use crate::format::FORMAT;
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
 use crate::message::client::{Found, Why};
@@ -332,8 +333,7 @@ fn g21_a_round_only_examines_the_chunks_that_have_changed() {
     let large = |group| {
         let map = ShardMap::new(Layout::hash(2), vec![G1, G2]);
         let genesis = Genesis { map, accounts: 100_000, ..genesis(group, Limits::default()) };
-        let mut world = World { ledger: Ledger::new(7, &genesis), time: 0, log: Vec::new() };
-        world.lead(1);
+        let mut world = World::found(FORMAT, Ledger::new(7, &genesis));
         world
     };
     let mut g1 = large(G1);
@@ -470,8 +470,7 @@ fn g28_a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
 #[test]
 fn g30_importing_reads_no_page() {
     let mut g1 = World::new(G1);
-    let mut g2 = World { ledger: Ledger::with_parts(7, &genesis(G2, Limits::default()), 1), time: 0, log: Vec::new() };
-    g2.lead(1);
+    let mut g2 = World::found(FORMAT, Ledger::with_parts(7, &genesis(G2, Limits::default()), 1));
     let id = |n: u128| n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
     let batch =
         |first: u128| (1..=2_000).map(move |n| move_money(id(n + first * 10_000), first + n % 2, first + 1 - n % 2, 1));

@@ -87,7 +87,12 @@ impl World {
 
     /// A group that was founded at this format level.
     pub(super) fn at_level(format: u8, group: GroupId, limits: Limits) -> World {
-        let mut world = World { ledger: Ledger::new(7, &genesis(group, limits)), time: 0, log: Vec::new() };
+        World::found(format, Ledger::new(7, &genesis(group, limits)))
+    }
+
+    /// Applies a group's first entry, which has this format level, to an empty ledger.
+    pub(super) fn found(format: u8, ledger: Ledger) -> World {
+        let mut world = World { ledger, time: 0, log: Vec::new() };
         let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
         world.entry_at(format, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
         world

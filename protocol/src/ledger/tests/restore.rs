@@ -6,6 +6,7 @@ use super::moving::{moves, progress};
 use super::names::{found, name, named, record, run};
 use super::phases::{pend, post, void};
 use super::*;
+use crate::format::FORMAT;
 use crate::ids::{ClusterId, ShardId};
 use crate::ledger::Restore;
 use crate::ledger::snapshot::SnapshotDecoder;
@@ -22,8 +23,7 @@ fn founded(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (World, G
     let usual = genesis(group, Limits::default());
     let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), CUT)));
     let genesis = Genesis { map: ShardMap::new(usual.map.layout.clone(), owners.to_vec()), ancestors, ..usual };
-    let mut world = World { ledger: Ledger::new(7, &genesis), time: 0, log: Vec::new() };
-    world.lead(1);
+    let mut world = World::found(FORMAT, Ledger::new(7, &genesis));
     (world, genesis)
 }
 

@@ -7,6 +7,7 @@ use super::moving::{Moving, S0, move_quickly, move_shard, reloaded};
 use super::names::{decide_both, map, name, name_in, named, run};
 use super::phases::{pend, post, void};
 use super::*;
+use crate::format::FORMAT;
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
 use crate::lsm::attribute_index::LOOKS;
@@ -34,8 +35,7 @@ fn small(group: GroupId) -> World {
 
 fn with_parts(group: GroupId, parts: usize) -> World {
     let ledger = Ledger::with_parts(3, &genesis(group, Limits::default()), parts);
-    let mut world = World { ledger, time: 0, log: Vec::new() };
-    world.lead(1);
+    let mut world = World::found(FORMAT, ledger);
     world
 }
 

@@ -224,7 +224,7 @@ fn b27_a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
     };
     let newer = read(|answer| {
         if let ChangesAnswer::Mark(mark) = answer {
-            mark.level += 1;
+            mark.level = crate::format::NEXT;
         }
     });
     assert!(matches!(newer, Err(StreamError::Level(_))), "{newer:?}");
