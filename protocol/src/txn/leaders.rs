@@ -127,14 +127,23 @@ impl Leaders {
         self.routes.voters(group)
     }
 
-    /// The node for the `turn`-th attempt: the probable leader, then each node of the group in turn, whatever the hints
+    /// The node for the `turn`-th attempt: the probable leader, then each reachable node of the group in turn, whatever the hints
     /// say.
     pub(super) fn rotate(&self, group: GroupId, turn: u32) -> Option<NodeId> {
-        let nodes = self.routes.nodes(group);
-        match turn {
-            0 => self.routes.target(group),
-            _ => nodes.get(turn as usize % nodes.len().max(1)).copied(),
+        if turn == 0 {
+            return self.routes.target(group);
         }
+        let nodes = self.routes.nodes(group);
+        let reachable: Vec<NodeId> = nodes.iter().copied().filter(|node| self.paths.reaches(*node)).collect();
+        let nodes = if reachable.is_empty() { nodes } else { &reachable };
+        nodes.get(turn as usize % nodes.len().max(1)).copied()
+    }
+
+    /// The node for the `turn`-th inquiry: the leader if it has spoken `since` the previous one, or else the next in turn.
+    pub(super) fn inquire_at(&self, group: GroupId, turn: u32, since: Time) -> Option<NodeId> {
+        let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
+        let speaker = heard.filter(|(node, at)| turn > 0 && *at > since && self.paths.reaches(*node));
+        speaker.map(|(node, _)| node).or_else(|| self.rotate(group, turn))
     }
 
     /// Records a message from the leader of a group. Returns whether another node spoke for the group before, so that
@@ -311,9 +320,13 @@ mod tests {
 
     #[test]
     fn all_nodes_are_asked_in_turn() {
-        let leaders = leaders();
-        let asked: Vec<_> = (0..4).map(|turn| leaders.rotate(GroupId(2), turn).unwrap().0).collect();
-        assert_eq!(asked, [4, 5, 6, 4]);
+        let mut leaders = leaders();
+        let asked = |leaders: &Leaders| [0, 1, 2, 3].map(|turn| leaders.inquire_at(GroupId(2), turn, at(5)).unwrap().0);
+        assert_eq!(asked(&leaders), [4, 5, 6, 4]);
         assert_eq!(leaders.rotate(GroupId(9), 0), None);
+        leaders.link(NodeId(5), false);
+        assert_eq!(asked(&leaders), [4, 6, 4, 6], "except for those that are down");
+        leaders.heard(GroupId(2), NodeId(6), at(6));
+        assert_eq!(asked(&leaders), [6; 4], "unless the leader has spoken");
     }
 }

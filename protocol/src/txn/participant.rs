@@ -33,8 +33,11 @@ use crate::time::{Moment, Span, Time};
 
 /// Maximum number of inquiries and votes sent in one step.
 const SLICE: usize = 512;
-/// How often the interval between two inquiries about an attempt doubles.
-const DOUBLINGS: u32 = 3;
+/// How often the interval between two inquiries about an attempt doubles. If the home's new leader says nothing by itself, an
+/// attempt of its predecessor stays in doubt for up to the longest interval.
+const DOUBLINGS: u32 = 2;
+/// How long a proposal may be in the log, as a multiple of [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
+const IN_LOG: u64 = 8;
 /// While the coordinator is at work, the decision is only missing if a message was lost on a working connection. So the
 /// interval is at least this many times [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
 const AT_WORK: u64 = 4;
@@ -69,6 +72,8 @@ struct Entry {
     // A `Resolve` is in the log.
     resolving: bool,
     asked: u32,
+    // The node of the last inquiry, until it has named the leader. Only one hint is followed, because two nodes may name each other.
+    awaited: Option<NodeId>,
     // When the coordinator last sent something about it, or the last inquiry was sent.
     since: Time,
     due: Time,
@@ -93,9 +98,11 @@ impl Serving {
             return;
         }
         let latest = self.attempts.iter().rev().take(SLICE);
-        let left = latest.filter(|(key, entry)| key.1.home == from.group && entry.asked == 0 && !entry.resolving);
-        for key in Vec::from_iter(left.map(|(key, _)| *key)) {
-            self.arm(key, cx.now);
+        let left = latest.filter(|(key, entry)| key.1.home == from.group && !entry.resolving);
+        // Two leaders may speak in turns for a moment, so inquiries keep their shortest interval.
+        let earliest = |it: &Entry| if it.asked == 0 { cx.now } else { it.due.min(it.since + cx.shared.inquire_after) };
+        for (key, due) in Vec::from_iter(left.map(|(key, entry)| (*key, earliest(entry).max(cx.now)))) {
+            self.arm(key, due);
         }
         self.bundles.follow(from, cx);
     }
@@ -186,6 +193,7 @@ impl Serving {
 
     fn on_redirect(&mut self, from: Address, redirect: &Redirect, cx: &mut Context<'_>) {
         let hurry = cx.shared.leaders.redirected(from.node, redirect, cx.now);
+        let leader = redirect.leader.filter(|node| cx.shared.leaders.hosts(Address { node: *node, ..from }));
         for (key, entry) in self.attempts.iter_mut().take(SLICE) {
             if key.1.home != redirect.group {
                 continue;
@@ -193,17 +201,21 @@ impl Serving {
             if entry.node == Some(from.node) {
                 entry.node = None;
             }
+            if leader.is_some() && entry.awaited.take_if(|node| *node == from.node).is_some() {
+                inquire(*key, leader, cx);
+            }
             if hurry {
                 entry.tell(*key, cx);
             }
         }
+        leader.into_iter().for_each(|leader| self.bundles.on_redirect(from, leader, cx));
     }
 
     fn on_due(&mut self, key: Key, cx: &mut Context<'_>) {
         let Some(entry) = self.attempts.get_mut(&key) else { return };
         let patience = cx.shared.inquire_after;
         // The decision is in the log, which may be long.
-        let applied = entry.since + Span(patience.0 << DOUBLINGS);
+        let applied = entry.since + Span(patience.0 * IN_LOG);
         if entry.resolving && cx.now < applied {
             return self.arm(key, applied);
         }
@@ -222,13 +234,12 @@ impl Serving {
         cx.effects.timer(Timer::ParticipantInquire);
         // The proposal had no output for a long time, so propose the next copy of the decision again.
         entry.resolving = false;
-        let inquire = Inquire { txn: key.0, attempt: key.1, group: cx.shared.me.group };
-        let node = cx.shared.leaders.rotate(key.1.home, entry.asked);
+        let node = cx.shared.leaders.inquire_at(key.1.home, entry.asked, entry.since);
         planted!(Bug::NeverAsks => return self.arm(key, cx.now + cx.shared.inquire_after), else {});
         let due = cx.now + Span(patience.0 << entry.asked.min(DOUBLINGS));
         entry.asked = entry.asked.saturating_add(1);
-        entry.since = cx.now;
-        cx.send(key.1.home, node, TxnMessage::Inquire(inquire));
+        (entry.since, entry.awaited) = (cx.now, node);
+        inquire(key, node, cx);
         self.arm(key, due);
     }
 
@@ -250,6 +261,11 @@ impl Serving {
             self.timers.insert((due, key));
         }
     }
+}
+
+fn inquire((txn, attempt): Key, node: Option<NodeId>, cx: &mut Context<'_>) {
+    let inquire = Inquire { txn, attempt, group: cx.shared.me.group };
+    cx.send(attempt.home, node, TxnMessage::Inquire(inquire));
 }
 
 impl Service for Serving {
@@ -391,7 +407,7 @@ impl Service for Serving {
 impl Entry {
     fn new(node: Option<NodeId>, cx: &Context<'_>) -> Entry {
         let due = cx.now + cx.shared.inquire_after;
-        Entry { node, vote: None, yields: false, resolving: false, asked: 0, since: cx.now, due }
+        Entry { node, vote: None, yields: false, resolving: false, asked: 0, awaited: None, since: cx.now, due }
     }
 
     // Sends the vote, if there is one and it contains no values, which are not stored.

@@ -170,6 +170,8 @@ scripts! {
     a_new_leader_ends_a_bundle_by_its_votes,
     a_new_leader_of_a_home_gets_each_vote_once,
     a_new_leader_of_a_home_is_asked_at_once_t1,
+    a_new_leader_is_asked_about_what_its_followers_were_asked_t1,
+    an_inquiry_skips_dead_nodes_and_follows_one_hint_t1,
     a_new_leaders_repeated_ends_leave_room_for_its_bundles,
     a_new_participant_answers_from_state_l13,
     a_new_term_refuses_what_waited_and_numbers_on,

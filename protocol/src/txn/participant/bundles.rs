@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{AT_WORK, DOUBLINGS};
+use super::{AT_WORK, DOUBLINGS, IN_LOG};
 use crate::ids::{BundleId, GroupId, NodeId};
 use crate::message::address::Address;
 use crate::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd, Command};
@@ -30,6 +30,8 @@ struct Entry {
     // Its end is in the log or in the queue.
     ending: bool,
     asked: u32,
+    // The node that was asked last, until it has named the leader.
+    awaited: Option<NodeId>,
     // When the home last sent something about it, or was asked.
     since: Time,
     due: Time,
@@ -37,11 +39,20 @@ struct Entry {
 
 impl Entry {
     fn new(node: Option<NodeId>, vote: Option<BundleVote>, cx: &Context<'_>) -> Entry {
-        Entry { node, vote, ending: false, asked: 0, since: cx.now, due: cx.now + cx.shared.inquire_after }
+        Entry {
+            node,
+            vote,
+            ending: false,
+            asked: 0,
+            awaited: None,
+            since: cx.now,
+            due: cx.now + cx.shared.inquire_after,
+        }
     }
 
     /// Takes a node for the leader of its home. Returns whether that is news: after an inquiry, `node` was only a guess.
     fn turn_to(&mut self, leader: NodeId) -> bool {
+        self.awaited = None;
         let has_asked = std::mem::take(&mut self.asked) > 0;
         self.node.replace(leader) != Some(leader) || has_asked
     }
@@ -105,6 +116,16 @@ impl Bundles {
         }
     }
 
+    /// Repeats the votes that went to a follower of their home, for the leader that it names.
+    pub(super) fn on_redirect(&mut self, from: Address, leader: NodeId, cx: &mut Context<'_>) {
+        for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == from.group && !entry.ending) {
+            if entry.awaited.take_if(|node| *node == from.node).is_some() {
+                entry.node = Some(leader);
+                entry.tell(cx);
+            }
+        }
+    }
+
     /// Proposes the ends, if it is time or there are other proposals.
     pub(super) fn propose_ends(&mut self, proposals: &mut Vec<Command>, now: Time) {
         self.ends.propose(proposals, now);
@@ -149,7 +170,7 @@ impl Bundles {
     /// Asks the homes of bundles that have been in doubt for long, by repeating the votes.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
         let patience = cx.shared.inquire_after;
-        let in_log = Span(patience.0 << DOUBLINGS);
+        let in_log = Span(patience.0 * IN_LOG);
         self.entries.retain(|id, entry| {
             if entry.due > cx.now {
                 return true;
@@ -169,7 +190,8 @@ impl Bundles {
                 return true;
             }
             cx.effects.timer(Timer::ParticipantInquire);
-            entry.node = cx.shared.leaders.rotate(id.home, entry.asked);
+            entry.node = cx.shared.leaders.inquire_at(id.home, entry.asked, entry.since);
+            entry.awaited = entry.node;
             entry.due = cx.now + Span(patience.0 << entry.asked.min(DOUBLINGS));
             (entry.ending, entry.asked, entry.since) = (false, entry.asked.saturating_add(1), cx.now);
             entry.tell(cx);
