@@ -6,6 +6,7 @@
 //! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in `deploy/prometheus/alerts.yml` and a
 //! section in `docs/guides/runbook.md`.
 
+mod elections;
 mod find;
 mod kinds;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use drachma_protocol::time::{Span, Time};
 use tracing::field::display;
 
 use crate::group_view::GroupView;
+use elections::Elections;
 use find::Finding;
 pub(crate) use find::Vitals;
 
@@ -33,7 +35,10 @@ const RECENT: Span = Span::from_millis(120_000);
 
 /// The problems of a node over time.
 #[derive(Debug, Default)]
-pub(crate) struct Problems(BTreeMap<Key, Open>);
+pub(crate) struct Problems {
+    open: BTreeMap<Key, Open>,
+    elections: BTreeMap<GroupId, Elections>,
+}
 
 type Key = (Option<GroupId>, &'static str, Option<NodeId>);
 
@@ -55,8 +60,8 @@ impl Problems {
         vitals: &Vitals,
         views: &BTreeMap<GroupId, GroupView>,
     ) {
-        let mut ended = std::mem::take(&mut self.0);
-        for finding in find::all(node, map, vitals, views) {
+        let mut ended = std::mem::take(&mut self.open);
+        for finding in find::all(node, map, vitals, views).into_iter().chain(self.repeated_elections(now, views)) {
             let (kind, key) = (finding.kind, (finding.group, finding.kind.name, finding.peer));
             let (since, mut logged) = ended.remove(&key).map_or((now, None), |open| (open.since, open.logged));
             let problem = describe(node, finding);
@@ -64,12 +69,21 @@ impl Problems {
                 logged = Some(now);
                 log(node, &problem);
             }
-            self.0.insert(key, Open { problem, is_routine: kind.is_routine, since, logged });
+            self.open.insert(key, Open { problem, is_routine: kind.is_routine, since, logged });
         }
         for Open { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
             let (group, seconds) = (problem.group.map(display), now.since(since).0 / 1_000_000);
             tracing::info!(%node, group, problem = problem.kind, seconds, "resolved: {}", problem.text);
         }
+    }
+
+    /// The only findings that depend on earlier states of the groups.
+    fn repeated_elections(&mut self, now: Time, views: &BTreeMap<GroupId, GroupView>) -> Vec<Finding> {
+        let check = |(group, view): (&GroupId, &GroupView)| {
+            let text = self.elections.entry(*group).or_default().check(now, view.leader.as_ref()?)?;
+            Some(Finding { kind: &kinds::REPEATED_ELECTIONS, group: Some(*group), peer: None, text })
+        };
+        views.iter().filter_map(check).collect()
     }
 
     /// The problems for `status`, `health` and `/ready`.
@@ -83,7 +97,7 @@ impl Problems {
     }
 
     fn select(&self, is_wanted: fn(&Open) -> bool) -> Vec<Problem> {
-        self.0.values().filter(|open| is_wanted(open)).map(|open| open.problem.clone()).collect()
+        self.open.values().filter(|open| is_wanted(open)).map(|open| open.problem.clone()).collect()
     }
 }
 

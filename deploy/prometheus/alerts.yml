@@ -16,6 +16,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach a majority of {{ $labels.group }}"
           runbook: docs/guides/runbook.md#no_quorum
+      - alert: DrachmaRepeatedElections
+        expr: drachma_problem{kind="repeated_elections"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps starting elections in {{ $labels.group }}"
+          runbook: docs/guides/runbook.md#repeated_elections
       - alert: DrachmaPlacementDown
         expr: drachma_problem{kind="placement_down"}
         labels: { severity: warning }

@@ -304,7 +304,7 @@ impl Snapshot {
                 |it| it.differ.len() as f64,
             ),
             ("ballot_round", "Round of the highest ballot known", |it| it.ballot.round as f64),
-            ("elections_total", "Elections started by this node", |it| it.elections as f64),
+            ("elections_total", "Elections that this node started for lack of a leader", |it| it.elections as f64),
             ("waiting_commands", "Commands waiting to be proposed", |it| it.waiting as f64),
             ("in_flight_entries", "Entries proposed and not yet chosen", |it| it.in_flight as f64),
         ];

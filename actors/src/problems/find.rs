@@ -150,7 +150,7 @@ fn of_placement(
     found.add_if(is_down, &kinds::PLACEMENT_DOWN, "the placement group has no leader; requests are not affected");
 }
 
-fn has_leader(leader: &LeaderStatus) -> bool {
+pub(super) fn has_leader(leader: &LeaderStatus) -> bool {
     leader.phase == LeaderPhase::Serving || leader.phase == LeaderPhase::Following && leader.leader.is_some()
 }
 

@@ -37,6 +37,7 @@ macro_rules! kinds {
 kinds! {
     NO_LEADER: "no_leader", Replica, shown_after(3), "start the nodes of GROUP that are down, and check the network between them";
     NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them; if their disks are lost, follow docs/guides/recover.md";
+    REPEATED_ELECTIONS: "repeated_elections", Warning, logged_after(0), "if GROUP has no leader, start all its nodes; if it has one, give them more CPU time or raise `leader_timeout`";
     PLACEMENT_DOWN: "placement_down", Warning, shown_after(10), "start the nodes of the placement group; if they are lost for good, run `drachma placement reset`";
     WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/guides/runbook.md";
     LOG_FORKED: "log_forked", Group, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/guides/runbook.md";

@@ -151,6 +151,21 @@ fn an_election_is_no_problem_and_a_short_fault_raises_no_alert() {
 }
 
 #[test]
+fn elections_are_a_problem_if_they_keep_failing_or_keep_being_needed() {
+    let mut elections = Elections::default();
+    let mut check = |second: u64, count, has_leader: bool| {
+        let (status, _) = follower();
+        let status = LeaderStatus { elections: count, leader: status.leader.filter(|_| has_leader), ..status };
+        elections.check(Time(second * SECOND), &status).unwrap_or_default()
+    };
+    assert_eq!([check(0, 3, false), check(1, 4, false)], ["", "3 elections in a row have failed"]);
+    assert_eq!(check(2, 40, true), "", "the problem ends with the outage");
+    assert_eq!([41, 42, 43, 43].map(|count| check(50, count, true)), [""; 4]);
+    assert!(check(121, 44, true).contains("5 times in two minutes"));
+    assert_eq!(check(122, 44, true), "");
+}
+
+#[test]
 fn an_event_counts_for_two_minutes() {
     let mut recent = Recent::default();
     let seen =

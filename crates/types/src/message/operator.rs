@@ -331,7 +331,7 @@ pub struct LeaderStatus {
     pub waiting: u64,
     /// Entries proposed but not chosen yet.
     pub in_flight: u64,
-    /// Elections started by this node.
+    /// Elections that this node has started because it found no leader.
     pub elections: u64,
     /// The leader's view of the date; `None` on other nodes.
     #[serde(default)]

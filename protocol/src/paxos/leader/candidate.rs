@@ -159,7 +159,8 @@ impl Candidate {
         );
         common.membership.expect_nothing();
         common.ballots.highest = ballot;
-        cx.effects.note(Event::Stand, format!("with {ballot}"));
+        cx.note_election(Event::Stand, format!("with {ballot}"));
+        let common = &*cx.common;
         let candidate = Candidate {
             ballot,
             promises: BTreeMap::new(),
@@ -223,7 +224,7 @@ impl Candidate {
     pub(super) fn on_promise(&mut self, node: NodeId, promise: Promise, cx: &mut Context<'_>) -> Next {
         assert_eq!(promise.ballot, self.ballot, "a promise only counts for its own ballot");
         let Some(voter) = cx.common.membership.counted(node, promise.incarnation) else {
-            cx.effects.note(Event::IgnoreNotMember, format!("{node} promises with a replica that was not admitted"));
+            cx.note_election(Event::IgnoreNotMember, format!("{node} promises with a replica that was not admitted"));
             return Next::Stay;
         };
         let (own, now) = (cx.common.config.node, cx.common.now);
@@ -237,7 +238,7 @@ impl Candidate {
         self.clocks.read(voter, clock, self.since, now);
         for (other, old) in [(node, own), (own, node)] {
             if self.is_contradicted_by(other, old, cx.common) {
-                cx.effects.note(Event::OldDisk, format!("{old} has less than it had acknowledged, as {other} knows"));
+                cx.note_election(Event::OldDisk, format!("{old} has less than it had acknowledged, as {other} knows"));
             }
         }
         if node == own {

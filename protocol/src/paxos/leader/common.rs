@@ -15,6 +15,7 @@ use crate::role::{Effects, Event, ReplyQueue};
 use crate::time::{Span, Time};
 
 use super::LeaderConfig;
+use super::backoff::Backoff;
 use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
 use super::past::Past;
@@ -34,7 +35,7 @@ pub(super) struct Common {
     pub(super) failure_detector: FailureDetector,
     // Whether this role looked for a quorum and found none.
     pub(super) no_quorum: bool,
-    pub(super) elections: u64,
+    pub(super) backoff: Backoff,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
 }
@@ -127,6 +128,14 @@ impl Context<'_> {
         }
     }
 
+    /// Reports an event of an election to operators, unless it only repeats those of the failed elections before.
+    pub(super) fn note_election(&mut self, event: Event, detail: String) {
+        match self.common.backoff.is_active() {
+            true => self.effects.trace(event, || detail),
+            false => self.effects.note(event, detail),
+        }
+    }
+
     /// Sends a message to a replica of the group.
     pub(super) fn send(&mut self, node: NodeId, message: PaxosMessage) {
         self.effects.send_paxos(node, RoleKind::Replica, message);
@@ -135,7 +144,7 @@ impl Context<'_> {
     /// Handles a promise of a higher ballot than `own`, with which this role is a candidate or leads.
     pub(super) fn depose(&mut self, own: Ballot, promised: Ballot) -> Next {
         assert!(promised > own, "only a higher ballot deposes a leader");
-        self.effects.note(Event::Deposed, format!("{own}: {promised} was promised"));
+        self.note_election(Event::Deposed, format!("{own}: {promised} was promised"));
         if self.common.leader.is_some_and(|(ballot, _)| ballot == own) {
             self.common.leader = None;
         }

@@ -32,8 +32,8 @@ impl PreVote {
     /// Begins a pre-vote.
     pub(super) fn start(cx: &mut Context<'_>) -> PreVote {
         let common = &mut *cx.common;
-        common.elections += 1;
-        let (round, now) = (common.elections, common.now);
+        common.backoff.pre_votes += 1;
+        let (round, now) = (common.backoff.pre_votes, common.now);
         let own = BTreeSet::from([common.config.node]);
         let until = now + common.config.leader_timeout;
         let mut pre_vote = PreVote { round, heard: own.clone(), lost: own, again: now, until };
@@ -81,21 +81,26 @@ impl PreVote {
         self.judge(cx)
     }
 
-    /// Starts an election once a majority has lost the leader.
+    /// Starts an election once a majority has lost the leader, and the pause after failed elections is over.
     pub(super) fn judge(&self, cx: &mut Context<'_>) -> Next {
-        if !cx.common.majority().is_quorum(self.lost.len()) {
+        let common = &mut *cx.common;
+        if !common.majority().is_quorum(self.lost.len())
+            || !common.backoff.admit(common.now, common.config.leader_timeout)
+        {
             return Next::Stay;
         }
-        cx.common.no_quorum = false;
+        // Responses to a pre-vote do not outweigh several elections without a quorum.
+        common.no_quorum &= common.backoff.is_active();
         Next::Stand { appointed: false }
     }
 
-    /// Ends a pre-vote without a majority.
+    /// Ends a pre-vote that has not led to an election.
     fn fail(&self, cx: &mut Context<'_>) -> Next {
         let common = &mut *cx.common;
-        let no_quorum = !common.majority().is_quorum(self.heard.len());
+        let is_failing = common.backoff.is_active();
+        let no_quorum = !common.majority().is_quorum(self.heard.len()) || is_failing && common.no_quorum;
         cx.effects.trace(Event::PreVoteFailed, || format!("{} heard, {} lost", self.heard.len(), self.lost.len()));
-        if no_quorum {
+        if no_quorum || is_failing {
             common.leader = None;
         }
         let tell = no_quorum != common.no_quorum;
@@ -167,7 +172,6 @@ impl Context<'_> {
         self.effects.note(Event::StartElection, format!("from {node}, which leads with {}", message.ballot));
         common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
-        common.elections += 1;
         Next::Stand { appointed: planted!(Bug::TransferWithoutPhaseOne => true, else false) }
     }
 

@@ -1,9 +1,11 @@
 //! The leader role: runs elections and, once elected, proposes entries.
 //!
 //! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
-//! stand for election, [`candidate`] runs phase 1, [`leading`] leads, and [`clocks`] determines the date. [`past`] detects forks, and
-//! [`watchers`] tells clients about the next leader. Each handler returns the [`Next`] state, and only [`Leader::enter`] changes it.
+//! stand for election, [`backoff`] spaces out failed ones, [`candidate`] runs phase 1, [`leading`] leads, and
+//! [`clocks`] determines the date. [`past`] detects forks, and [`watchers`] tells clients about the next leader.
+//! Each handler returns the [`Next`] state, and only [`Leader::enter`] changes it.
 
+mod backoff;
 mod candidate;
 mod clocks;
 mod common;
@@ -32,6 +34,7 @@ use crate::rng::Rng;
 use crate::role::{Effects, Event, Input, ReplyQueue, Role, Timer};
 use crate::time::{Date, Span, Time};
 
+use backoff::Backoff;
 use candidate::Candidate;
 use common::{Ballots, Common, Context, Next};
 use election::PreVote;
@@ -116,7 +119,7 @@ impl Leader {
             leader: None,
             failure_detector: FailureDetector::new(config.leader_timeout),
             no_quorum: false,
-            elections: 0,
+            backoff: Backoff::default(),
             answers: ReplyQueue::default(),
             config,
         };
@@ -203,6 +206,7 @@ impl Leader {
                     let stands =
                         matches!(state, LeaderState::Candidate(candidate) if candidate.ballot == result.ballot);
                     assert!(stands, "only a candidate wins an election, with its own ballot");
+                    cx.common.backoff.reset();
                     *state = LeaderState::Leading(Box::new(Leading::start(*result, &mut cx)));
                     self.notify_watchers(self.common.config.node, effects);
                     Next::Stay
@@ -229,10 +233,11 @@ impl Leader {
                 cx.on_pre_vote(node, &check, matches!(state, LeaderState::Leading(_)));
                 Next::Stay
             }
-            PaxosMessage::PreVoteReply(reply) => match state {
-                LeaderState::PreVote(pre_vote) => pre_vote.on_reply(node, &reply, &mut cx),
-                _ => Next::Stay,
-            },
+            PaxosMessage::PreVoteReply(reply) => {
+                cx.common.backoff.on_response(node);
+                let LeaderState::PreVote(pre_vote) = state else { return Next::Stay };
+                pre_vote.on_reply(node, &reply, &mut cx)
+            }
             PaxosMessage::StartElection(message) => {
                 let follows = matches!(state, LeaderState::Following { .. } | LeaderState::PreVote(_));
                 cx.on_start_election(node, &message, follows)
@@ -267,6 +272,13 @@ impl Leader {
             }
             LeaderState::Leading(leading) if leading.ballot() == promise.ballot => {
                 leading.on_late_promise(node, &promise, &mut cx)
+            }
+            LeaderState::Following { .. } | LeaderState::PreVote(_) => {
+                // It comes too late, perhaps from a disk that works again.
+                if cx.common.membership.counted(node, promise.incarnation).is_some() {
+                    cx.common.backoff.reset();
+                }
+                Next::Stay
             }
             _ => Next::Stay,
         }
@@ -303,6 +315,8 @@ impl Leader {
                     (LeaderState::Candidate(candidate), LocalMessage::Applied(applied)) => {
                         return candidate.on_applied(&applied, &mut cx);
                     }
+                    // The last election may have ended while the replica was fetching these entries.
+                    (_, LocalMessage::Applied(_)) => cx.common.backoff.reset(),
                     // The sender serves although this role does not lead: the replica has applied the first entry of a
                     // leadership that had already ended. The proposal is lost, and all roles must stop together.
                     (_, LocalMessage::Propose(_)) => cx.tell_follow(),
@@ -330,6 +344,7 @@ impl Leader {
         let leader = Some((heard.ballot, heard.node));
         let is_known = common.leader == leader;
         common.failure_detector.on_heartbeat(common.now, heard.succession);
+        common.backoff.reset();
         common.no_quorum = false;
         common.leader = leader;
         common.past.keep(|_| false); // That leader compares the logs now.
@@ -368,6 +383,7 @@ impl Leader {
         let (state, mut cx) = self.parts(effects);
         cx.common.ballots.highest = cx.common.ballots.highest.max(leader);
         cx.common.membership.apply(members);
+        cx.common.backoff.reset();
         let nodes = cx.common.membership.nodes();
         cx.common.past.keep(|node| nodes.contains(&node));
         match state {
@@ -398,6 +414,9 @@ impl Leader {
     fn on_link(&mut self, node: NodeId, up: bool, effects: &mut Effects) -> Next {
         let (state, mut cx) = self.parts(effects);
         cx.common.failure_detector.on_link(node, up);
+        if up && cx.common.membership.electorate().contains(&node) {
+            cx.common.backoff.reset(); // It may have restarted with another disk or version.
+        }
         match state {
             _ if up => Next::Stay,
             LeaderState::Following { until } => cx.on_link_lost(node, *until),

@@ -49,7 +49,7 @@ impl Leader {
             no_quorum: common.no_quorum,
             waiting: 0,
             in_flight: 0,
-            elections: common.elections,
+            elections: common.backoff.total,
             clocks: None,
             differ: Vec::new(),
             forked: common.past.forked().collect(),
