@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use drachma_admin::health::Health;
+use drachma_admin::health::{Health, Reports};
 use drachma_admin::placement::Overview;
 use drachma_admin::replicas::{self, Absence, Group, Replica};
 use drachma_admin::shard::describe;
@@ -38,7 +38,12 @@ const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 /// If standard output fails. The exit status is 3 if a group has no quorum, or has stopped writing.
 pub async fn status(context: &Context, actors: bool) -> Outcome {
     let exit = match actors {
-        true => output::print(context.format, &ACTORS, &actor_rows(context).await).map(|()| Exit::Done)?,
+        true => {
+            let admin = &context.admin();
+            let (rows, health) = tokio::join!(actor_rows(context), Health::take(admin));
+            output::print(context.format, &ACTORS, &rows)?;
+            report_outages(&health.groups, &health.reports, context.format)
+        }
         false => show_replicas(context).await?,
     };
     if let Some(file) = context.client.identity()
@@ -90,12 +95,17 @@ async fn show_replicas(context: &Context) -> Outcome {
             outage.advice
         ));
     }
+    Ok(report_outages(&groups, &reports, context.format))
+}
+
+/// Prints an error for each data group that does not serve.
+fn report_outages(groups: &[Group], reports: &Reports, format: Format) -> Exit {
     let mut exit = Exit::Done;
     for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
         let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why)));
-        exit = failure.hint(super::recover::RUNBOOK).report(context.format);
+        exit = failure.hint(super::recover::RUNBOOK).report(format);
     }
-    Ok(exit)
+    exit
 }
 
 /// The moves in progress, as each replica reports them.

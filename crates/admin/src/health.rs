@@ -132,7 +132,22 @@ impl Reports {
             return Some(problem.text.clone());
         }
         let working: Vec<NodeId> = voters(group).filter(|node| self.works(*node, group.id)).collect();
-        (!suffice(group, &working)).then(|| format!("no quorum: {}", count(group, &working)))
+        if suffice(group, &working) {
+            return None;
+        }
+        // A voter that only lacks a leader is a survivor, and not one of the missing.
+        let is_symptom = |it: &Problem| it.impact == Impact::Warning || LEADERLESS.contains(&it.kind.as_str());
+        let is_ready = |node: &NodeId| self.0.contains_key(node) && self.of(*node, group.id).all(is_symptom);
+        // Without a leader, a new directory does not know that it lacks an admission.
+        let is_blank = |node: &NodeId| {
+            let mut replicas = group.replicas.iter().filter(|replica| replica.node == *node);
+            group.members.is_some() && replicas.any(|it| it.status.as_ref().is_some_and(|status| status.length.0 == 0))
+        };
+        let ready: Vec<NodeId> = voters(group).filter(|node| is_ready(node) && !is_blank(node)).collect();
+        Some(match suffice(group, &ready) {
+            true => format!("no quorum: {} are up, but have no leader in common", list(&ready)),
+            false => format!("no quorum: {}", count(group, &ready)),
+        })
     }
 
     /// The voters that work, and that the leader could use for its next entry.
@@ -188,6 +203,8 @@ impl Finding {
 const UNAVAILABLE: &str = "unavailable";
 /// The same for the placement group. Nodes report it, too.
 const PLACEMENT_DOWN: &str = "placement_down";
+/// The problems that a healthy replica has while its group is down.
+const LEADERLESS: [&str; 2] = ["no_quorum", "no_leader"];
 
 /// A group that does not serve, or has fewer dependable voters than it should.
 fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use drachma::local::{LocalCluster, LocalOptions};
+use drachma::local::{LocalCluster, LocalOptions, data};
 use drachma_client::Client;
 use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
@@ -200,12 +200,30 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     watched.awaits(3, "status", "g1 does not serve: no quorum");
     watched.awaits(3, HEALTH, "unavailable");
     watched.reports(N1, "no_quorum", "DrachmaNoQuorum");
+    for line in ["status", "status --actors", HEALTH] {
+        watched.awaits(3, line, "no quorum: 1 of 3 voters, without n2, n3");
+    }
     assert_eq!(watched.page(N1, "/ready").0, 503);
+
+    // A new directory answers the survivor, but cannot vote.
+    let kept = data::set_aside(watched.local.data(), N2).unwrap().unwrap();
+    data::format(watched.local.settings(), watched.local.data(), N2).unwrap();
+    watched.local.start(N2).unwrap();
+    watched.reports(N1, "repeated_elections", "DrachmaRepeatedElections");
+    watched.awaits(3, HEALTH, "elections in a row have failed");
+    watched.awaits(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
+    watched.local.kill(N2).unwrap();
+    data::wipe(watched.local.data(), N2).unwrap();
+    std::fs::rename(kept, data::directory(watched.local.data(), N2)).unwrap();
 
     watched.local.start_all().unwrap();
     watched.awaits(0, HEALTH, "healthy");
     until(|| {
-        if watched.page(N1, "/metrics").1.contains("no_quorum\"") { Err("it has not ended".to_owned()) } else { Ok(()) }
+        if watched.page(N1, "/metrics").1.contains("kind=\"no_quorum\"") {
+            Err("it has not ended".to_owned())
+        } else {
+            Ok(())
+        }
     });
 }
 
