@@ -8,7 +8,7 @@ use drachma_protocol::ids::NodeId;
 use super::{block_on, data_dir, present, settings};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::{LocalCluster, LocalError, data};
+use crate::local::{DirectoryLock, LocalCluster, LocalError, data};
 use crate::output::{self, Cell};
 use crate::target;
 
@@ -82,11 +82,11 @@ fn end(
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`, 2 if a node does not start.
 pub fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
+    let lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
     let (mut cluster, nodes) = attach(args, globals)?;
+    nodes.iter().try_for_each(|node| cluster.start(*node))?;
+    drop(lock);
     block_on(async {
-        for node in &nodes {
-            cluster.start(*node)?;
-        }
         for node in &nodes {
             cluster.wait_ready(*node, READY).await?;
         }

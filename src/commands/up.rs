@@ -20,7 +20,7 @@ use super::context::warn;
 use super::{block_on, data_dir, settings};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::{LocalCluster, LocalOptions, Variant, data, http_port, ports};
+use crate::local::{DirectoryLock, LocalCluster, LocalOptions, Variant, data, http_port, ports};
 use crate::output::{self, Cell, Format};
 
 /// `drachma up`.
@@ -61,18 +61,16 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     if !args.join.is_empty() {
         let settings = settings(globals)?;
         let data = data_dir(globals, &settings);
+        let _lock = DirectoryLock::wait(&data)?;
         return join(LocalCluster::attach(settings, data)?, &args, globals);
     }
     let written = Settings::load(globals.config.as_deref())?;
     let data = data_dir(globals, &written);
+    let lock = DirectoryLock::create(&data)?;
     let variant = variant(&written, &data, &args)?;
     let settings = variant.apply(written).inspect(warn)?;
     // With --port the user expects HTTP at that port. Otherwise the cluster can do without.
     let needs_http = variant.port.is_some();
-    if !data.exists() {
-        // Checked first, so that a failed start leaves no files behind.
-        ports_are_free(&settings, needs_http)?;
-    }
     let mut cluster =
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
     ports_are_free(cluster.settings(), needs_http)?;
@@ -112,7 +110,9 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
         if args.detach {
             return Ok(Exit::Done);
         }
+        drop(lock);
         stop.wait().await;
+        let _lock = DirectoryLock::wait(cluster.data())?;
         cluster.stop_all()?;
         Ok(Exit::Interrupted)
     })
@@ -196,7 +196,9 @@ fn ports_are_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
 /// # Errors
 /// Exit status 3 if there is none.
 pub fn down(globals: &Globals) -> Outcome {
-    let mut cluster = LocalCluster::started_in(started_in(globals)?)?;
+    let data = started_in(globals)?;
+    let _lock = DirectoryLock::wait(&data)?;
+    let mut cluster = LocalCluster::started_in(data)?;
     let running = cluster.running();
     cluster.stop_all()?;
     let rows: Vec<Vec<Cell>> = running.iter().map(|node| vec![Cell::text(node), Cell::text("stopped")]).collect();

@@ -7,6 +7,7 @@
 pub mod data;
 mod http;
 mod join;
+mod lock;
 pub mod ports;
 mod process;
 mod state;
@@ -32,6 +33,7 @@ use ports::Ports;
 use process::{Process, Progress, Start};
 
 pub use http::http_port;
+pub use lock::DirectoryLock;
 pub use temporary::temporary_directory;
 pub use variant::Variant;
 

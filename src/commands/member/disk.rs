@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::commands::{Context, advice, configured, data_dir};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::{LocalCluster, data};
+use crate::local::{DirectoryLock, LocalCluster, data};
 use crate::output::{self, Cell};
 
 /// `drachma member replace-disk`.
@@ -79,8 +79,10 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
 async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
     let settings = configured(globals)?;
     let (node, root) = (args.node, data_dir(globals, &settings));
-    let mut cluster = match LocalCluster::attach(settings, root.clone()) {
-        Ok(cluster) => cluster,
+    let attached =
+        DirectoryLock::wait(&root).and_then(|lock| Ok((lock, LocalCluster::attach(settings, root.clone())?)));
+    let (lock, mut cluster) = match attached {
+        Ok(attached) => attached,
         Err(error) if args.discard => return Err(error.into()),
         Err(_) => return Ok(()), // It runs elsewhere and gets the request.
     };
@@ -104,6 +106,7 @@ async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure
         data::format(cluster.settings(), &root, node)?;
     }
     cluster.start(node)?;
+    drop(lock);
     cluster.wait_ready(node, READY).await.map_err(|error| {
         Failure::usage(format!(
             "{error}\nif its data is lost for good, `drachma member replace-disk {node} --discard` starts it from an \

@@ -1,12 +1,13 @@
 //! What a new user meets first: `up --single`, `up --port`, the example in the help, and the usual mistakes.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::process::Stdio;
 
-use drachma::local::ports;
+use drachma::local::{DirectoryLock, ports};
 use serde_json::Value;
 
-use crate::rig::{Scratch, text};
+use crate::rig::{Scratch, command, text};
 
 /// A directory in which a user runs commands. Its nodes stop when this is dropped.
 struct Desk(Scratch);
@@ -38,6 +39,21 @@ impl Desk {
         let up: Value = serde_json::from_str(&self.says(&format!("up --detach --output json {options}"))).unwrap();
         let port = |url: &Value| url.as_str().unwrap().rsplit(':').next().unwrap().parse().unwrap();
         up["http"].as_array().unwrap().iter().map(port).collect()
+    }
+
+    /// Lets commands begin at the same moment, once each has found the data directory in use. Returns their exit statuses, and
+    /// their standard errors.
+    fn race<const N: usize>(&self, lines: [&str; N]) -> [(i32, String); N] {
+        let lock = DirectoryLock::create(self.0.0.join("data").as_path()).unwrap();
+        let waiting = lines.map(|line| {
+            let mut command = command(&self.0.0, &Desk::words(line));
+            let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+            assert!(said.any(|it| it.contains("waiting for another command")), "`{line}` has not waited");
+            (child, said)
+        });
+        drop(lock);
+        waiting.map(|(mut child, said)| (child.wait().unwrap().code().unwrap(), said.collect()))
     }
 
     /// The response to a request with the owner's token.
@@ -87,6 +103,25 @@ fn the_example_in_the_help_works_beside_another_cluster() {
     assert_eq!(format!("prints {}", desk.says(balance).trim()), expected);
     assert_eq!(other.says(balance), "10\n");
     assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
+}
+
+#[test]
+fn commands_that_start_and_stop_a_cluster_take_turns() {
+    let (desk, (_ports, port)) = (Desk::new("turns"), row_of_ports(2));
+    let up = format!("up --detach --single --port {port}");
+    let fresh = format!("{up} --fresh --yes");
+    let mut ended = desk.race([up.as_str(), &up, &fresh]);
+    ended.sort();
+    assert_eq!(ended.each_ref().map(|(status, _)| *status), [0, 2, 2], "{ended:?}");
+    assert!(ended[1..].iter().all(|(_, said)| said.contains("n1 is already running")), "{ended:?}");
+    desk.says("put a b");
+
+    // In either order, no node is left that `down` cannot find.
+    desk.says("stop n1");
+    assert_eq!(desk.race(["down", "start n1"])[0].0, 0);
+    assert!(TcpStream::connect(("127.0.0.1", port + 1)).is_err());
+    let [(started, _), (stopped, _)] = desk.race([up.as_str(), "down"]);
+    assert_eq!((started, TcpStream::connect(("127.0.0.1", port + 1)).is_ok()), (0, stopped != 0));
 }
 
 #[test]
