@@ -106,7 +106,7 @@ fn hint(error: &Error) -> Option<String> {
             &format!("choose another node; `drachma node drain {old}` chooses for you")
         }
         Error::NoSuccessor { .. } => {
-            "it must be up and not in that group; let a new node join, or shrink the group with `drachma member remove`"
+            "it must be up, upgraded, and not in that group; let a new node join, or shrink the group with `drachma member remove`"
         }
         Error::OtherRole { wanted, .. } => {
             &format!("to give it the role {wanted}, remove it from the group and add it again")
@@ -152,6 +152,7 @@ fn hint(error: &Error) -> Option<String> {
         Error::StepSkipped(_) => "remove the cause, and repeat the command; it plans only the remaining steps",
         Error::PanickedAgain { .. } => "see its log. Start it with a corrected build, and repeat the command",
         Error::ResumeUnconfirmed { .. } => "repeat the command when all nodes are up",
+        Error::Quarantined { .. } => "`drachma log GROUP --offline DIR --from SLOT` shows them without applying them",
         Error::NewerEntry { .. } => "run the command with the version of the nodes",
         Error::NotUpgraded { .. } => "restart them with the new version; `drachma upgrade status` lists the versions",
         Error::UpgradeNeedsNode(_) => {

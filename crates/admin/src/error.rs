@@ -217,6 +217,9 @@ pub enum Error {
     /// A log entry cannot be decoded.
     #[error("slot {slot} is no entry: {reason}")]
     InvalidEntry { slot: Slot, reason: String },
+    /// A replica's log cannot be replayed beyond the entry that panics.
+    #[error("{group} is quarantined on {node}: the entry at slot {slot} panics, so it and later ones are not shown")]
+    Quarantined { node: NodeId, group: GroupId, slot: Slot },
     /// A log entry has a format level that this program does not know.
     #[error("slot {slot} was written by a newer version, at format level {level}")]
     NewerEntry { slot: Slot, level: u8 },
@@ -283,6 +286,7 @@ impl Error {
             | Error::GroupIdUsed { .. }
             | Error::OnlyGroup(_)
             | Error::PanickedAgain { .. }
+            | Error::Quarantined { .. }
             | Error::NewerEntry { .. }
             | Error::NotUpgraded { .. }
             | Error::UpgradeNeedsNode(_)

@@ -53,7 +53,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// Exit status 2 if the target does not exist, or the configuration is not that of the cluster. The exit status is 3 if
-/// a node does not respond.
+/// a node does not respond, and 1 if a replica is quarantined.
 pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
     if let Some(directory) = &args.offline {
         return offline::log(directory, args, context.format);
@@ -71,9 +71,13 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
         return page::write(context, txn, path, readers).await;
     }
     let (mut exit, mut counts) = (Exit::Done, vec![0; readers.len()]);
+    // With `--follow`, a replica's failure is reported once for as long as it lasts.
+    let mut failures = vec![None; readers.len()];
     loop {
-        for (reader, printed) in readers.iter_mut().zip(&mut counts) {
-            if let Err(failure) = print_on(context, args, reader, printed, several).await {
+        for ((reader, printed), last) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
+            let failure = print_on(context, args, reader, printed, several).await.err();
+            let before = std::mem::replace(last, failure.as_ref().map(|it| it.message.clone()));
+            if let Some(failure) = failure.filter(|_| before != *last) {
                 exit = failure.report(context.format);
             }
         }
@@ -103,7 +107,7 @@ fn unknown(txn: TransferId) -> Failure {
         .hint("`all` searches every group; old transactions may be only in snapshots")
 }
 
-/// Prints the further entries that a replica knows to be chosen, up to its limit.
+/// Prints the further entries that a replica has applied, up to its limit.
 async fn print_on(
     context: &Context,
     args: &LogArgs,
@@ -128,7 +132,7 @@ async fn print_on(
     .await
 }
 
-/// Passes on the further entries that a replica knows to be chosen, with their records, while more are wanted.
+/// Passes on the further entries that a replica has applied, with their records, while more are wanted.
 async fn read_on(
     context: &Context,
     reader: &mut Reader,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, NodeId, Slot, TxnId};
 use drachma_protocol::ledger::Genesis;
 use drachma_protocol::message::command::Entry;
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
 use drachma_protocol::model::{Outcome, UserName};
 
 use super::rest::Rest;
@@ -17,7 +17,7 @@ use crate::{Admin, Error};
 /// Entries per request.
 const PAGE: u32 = 256;
 
-/// Reads the chosen entries of one replica from the beginning of its log.
+/// Reads the applied entries of one replica from the beginning of its log.
 pub struct Reader {
     node: NodeId,
     known_level: u8,
@@ -28,6 +28,8 @@ pub struct Reader {
     entries: VecDeque<Bytes>,
     /// Whether that page ended at the chosen length.
     is_last_page: bool,
+    /// The entries before this slot are known not to panic, because the replica has applied them.
+    applied: Slot,
 }
 
 /// The next part of a log.
@@ -50,6 +52,7 @@ impl Reader {
             rest: None,
             entries: VecDeque::new(),
             is_last_page: false,
+            applied: Slot(0),
         }
     }
 
@@ -71,7 +74,7 @@ impl Reader {
     /// The next item; `None` at the present end of the log. Call it again to follow the log, or to retry after an error.
     ///
     /// # Errors
-    /// If the node does not respond, or an entry is invalid or of a newer version.
+    /// If the node does not respond, or an entry is invalid, of a newer version, or the one at which the replica is quarantined.
     pub async fn next(&mut self, admin: &Admin) -> Result<Option<Item>, Error> {
         if self.entries.is_empty() && !self.is_last_page {
             let from = self.position();
@@ -97,6 +100,9 @@ impl Reader {
         if let Some(level) = Entry::level(&entry).filter(|level| *level > self.known_level) {
             return Err(Error::NewerEntry { slot: self.position(), level });
         }
+        if !self.is_next_applied(admin).await? {
+            return Ok(None);
+        }
         let (node, group) = (self.node, self.group());
         let records = match &mut self.rest {
             None => self.replay.apply(&entry)?,
@@ -108,6 +114,23 @@ impl Reader {
         };
         self.entries.pop_front();
         Ok(Some(Item::Entry(entry, records)))
+    }
+
+    /// Whether the replica has applied the next entry. One that panics there would do so in this process, too.
+    async fn is_next_applied(&mut self, admin: &Admin) -> Result<bool, Error> {
+        let (node, group, slot) = (self.node, self.group(), self.position());
+        if slot >= self.applied {
+            match ask(admin, node, group, OperatorCall::ReplicaStatus(NoArguments {})).await? {
+                OperatorAnswer::ReplicaStatus(it) if it.quarantined.is_some_and(|at| at <= slot) => {
+                    return Err(Error::Quarantined { node, group, slot });
+                }
+                OperatorAnswer::ReplicaStatus(it) if it.witness => self.applied = it.chosen, // It applies nothing.
+                // It may still be replaying the entries before a quarantined one.
+                OperatorAnswer::ReplicaStatus(it) => self.applied = it.quarantined.unwrap_or(it.applied),
+                other => return Err(Error::unexpected(&other)),
+            }
+        }
+        Ok(slot < self.applied)
     }
 }
 
