@@ -594,7 +594,7 @@ impl GatewayActor {
         let Some(mut poll_status) = self.poll_status.take() else { return };
         let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
         if !poll_status.reports.is_empty() {
-            let own = (Span(self.about.clock.now().0), vitals.space);
+            let own = (Span(self.about.clock.now().0), vitals.space, self.about.known_level);
             let report =
                 self.reporter.report(own, &mut poll_status.views, &self.registry, |it| self.about.guests.host(it));
             let response = Response::Operator(OperatorAnswer::Load(report));

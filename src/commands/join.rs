@@ -22,6 +22,7 @@ use drachma_tls::{Credentials, FileError};
 
 use super::connect;
 use super::context::unexpected;
+use super::version::known_level;
 use crate::exit::Failure;
 use crate::globals::Globals;
 use crate::local::{data, tls};
@@ -148,6 +149,12 @@ impl Applicant<'_> {
         let adopted = (!self.is_configured()).then(|| settings.to_toml());
         joining.finish(&map, adopted.as_deref()).map_err(Failure::usage)?;
         output::remark(format!("{node} has joined cluster `{}` at {address}", settings.name()));
+        let level = map.founding_level();
+        if level > known_level() {
+            output::remark(format!(
+                "warning: the cluster has format level {level}, so {node} can take no replica until it is upgraded"
+            ));
+        }
         Ok(())
     }
 

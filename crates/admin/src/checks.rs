@@ -49,6 +49,24 @@ pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTree
     node::statuses_of(admin, Vec::from_iter(nodes.clone())).await.into_keys().collect()
 }
 
+/// The highest format level of an open group. A node that knows it can take any replica.
+pub(crate) fn highest_level(map: &ClusterMap) -> u8 {
+    map.open_groups().map(|fact| fact.level).max().unwrap_or_default()
+}
+
+/// Those of these nodes that respond, and are not too old for any group.
+pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let (statuses, level) = (node::statuses_of(admin, Vec::from_iter(nodes.clone())).await, highest_level(map));
+    statuses.into_iter().filter(|(_, status)| status.known_level >= level).map(|(node, _)| node).collect()
+}
+
+/// Those of these nodes that respond must know the format level.
+pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], level: u8) -> Result<(), Error> {
+    let statuses = node::statuses_of(admin, nodes.to_vec()).await.into_iter();
+    let nodes: Vec<NodeId> = statuses.filter(|(_, status)| status.known_level < level).map(|(node, _)| node).collect();
+    if nodes.is_empty() { Ok(()) } else { Err(Error::NotUpgraded { nodes, level }) }
+}
+
 /// The nodes that respond, which must be a majority to create a group.
 pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) -> Result<BTreeSet<NodeId>, Error> {
     let nodes = present(map);

@@ -88,10 +88,14 @@ pub async fn set(admin: &Admin, values: Vec<(Setting, u64)>) -> Result<(), Error
 /// Marks nodes; `None` clears their marks.
 ///
 /// # Errors
-/// If the placement group is down, or a node that gets a mark does not exist.
+/// If the placement group is down, a node that gets a mark does not exist, or a spare is too old for the groups.
 pub async fn mark(admin: &Admin, nodes: &[NodeId], mark: Option<Mark>) -> Result<(), Error> {
     if mark.is_some() {
-        checks::nodes(&admin.cluster_map().await?, nodes)?;
+        let map = admin.cluster_map().await?;
+        checks::nodes(&map, nodes)?;
+        if mark == Some(Mark::Spare) {
+            checks::upgraded(admin, nodes, checks::highest_level(&map)).await?;
+        }
     }
     change(admin, CatalogOrder::Mark(nodes.iter().map(|node| (*node, mark)).collect())).await
 }
@@ -116,7 +120,7 @@ pub struct Reset {
 }
 
 impl Reset {
-    /// Plans a successor on nodes that are up.
+    /// Plans a successor on nodes that are up, and not too old for it.
     ///
     /// # Errors
     /// If the placement group has a leader, or no majority of all nodes responds.
@@ -130,10 +134,11 @@ impl Reset {
         let free = (FIRST_SUCCESSOR..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
         let group = free.expect("a map has fewer groups than there are ids");
         let up = checks::majority(admin, &map, group).await?;
+        let eligible = checks::eligible(admin, &map, &up).await;
         let lost = map.groups.iter().filter(|fact| !fact.is_data() && fact.stage != GroupStage::Reserved);
         Ok(Reset {
             lost: lost.map(|fact| fact.group).collect(),
-            successor: GroupFact::founding_placement(group, map.placement_founders(&Vec::from_iter(up.clone()))),
+            successor: GroupFact::founding_placement(group, map.placement_founders(&Vec::from_iter(eligible))),
             silent: checks::present(&map).difference(&up).copied().collect(),
             up,
         })

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Situation;
 use super::period::{Period, Slice};
+use crate::format::FIRST;
 use crate::ids::{Ballot, GroupId, NodeId};
 use crate::message::load::{DiskUse, GroupReport, NodeReport, PAIRS_LIMIT, ShardSize};
 use crate::placement::cluster::{GROUPS_PER_NODE_LIMIT, GroupFact, GroupStage};
@@ -39,6 +40,8 @@ pub(super) struct NodeState {
     /// How long it had been up and answering by then.
     up: Span,
     disk: Option<DiskUse>,
+    /// The highest format level that it knew by then.
+    pub(super) known_level: u8,
     /// When an open event was last seen to replace it.
     pub(super) was_replaced: Option<Time>,
 }
@@ -46,7 +49,15 @@ pub(super) struct NodeState {
 impl NodeState {
     fn new(now: Time) -> NodeState {
         let heard = planted!(Bug::SilenceInherited => Time(0), else now);
-        NodeState { watched: now, heard, reported: None, up: Span(0), disk: None, was_replaced: None }
+        NodeState {
+            watched: now,
+            heard,
+            reported: None,
+            up: Span(0),
+            disk: None,
+            known_level: FIRST,
+            was_replaced: None,
+        }
     }
 }
 
@@ -120,6 +131,7 @@ impl Observer {
             (None, _) => report.uptime,
         };
         (state.heard, state.reported, state.disk) = (now, Some(now), report.disk);
+        state.known_level = report.known_level.max(FIRST);
         for report in report.groups.iter().take(GROUPS_PER_NODE_LIMIT + 1) {
             let may_lead = |fact: &&GroupFact| {
                 fact.stage == GroupStage::Open && fact.voters.contains(&from) && !fact.witnesses.contains(&from)

@@ -80,6 +80,9 @@ fn choose_spare(
     let bytes = full.map(|fact| observer.bytes(fact.group)).fold(0, u64::saturating_add);
     let check = |spare: NodeId| {
         for fact in groups_of(map, dead) {
+            if observer.node(spare).is_some_and(|state| state.known_level < fact.level) {
+                return Err(format!("spare {spare} runs a version that is too old for {}", fact.group));
+            }
             let after: Vec<NodeId> = fact.voters.iter().map(|node| if *node == dead { spare } else { *node }).collect();
             check_zones(map, fact.group, &fact.voters, &after).map_err(|why| format!("with spare {spare}, {why}"))?;
         }

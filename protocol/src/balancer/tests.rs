@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
+use crate::format::{FIRST, FORMAT};
 use crate::ids::{AccountId, Ballot, ReplicaId, Term};
 use crate::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, PAIRS_LIMIT, ShardSize};
 use crate::placement::cluster::GroupFact;
@@ -45,6 +46,8 @@ struct Cluster {
     /// Used GiB of 100; a shard has 1 GiB.
     disks: BTreeMap<NodeId, u64>,
     spares: Vec<NodeId>,
+    /// Nodes that run 0.2.0, whose reports have no level.
+    old: Vec<NodeId>,
     maintenance: Vec<NodeId>,
     replaced: Vec<NodeId>,
     unfinished: BTreeSet<(NodeId, NodeId)>,
@@ -82,6 +85,7 @@ impl Cluster {
             cut_from_leaders: Vec::new(),
             disks: BTreeMap::new(),
             spares: ids([10, 11]),
+            old: Vec::new(),
             maintenance: Vec::new(),
             replaced: Vec::new(),
             unfinished: BTreeSet::new(),
@@ -174,6 +178,7 @@ impl Cluster {
             uptime: Span((self.seconds - self.started.get(&node).unwrap_or(&0)) * SECOND),
             disk: Some(DiskUse { free: (100 - used) * GIB, total: 100 * GIB }),
             groups: led.into_iter().map(|group| self.group_report(group)).collect(),
+            known_level: if self.old.contains(&node) { 0 } else { FORMAT },
         }
     }
 
@@ -490,6 +495,23 @@ fn a_dead_node_is_replaced_in_all_its_groups_after_dead_after() {
 }
 
 #[test]
+fn a_spare_must_know_the_format_level_of_its_groups() {
+    let repair = |level, old| {
+        let mut cluster = Cluster::new();
+        cluster.map.groups.iter_mut().for_each(|fact| fact.level = level);
+        cluster.disks.insert(NodeId(10), 40);
+        (cluster.down, cluster.old) = (ids([6]), old);
+        (cluster.run(11 * MINUTE), cluster)
+    };
+    assert_eq!(repair(FIRST, ids([10, 11])).0, replace(6, 11));
+    assert_eq!(repair(FORMAT, ids([11])).0, replace(6, 10));
+    let (actions, mut cluster) = repair(FORMAT, ids([10, 11]));
+    assert_eq!((actions, cluster.dead()), (vec![], vec![(6, "spare n11 runs a version that is too old for g0")]));
+    cluster.old.clear();
+    assert_eq!(cluster.run(MINUTE), replace(6, 11));
+}
+
+#[test]
 fn a_repair_that_cannot_begin_says_why() {
     type Change = fn(&mut Cluster);
     let cases: [(Change, &str); 5] = [
@@ -628,7 +650,8 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
     for (from, leader) in [(4, 1), (99, 1), (2, 2)] {
         for report in reports.iter().flat_map(|report| [report; 14]) {
             let disk = Some(DiskUse { free: u64::MAX, total: 0 });
-            let report = NodeReport { uptime: Span(u64::MAX), disk, groups: vec![report.clone()] };
+            let report =
+                NodeReport { uptime: Span(u64::MAX), disk, groups: vec![report.clone()], known_level: u8::MAX };
             cluster.with(|observer, situation| observer.on_report(NodeId(from), &report, situation));
             assert_eq!(cluster.run(5), []);
             let believed = cluster.with(|observer, it| observer.group(G1, it).map(|state| state.leader));

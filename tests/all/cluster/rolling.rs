@@ -143,10 +143,26 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
     up.refused(2, &["--allow-downtime"], "this program is too old", &[]);
 
     up.run(0, &["up", "--join", "n2"]);
-    for change in ["member replace n1 n2", "group add g9 n2"] {
+    for change in [
+        "member replace n1 n2",
+        "member add g1 n2 --read-only",
+        "group add g9 n2",
+        "group relocate g1 n2",
+        "node drain n1 --to n2",
+        "node mark n2 --spare",
+    ] {
         let (_, said) = up.run(1, &Vec::from_iter(change.split(' ')));
         assert!(said.contains("is unknown to n2"), "{change}: {said}");
     }
+    let log = std::fs::read_to_string(up.scratch.0.join("data/n2.log")).unwrap();
+    assert!(log.contains("n2 can take no replica until it is upgraded"), "{log}");
+
+    // A command that chooses nodes passes over the old one.
+    up.run(0, &["up", "--join", "n3"]);
+    up.restart(&["n3", "--binary", &new]);
+    let (plan, said) = up.run(0, &["node", "drain", "n1", "--dry-run"]);
+    let plan = format!("{plan:?}{said}");
+    assert!(plan.contains("n3") && !plan.contains("n2"), "{plan}");
 }
 
 #[test]

@@ -48,8 +48,10 @@ pub fn placement_group(admin: &Admin, node: NodeId) -> Option<GroupId> {
 /// Admits the node's new disk to a group, and waits until it has copied the state and votes.
 ///
 /// # Errors
-/// If that has not happened by the deadline, or the leader has not heard from the node for 5 s.
+/// If the node is too old for the group, that has not happened by the deadline, or the leader has not heard from the node for 5 s.
 pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instant) -> Result<ReplaceDiskDone, Error> {
+    let level = admin.cluster_map().await?.group(group).map_or(0, |fact| fact.level);
+    checks::upgraded(admin, &[node], level).await?;
     // The leader that does not hear the node, and since when. A new leader needs time, too.
     let mut unheard = None;
     let mut last = Error::NoLeader(group);

@@ -78,7 +78,7 @@ impl Plan {
                 {
                     let mut others = checks::present(&map);
                     others.remove(&old);
-                    let up = checks::responding(admin, &others).await;
+                    let up = checks::eligible(admin, &map, &others).await;
                     goal = leave_placement(&map, &led, &[old], &up)?;
                 }
                 Some(Standing::Member(_)) if led.members.nodes().any(|node| node == new) => {
@@ -96,7 +96,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up, give no zone a majority if possible, and
+    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up and upgraded, give no zone a majority if possible, and
     /// have the fewest replicas. An empty `to` stands for all nodes.
     ///
     /// # Errors
@@ -106,7 +106,8 @@ impl Plan {
         checks::nodes(&map, &[nodes, to].concat())?;
         let mut allowed = checks::present(&map);
         allowed.retain(|node| !nodes.contains(node) && (to.is_empty() || to.contains(node)));
-        let up = checks::responding(admin, &allowed).await;
+        checks::upgraded(admin, to, checks::highest_level(&map)).await?;
+        let up = checks::eligible(admin, &map, &allowed).await;
         let mut loads: BTreeMap<NodeId, usize> =
             up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
         let ((groups, omitted), mut changes) = (affected(admin, &map, nodes).await?, Vec::new());

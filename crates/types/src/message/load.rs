@@ -21,6 +21,9 @@ pub struct NodeReport {
     pub disk: Option<DiskUse>,
     /// The groups that it leads.
     pub groups: Vec<GroupReport>,
+    /// The highest format level that it knows. Version 0.2.0 omits it, so 0 stands for the first level.
+    #[serde(default)]
+    pub known_level: u8,
 }
 
 /// The disk space of a node. The files of other programs do not count, so a shared disk that they have filled to 85 % is an empty,

@@ -146,7 +146,7 @@ prop_compose! {
     fn report()(free in option::of(u64s()), groups in vec((group_id(), ballot(), vec(node(), 0..3), any::<u8>(), load()), 0..2)) -> NodeReport {
         let groups = groups.into_iter().map(|(group, ballot, silent, busy, load)| GroupReport { group, ballot, silent, busy, load });
         let disk = free.map(|free| DiskUse { free, total: free });
-        NodeReport { uptime: Span(free.unwrap_or_default()), disk, groups: groups.collect() }
+        NodeReport { uptime: Span(free.unwrap_or_default()), disk, groups: groups.collect(), known_level: free.unwrap_or_default() as u8 }
     }
 }
 

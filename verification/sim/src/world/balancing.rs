@@ -40,6 +40,7 @@ pub(super) type Terms = BTreeMap<NodeId, (u64, Time)>;
 pub(super) fn report(world: &mut World<'_>, node: usize) -> NodeReport {
     let disk = Some(DiskUse { free: (100 - used_percent(world, node)) << 30, total: 100 << 30 });
     let host = &mut world.nodes[node];
+    let known_level = host.known_level;
     let (now, Node { role_slots, .. }) = (host.told.max(host.clock(world.now)), host);
     let leaders: Vec<_> = role_slots.iter().filter_map(|it| Some((it.address.group, it.role.status()?))).collect();
     let of_group = |(group, status)| {
@@ -49,7 +50,7 @@ pub(super) fn report(world: &mut World<'_>, node: usize) -> NodeReport {
         let worked = Span(measurement.load.operations * OPERATION);
         GroupReport::of(group, &status, measurement, worked, |_| None)
     };
-    NodeReport { uptime: Span(now.0), disk, groups: leaders.into_iter().filter_map(of_group).collect() }
+    NodeReport { uptime: Span(now.0), disk, groups: leaders.into_iter().filter_map(of_group).collect(), known_level }
 }
 
 /// Until the healing, some disks are beyond the limit for new copies, and some pass the limit for running ones now and then.
