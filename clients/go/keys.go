@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-var validKey = regexp.MustCompile(`^[A-Za-z0-9][\w.:=-]*(@((0|[1-9]\d*):[A-Za-z0-9][\w.:=@-]*|~[1-9]\d*))?$`)
+var validKey = regexp.MustCompile(`^[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?$`)
 
 // WithHome forms a key that says its home, such as "order-4711@978:customer:alice": its outcome is recorded in the group
 // of that account, wherever the account moves. With several groups that makes a payment cheaper. Choose the payer.
@@ -41,6 +41,6 @@ func checkKey(key string) error {
 	if len(key) <= 255 && validKey.MatchString(key) {
 		return nil
 	}
-	return invalid("a key has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit. "+
+	return invalid("a key has 1 to 255 letters, digits and -_.:=, and begins with none of .:=. "+
 		"It may end in its home: @978:alice (a ledger's number and an account), or @~42; got %q", key)
 }

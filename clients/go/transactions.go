@@ -17,7 +17,7 @@ type Receipt struct {
 // Pay makes a payment, or with Hold reserves one. It takes effect at most once, however often you call Pay with its key.
 //
 // The key names the transaction for good, such as "order-4711". Derive it from the business event, or store it before
-// you call. It has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit. With several groups, form it
+// you call. It has 1 to 255 letters, digits and -_.:=, and begins with none of .:=. With several groups, form it
 // with [WithHome].
 //
 // An error is [ErrRejected], [ErrConflict], [ErrRefused] or [ErrNotFinal]. Ending ctx does not cancel the payment.

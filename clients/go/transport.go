@@ -26,7 +26,7 @@ const (
 	longestResponse = 256 << 20
 )
 
-var validName = regexp.MustCompile(`^[A-Za-z0-9~]`)
+var validName = regexp.MustCompile(`^[\w~-]`)
 
 // route is a path after /v1, or the reason why there is none.
 type route struct {

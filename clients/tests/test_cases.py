@@ -125,7 +125,9 @@ class Run:
 def test_case(case: Json, client: str, cluster: Cluster, drivers: Drivers) -> None:
     if client not in drivers:
         pytest.skip(f"the tools for {client} are missing")
-    run = Run(cluster, drivers, client, f"{client}{CASES.index(case)}:")
+    # Random keys may begin with a sign.
+    number = CASES.index(case)
+    run = Run(cluster, drivers, client, f"{['', '-', '_'][number % 3]}{client}{number}:")
     run.create_accounts()
     for step in case["steps"]:
         for caller in drivers if step.get("by") == "all" else [client]:

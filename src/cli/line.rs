@@ -136,6 +136,25 @@ mod tests {
     }
 
     #[test]
+    fn a_name_may_begin_with_a_hyphen_unless_it_looks_like_an_option() {
+        for line in [
+            "transfer a b 1.00 --ledger EUR --name KEY",
+            "transfer capture KEY 1.00 --name KEY",
+            "transfer release KEY --name a",
+            "transfer reverse --name a KEY",
+            "lookup KEY --cancel",
+            "lookup --name KEY",
+            "log all --txn KEY",
+            "restore backup --before KEY",
+            "run payments.csv --run-id KEY",
+        ] {
+            let is_read = |key| parse(&line.replace("KEY", key), &Globals::default()).is_ok();
+            assert!(["-Zq3_w", "-hZq3", "--Zq3", "_Zq3", "-7Zq3"].into_iter().all(is_read), "{line}");
+            assert!(!["--pending", "--dry-run", "--expires=5s", "-h"].into_iter().any(is_read), "{line}");
+        }
+    }
+
+    #[test]
     fn where_only_questions_are_possible_help_has_no_others() {
         let help = grammar(&own(), true).render_long_help().to_string();
         assert!(help.contains("  balance ") && help.contains("  exit"), "{help}");

@@ -4,7 +4,7 @@ use clap::Args;
 use drachma_client::{LookupError, Status};
 use drachma_formats::bytes;
 use drachma_formats::json::{Blame, Found, Lookup, Verdict};
-use drachma_formats::literals::read;
+use drachma_formats::literals::{name_argument, not_an_option, read};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Key, Outcome as Settled, Reason, TxnName};
 use drachma_protocol::placement::map::ShardMap;
@@ -19,10 +19,10 @@ use crate::output;
 #[command(group = clap::ArgGroup::new("where"))]
 pub struct LookupArgs {
     /// The name of a transaction, or the id of a raw transfer or transaction
-    #[arg(value_name = "NAME|ID", required_unless_present = "name")]
+    #[arg(value_name = "NAME|ID", required_unless_present = "name", value_parser = not_an_option, allow_hyphen_values = true)]
     pub word: Option<String>,
     /// The name of a transaction. Needed to cancel a name that looks like an id, such as a UUID
-    #[arg(long, value_parser = read::<TxnName>, group = "where", conflicts_with = "word")]
+    #[arg(long, value_parser = name_argument, allow_hyphen_values = true, group = "where", conflicts_with = "word")]
     pub name: Option<TxnName>,
     /// Only under this account: the debit account of a transfer, or the first account of a transaction
     #[arg(long, value_name = "ACCOUNT", value_parser = read::<AccountId>, group = "where")]

@@ -9,6 +9,7 @@ use clap::Args;
 use drachma_admin::Admin;
 use drachma_backup::{Backup, moment};
 use drachma_formats::date;
+use drachma_formats::literals::not_an_option;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::ledger::{Copies, Obstacle, Restore, ShardMessage};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
@@ -48,7 +49,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "DATE", value_parser = date::parse, group = "cut")]
     at: Option<u64>,
     /// Stop before this transaction: a name, an id, or ID@ACCOUNT
-    #[arg(long, value_name = "ID", group = "cut")]
+    #[arg(long, value_name = "ID", group = "cut", value_parser = not_an_option, allow_hyphen_values = true)]
     before: Option<String>,
     /// Stop at this cursor of the change stream
     #[arg(long, value_name = "CURSOR", group = "cut")]

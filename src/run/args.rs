@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use drachma_formats::literals::{LedgerWord, read};
+use drachma_formats::literals::{LedgerWord, not_an_option, read};
 use drachma_formats::run_file::Mapping;
 use drachma_formats::units;
 
@@ -33,7 +33,7 @@ pub struct RunArgs {
     pub deadline: Deadline,
     /// Run id. Repeating a run with the same id pays nothing twice, even if rows were reordered. Needed for payments
     /// in a ledger with a name, unless the file has a column of ids [default: a new id]
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", value_parser = not_an_option, allow_hyphen_values = true)]
     pub run_id: Option<String>,
     /// Ledger of payments whose file has no ledger column. With a name, such as EUR, accounts are names and amounts are
     /// decimal; with a number, both are whole numbers

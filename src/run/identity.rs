@@ -212,7 +212,7 @@ const CHECKED: &str = "every named row was checked at the start";
 fn check(row: &Row<'_>, run_id: &str) -> Result<(), String> {
     match &row.action {
         Action::Pay(payment) if payment.name.is_none() && name(run_id, TransferId(0)).is_none() => {
-            Err("--run-id becomes part of this payment's name, so it must begin with a letter or digit".to_owned())
+            Err("--run-id becomes part of this payment's name, so it must not begin with `.` or `:`".to_owned())
         }
         Action::Pay(payment) => request::row(payment).map(drop),
         Action::Balance(_, account) => account.named::<AccountRef>().map(drop),
@@ -430,7 +430,9 @@ mod tests {
             assert!(error.contains(part), "{rows}: {error}");
         }
         let (scenario, _) = identities(&["ledger,from,to,amount\nEUR,a,b,1.0\n"]).expect("fine");
-        assert!(Identities::new(&scenario, "-r".to_owned(), false).expect_err("no name").contains("must begin with"));
+        assert!(
+            Identities::new(&scenario, ".r".to_owned(), false).expect_err("no name").contains("must not begin with")
+        );
     }
 
     #[test]

@@ -71,7 +71,7 @@ async function prepare() {
   await pay('deposit', { create: accounts.map(it => ({ ledger: 'EUR', ...it })), transfers: [leg('bank', 'alice', DEPOSIT)] });
   await pay('order-1', { reference: MARKUP, metadata: { [MARKUP]: `${MARKUP}\u202e` }, transfers: [leg('alice', 'bob', '20.00'), leg('alice', 'fees', '0.20')] });
   await pay('refund-1', { reference: MARKUP, amounts: ['5.00', '0.00'] }, 201, '/order-1/reverse');
-  await pay('order-2', { transfers: [leg('alice', 'fees', '1.00'), leg('bob', 'alice', '999.00')] }, 402);
+  await pay('-order-2', { transfers: [leg('alice', 'fees', '1.00'), leg('bob', 'alice', '999.00')] }, 402);
   await pay('auth-1', { hold: { seconds: 90_000 }, transfers: [leg('alice', 'bob', '15.00')] });
   await pay('auth-2', { hold: {}, transfers: [leg('alice', 'bob', '7.00')] });
   await pay('capture-2', { amounts: ['6.00'] }, 201, '/auth-2/capture');
@@ -160,7 +160,7 @@ const checks = {
   },
 
   async 'transactions show their outcome, the failing leg, captures and reversals'() {
-    await search('order-2');
+    await search('-order-2');
     await browser.sees('.banner', /Rejected: insufficient funds \(bob\) Final/);
     await browser.sees('tr.failing', /^2\. Transfer bob.*999\.00 EUR/);
     await isUsable();

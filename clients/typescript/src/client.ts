@@ -61,7 +61,7 @@ export class Drachma {
    * Makes a payment, or with `hold` reserves one. It takes effect at most once, however often you call this with its key.
    *
    * @param key Names the transaction for good, such as `order-4711`. Derive it from the business event, or store it
-   * before you call. It has 1 to 255 letters, digits and `-_.:=`, and begins with a letter or digit. With several groups,
+   * before you call. It has 1 to 255 letters, digits and `-_.:=`, and begins with none of `.:=`. With several groups,
    * form it with `withHome`.
    * @throws `RejectedError` if it will never commit; `ConflictError` if the key belongs to another request;
    * `RefusedError` if the request is invalid or not allowed; `NotFinalError` if the outcome is not known.
@@ -290,7 +290,7 @@ function outcomeOf(id: string, result: api.BatchResult | undefined, inDoubt: boo
 /** Builds a path in which no name can address anything else, as `a?b` or `..` would (hazard H25). */
 function path(parts: TemplateStringsArray, ...names: string[]): string {
   const escape = (name: string) => {
-    if (typeof name === "string" && /^[A-Za-z0-9~][ -~]*$/.test(name)) return encodeURIComponent(name);
+    if (typeof name === "string" && /^[\w~-][ -~]*$/.test(name)) return encodeURIComponent(name);
     throw new RefusedError(`invalid_request: ${JSON.stringify(name)} is not a name`, "invalid_request");
   };
   return String.raw(parts, ...names.map(escape));

@@ -2,7 +2,7 @@
 
 import { RefusedError } from "./errors.js";
 
-const KEY = /^[A-Za-z0-9][\w.:=-]*(@((0|[1-9]\d*):[A-Za-z0-9][\w.:=@-]*|~[1-9]\d*))?$/;
+const KEY = /^[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?$/;
 
 /**
  * A key that says its home, such as `order-4711@978:customer:alice`: its outcome is recorded in the group of that
@@ -31,7 +31,7 @@ export function withHome(key: string, ledger: number, account: string): string {
 /** Throws a `RefusedError` unless a key is well-formed. */
 export function checkKey(key: string): void {
   if (typeof key === "string" && key.length <= 255 && KEY.test(key)) return;
-  const rule = "a key has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit";
+  const rule = "a key has 1 to 255 letters, digits and -_.:=, and begins with none of .:=";
   refuse(`${rule}. It may end in its home: @978:alice (a ledger's number and an account), or @~42`, key);
 }
 

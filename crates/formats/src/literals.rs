@@ -36,6 +36,24 @@ pub fn read<T: Literal>(text: &str) -> Result<T, Expected> {
     T::parse(text).ok_or(Expected(T::EXPECTED))
 }
 
+/// Reads an argument that may begin with `-`, as a random key does. Its option needs `allow_hyphen_values`.
+///
+/// # Errors
+/// The allowed values. A word that looks like an option is refused: `--name $UNSET --pending` must not pay at once.
+pub fn not_an_option(text: &str) -> Result<String, Expected> {
+    let long = text.strip_prefix("--").map(|rest| rest.split('=').next().unwrap_or_default());
+    let is_option = long.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'));
+    if is_option || text == "-h" { Err(Expected("a name, but this looks like an option")) } else { Ok(text.to_owned()) }
+}
+
+/// Reads the name of a transaction from an argument that [may begin with `-`](not_an_option).
+///
+/// # Errors
+/// The allowed values.
+pub fn name_argument(text: &str) -> Result<TxnName, Expected> {
+    read(&not_an_option(text)?)
+}
+
 macro_rules! numbers {
     ($($number:ty => $expected:literal),+ $(,)?) => {$(
         impl Literal for $number {
@@ -132,7 +150,7 @@ impl Literal for Date {
 }
 
 impl Literal for TxnName {
-    const EXPECTED: &'static str = "a name of 1 to 255 letters, digits and `-_.:=` that begins with a letter or digit. \
+    const EXPECTED: &'static str = "a name of 1 to 255 letters, digits and `-_.:=` that begins with none of `.:=`. \
                                     It may end in its home: `@978:alice` (a ledger's number and an account), or `@~42` \
                                     (a raw account below 2^96), without leading zeros";
     const IS_NUMBER: bool = false;

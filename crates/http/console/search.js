@@ -6,7 +6,7 @@ import { h } from './dom.js';
 import { amount, date } from './format.js';
 import { card, empty, failure, heading, hrefs, icon, shown } from './ui.js';
 
-const NAME = /^~?[A-Za-z0-9][\w.:=@~-]*$/;
+const NAME = /^~?[\w-][\w.:=@~-]*$/;
 /** An account is looked for in this many ledgers. `LEDGER/NAME` reaches the others. */
 const LEDGERS = 20;
 

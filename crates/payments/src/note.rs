@@ -43,7 +43,7 @@ pub fn reference_hash(reference: &str) -> u128 {
 
 /// The id of the hold of a payment's transfer, or of one of its reversals.
 fn slot_id(purpose: &str, payment: &TxnName, leg: u32, slot: u32) -> TransferId {
-    TransferId(hash128(&to_vec(&Fields(&[&purpose, &payment.as_str(), &leg, &slot]))))
+    TransferId(hash128(&to_vec(&Fields(&[&purpose, payment, &leg, &slot]))))
 }
 
 /// The id of a reversal of a payment's transfer. It belongs to the account that pays back.
@@ -86,7 +86,7 @@ impl Party {
 impl Encode for Party {
     fn encode(&self, out: &mut Vec<u8>) {
         match &self.name {
-            AccountRef::Name(name) => name.as_str().encode(out),
+            AccountRef::Name(name) => name.encode(out),
             raw => raw.to_string().encode(out),
         }
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::replay::{Event, Item, LogRecord, Reader};
-use drachma_client::books::{NameError, TxnName};
 use drachma_formats::json::Data;
+use drachma_formats::literals::{Expected, name_argument};
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 
 use super::{Context, text};
@@ -33,7 +33,7 @@ pub struct LogArgs {
     #[arg(long)]
     pub follow: bool,
     /// Only this transaction: its id, or a name that does not look like an id
-    #[arg(long, value_name = "ID", value_parser = id_or_name)]
+    #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
     pub txn: Option<TransferId>,
     /// Write the transaction's path through the logs of its groups to this file, as a web page
     #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"])]
@@ -98,8 +98,8 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
     }
 }
 
-fn id_or_name(text: &str) -> Result<TransferId, NameError> {
-    text.parse().or_else(|_| text.parse().map(|name: TxnName| name.id()))
+fn id_or_name(text: &str) -> Result<TransferId, Expected> {
+    text.parse().or_else(|_| name_argument(text).map(|name| name.id()))
 }
 
 fn unknown(txn: TransferId) -> Failure {

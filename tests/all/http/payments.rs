@@ -33,6 +33,7 @@ fn payments_over_http_never_pay_twice() {
             h25_names_have_one_spelling,
             h26_a_taken_slot_is_no_conflict_of_the_key,
             h28_a_forged_note_proves_nothing,
+            names_may_begin_with_a_sign,
             a_name_with_a_home_pays_once,
             names_with_a_home_hold_capture_and_refund,
             a_malformed_home_shows_the_right_form,
@@ -289,6 +290,26 @@ fn h28_a_forged_note_proves_nothing(rig: &Rig, api: &Api) {
     api.transaction("h28:forged")
         .is(200)
         .has(json!({"transfers": [{"to": format!("~{}", credit.0), "amount": "5.00"}]}));
+}
+
+/// One in 32 keys in URL-safe base64 begins with a sign.
+fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
+    api.open(&[("-Xa", "9.00"), ("_Xb", "9.00")]);
+    let body = one("-Xa", "_Xb", "1.00");
+    for key in ["-Zq3_w", "_Zq3-w", "--Zq3", "-h7@978:-Xa"] {
+        let first = api.pay(key, &body).is(201).has(json!({"id": key, "transfers": [{"from": "-Xa", "to": "_Xb"}]}));
+        api.get(first.header("location")).is(200).has(json!({"id": key}));
+        api.pay(key, &body).replays(&first);
+        let pay = format!("transfer --ledger EUR --name {key} -- -Xa _Xb 1.00");
+        rig.expect(0, &pay, "replayed");
+        rig.expect(0, &format!("lookup {key}"), "committed");
+        rig.says(0, &format!("transfer reverse {key} 0.25 --name -r{key}"));
+    }
+    api.follow("_back", "-Zq3_w/reverse", json!({"amounts": ["0.75"]})).is(201).has(json!({"reverses": "-Zq3_w"}));
+    assert_eq!(api.balance("-Xa"), "6.75");
+    api.get("/v1/changes?ledger=EUR&account=-Xa").is(200).says("\"name\":\"-Zq3_w\"").says("\"account_name\":\"-Xa\"");
+    api.cancel("-never").is(200);
+    api.pay("-never", &body).fails(402, "cancelled");
 }
 
 fn a_name_with_a_home_pays_once(_: &Rig, api: &Api) {

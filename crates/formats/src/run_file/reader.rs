@@ -222,7 +222,7 @@ fn is_header(text: &str, cells: &[Range<usize>]) -> bool {
 /// A payment has an account in the column where a scenario has transactions.
 fn looks_like_a_payment(text: &str, cells: &[Range<usize>], has_names: bool) -> bool {
     let Some(second) = cells.get(1).map(|cell| &text[cell.clone()]) else { return false };
-    let is_name = second.starts_with(|c: char| c.is_ascii_alphabetic() || c == '~')
+    let is_name = second.starts_with(|c: char| c.is_ascii_alphabetic() || c == '~' || c == '_')
         && !is_transaction(second)
         && !is_transaction(&text[cells[0].clone()]);
     second.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '+') || has_names && is_name

@@ -8,7 +8,7 @@ use drachma_types::time::Date;
 use super::fields::{
     AccountBalance, CreateFields, EarlierFields, NO_ID, OneKey, TransferFields, WrittenCondition, WrittenOperation, or,
 };
-use crate::literals::{LedgerWord, read};
+use crate::literals::{LedgerWord, name_argument, read};
 
 /// A transaction as it is written. A raw one becomes a [`Transaction`] here; a [named](Draft::is_named) one is for the
 /// client's named API.
@@ -30,7 +30,7 @@ pub struct NameFields {
     /// The transaction's name, such as order-4711, or with its home account order-4711@978:alice. It is unique in the cluster: a
     /// retry under the same name never pays twice
     /// [default: a new name, if the ledger has a name]
-    #[arg(long, value_parser = read::<TxnName>)]
+    #[arg(long, value_parser = name_argument, allow_hyphen_values = true)]
     pub name: Option<TxnName>,
     /// Your own text to search by, such as an invoice number
     #[arg(long, value_name = "TEXT")]

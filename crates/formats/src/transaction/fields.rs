@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 
 use crate::bytes;
-use crate::literals::{Amount, LedgerWord, Word, Written};
+use crate::literals::{Amount, LedgerWord, Word, Written, name_argument};
 
 /// A condition. All conditions of a transaction must hold before it.
 #[derive(Debug, Deserialize, Subcommand)]
@@ -119,7 +119,7 @@ pub struct OneKey {
 #[serde(transparent)]
 pub struct OneName {
     /// The transaction's name
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "NAME", value_parser = |text: &str| name_argument(text).map(Written), allow_hyphen_values = true)]
     pub of: Written<TxnName>,
 }
 
@@ -128,7 +128,7 @@ pub struct OneName {
 #[serde(deny_unknown_fields)]
 pub struct EarlierFields {
     /// The earlier transaction's name
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "NAME", value_parser = |text: &str| name_argument(text).map(Written), allow_hyphen_values = true)]
     pub of: Written<TxnName>,
     /// One decimal amount for each of its transfers [default: everything that is left]
     #[arg(value_name = "AMOUNT")]

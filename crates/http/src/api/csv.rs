@@ -8,15 +8,20 @@ const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,refe
 pub(super) fn of(entries: &[Entry]) -> String {
     let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
         let (at, effective_at) = (date::show(at.0), effective_at.map(|at| date::show(at.0)).unwrap_or_default());
-        let transaction = transaction.as_ref().map_or("", |name| name.as_str());
+        let (transaction, other) = (transaction.as_ref().map(name).unwrap_or_default(), name(other));
         let reference = reference.as_deref().map(cell).unwrap_or_default();
         format!("{at},{effective_at},{transaction},{other},{amount},{balance},{code},{reference}\r\n")
     };
     entries.iter().map(row).fold(HEADER.to_owned(), |text, row| text + &row)
 }
 
-/// Free text as a cell that no spreadsheet evaluates (hazard H15). Names need none of this: they begin with a letter, a digit
-/// or `~`, and have no separators.
+/// A name as a cell. It has no separators, but a spreadsheet would evaluate a leading `-`.
+fn name(name: &impl ToString) -> String {
+    let name = name.to_string();
+    if name.starts_with('-') { cell(&name) } else { name }
+}
+
+/// Free text as a cell that no spreadsheet evaluates (hazard H15).
 fn cell(text: &str) -> String {
     let mut cell = String::from(if text.starts_with(char::is_alphanumeric) { "\"" } else { "\"'" });
     // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.
@@ -48,5 +53,6 @@ mod tests {
         ] {
             assert_eq!(cell(text), written);
         }
+        assert_eq!(["-A1", "_a", "~7"].map(|text| name(&text)), ["\"'-A1\"", "_a", "~7"]);
     }
 }

@@ -70,7 +70,7 @@ shown!(TransactionId, LedgerId, AccountName, Amount, Cursor);
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(
     value_type = String,
-    pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*(@((0|[1-9][0-9]*):[A-Za-z0-9][A-Za-z0-9_.:=@-]*|~[1-9][0-9]*))?$",
+    pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*(@((0|[1-9][0-9]*):[A-Za-z0-9_-][A-Za-z0-9_.:=@-]*|~[1-9][0-9]*))?$",
     max_length = 255,
     example = "order-4711"
 ))]
@@ -78,12 +78,12 @@ pub(crate) struct TransactionId(pub(crate) TxnName);
 
 /// The name of a ledger. It is not all digits.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
 pub(crate) struct LedgerName(pub(crate) books::LedgerName);
 
 /// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
 pub(crate) struct LedgerId(pub(crate) LedgerRef);
 
 fn ledger_id(text: &str) -> Result<LedgerRef, String> {
@@ -103,7 +103,7 @@ impl From<books::Ledger> for LedgerId {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(
     value_type = String,
-    pattern = "^([A-Za-z0-9][A-Za-z0-9_.:=@-]*|~[0-9]+)$",
+    pattern = "^([A-Za-z0-9_-][A-Za-z0-9_.:=@-]*|~[0-9]+)$",
     max_length = 255,
     example = "customer:alice"
 ))]

@@ -216,7 +216,8 @@ impl Grant {
 
     /// Whether a name is within the user's prefixes. Sending or cancelling its transaction [needs more](Grant::may_decide).
     pub fn may_use(&self, name: &TxnName) -> bool {
-        let fits = |prefix: &String| name.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
+        // Older replicas only know the stored spelling, and must decide alike.
+        let fits = |prefix: &String| name.stored().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
         planted!(Bug::NamesUnbounded => true, else self.names().is_none_or(|prefixes| prefixes.iter().any(fits)))
     }
 

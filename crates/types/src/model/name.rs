@@ -11,7 +11,12 @@
 //! | `ffffff03`: a ledger's definition, by number | the number |
 //! | `ffffff04`: the home of a named account's names; never an account | those of that account |
 //! | `ffffff05`: the home of a raw account's names; never an account | that account |
+//!
+//! On the wire and on disk, a name begins with a letter or digit, and every release checks that. So one that begins with `-` or
+//! `_` is *stored* after `0==.`, and numbers are derived from that spelling. Older nodes, clients and backups take it for an
+//! ordinary name, so it needs no format level.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -32,6 +37,9 @@ pub const SCALE_LIMIT: u8 = 38;
 /// The characters of all names, besides letters and digits.
 const SIGNS: &str = "-_.:=";
 const ACCOUNT_SIGNS: &str = "-_.:=@";
+
+/// Precedes a stored name that begins with `-` or `_`. No encoding of random bytes produces it.
+const ESCAPE: &str = "0==.";
 
 const TRANSACTION: &str = "a transaction";
 
@@ -114,15 +122,45 @@ pub struct NameError {
     problem: String,
 }
 
-/// Checks the length and the characters of a name. `signs` are allowed besides letters and digits, but not at the start.
+/// The stored spelling of a name without a home.
+fn escape(text: &str) -> Cow<'_, str> {
+    if text.starts_with(['-', '_']) { [ESCAPE, text].concat().into() } else { text.into() }
+}
+
+/// The reverse of [`escape`].
+fn unescape(text: &str) -> Cow<'_, str> {
+    text.strip_prefix(ESCAPE).filter(|rest| rest.starts_with(['-', '_'])).unwrap_or(text).into()
+}
+
+/// Respells the name of a transaction, and that of its home.
+fn with_home(text: &str, respell: fn(&str) -> Cow<'_, str>) -> Cow<'_, str> {
+    let account = text.split_once('@').and_then(|(_, home)| home.split_once(':')).map_or("", |(_, account)| account);
+    match (respell(&text[..text.len() - account.len()]), respell(account)) {
+        (start, end) if start.len() + end.len() == text.len() && end.len() == account.len() => text.into(),
+        (start, end) => [start, end].concat().into(),
+    }
+}
+
+/// Respells a name in which `@` means nothing.
+fn alone(text: &str, respell: fn(&str) -> Cow<'_, str>) -> Cow<'_, str> {
+    respell(text)
+}
+
+/// The length of a stored name, for an error.
+fn length(stored: &str) -> String {
+    let reason = if stored.contains(ESCAPE) { ": a leading `-` or `_` counts as 5" } else { "" };
+    format!("{}{reason}", stored.len())
+}
+
+/// Checks the length and the characters of a stored name. `signs` are allowed besides letters and digits, but not at the start.
 fn check(text: &str, of: &'static str, signs: &str) -> Result<(), NameError> {
     let is_wrong = |letter: &char| !letter.is_ascii_alphanumeric() && !signs.contains(*letter);
     let problem = if let Some(wrong) = text.chars().find(is_wrong) {
         format!("may only contain ASCII letters, digits and the signs `{signs}`, not {wrong:?}")
     } else if !(1..=LONGEST_NAME).contains(&text.len()) {
-        format!("must have 1 to {LONGEST_NAME} characters, not {}", text.len())
+        format!("must have 1 to {LONGEST_NAME} characters, not {}", length(text))
     } else if !text.as_bytes()[0].is_ascii_alphanumeric() {
-        format!("must begin with a letter or digit, not with `{}`", &text[..1])
+        format!("must begin with a letter, a digit, `-` or `_`, not with `{}`", &text[..1])
     } else {
         return Ok(());
     };
@@ -130,11 +168,25 @@ fn check(text: &str, of: &'static str, signs: &str) -> Result<(), NameError> {
 }
 
 macro_rules! names {
-    ($($name:ident $expected:literal),+) => {$(
+    ($($name:ident $respell:ident $expected:literal),+) => {$(
         impl $name {
             /// The name.
             pub fn as_str(&self) -> &str {
                 &self.text
+            }
+
+            /// Its spelling on the wire and on disk.
+            pub(super) fn stored(&self) -> Cow<'_, str> {
+                $respell(&self.text, escape)
+            }
+        }
+
+        /// Also takes the stored spelling, which programs of version 0.2.0 show.
+        impl FromStr for $name {
+            type Err = NameError;
+
+            fn from_str(text: &str) -> Result<$name, NameError> {
+                $name::from_stored(&$respell(text, escape))
             }
         }
 
@@ -152,24 +204,29 @@ macro_rules! names {
 
         impl Encode for $name {
             fn encode(&self, out: &mut Vec<u8>) {
-                self.as_str().encode(out);
+                self.stored().encode(out);
             }
 
             fn encoded_len(&self) -> usize {
-                self.as_str().encoded_len()
+                self.stored().encoded_len()
             }
         }
 
         impl Decode for $name {
             fn decode(reader: &mut Reader<'_>) -> Result<$name, DecodeError> {
-                reader.text()?.parse().map_err(|_| DecodeError::Expected($expected))
+                $name::from_stored(reader.text()?).map_err(|_| DecodeError::Expected($expected))
             }
         }
     )+};
 }
-names!(TxnName "the name of a transaction", AccountName "the name of an account", LedgerName "the name of a ledger");
+names!(
+    TxnName with_home "the name of a transaction",
+    AccountName alone "the name of an account",
+    LedgerName alone "the name of a ledger"
+);
 
-/// The name of a transaction, such as `order-4711`: 1 to 255 letters, digits and `-_.:=`, beginning with a letter or digit.
+/// The name of a transaction, such as `order-4711`: 1 to 255 letters, digits and `-_.:=`, not beginning with `.`, `:` or `=`.
+/// A leading `-` or `_` counts as 5 characters.
 ///
 /// It may go on to say its *home*, the account with which its outcome is recorded: `order-4711@978:customer:alice` for a named
 /// account of ledger 978, `order-4711@~42` for a raw account. The home is part of the name, and counts towards its length.
@@ -185,7 +242,7 @@ pub struct TxnName {
 }
 
 impl TxnName {
-    /// The transaction's id: the first 128 bits of the name's SHA-256.
+    /// The transaction's id: the first 128 bits of the stored name's SHA-256.
     pub fn id(&self) -> TransferId {
         self.id
     }
@@ -231,24 +288,21 @@ impl TxnName {
         }
     }
 
-    /// Whether a text is such a name, without a home.
+    /// Whether a text is such a name as it is stored, without a home.
     pub(super) fn is_valid(text: &str) -> bool {
         check(text, TRANSACTION, SIGNS).is_ok()
     }
-}
 
-impl FromStr for TxnName {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<TxnName, NameError> {
+    fn from_stored(text: &str) -> Result<TxnName, NameError> {
         let (local, home) = text.split_once('@').map_or((text, None), |(local, home)| (local, Some(home)));
         check(local, TRANSACTION, SIGNS)?;
         let home = home.map_or(Ok(AccountId(0)), parse_home)?;
         if text.len() > LONGEST_NAME {
-            let problem = format!("must have at most {LONGEST_NAME} characters with its home, not {}", text.len());
+            let problem = format!("must have at most {LONGEST_NAME} characters with its home, not {}", length(text));
             return Err(NameError { of: TRANSACTION, problem });
         }
-        Ok(TxnName { text: text.into(), id: TransferId(hash(Sha256::new_with_prefix(text))), home })
+        let id = TransferId(hash(Sha256::new_with_prefix(text)));
+        Ok(TxnName { text: with_home(text, unescape).into(), id, home })
     }
 }
 
@@ -288,16 +342,12 @@ pub struct AccountName {
 impl AccountName {
     /// The number of the account with this name in a ledger.
     pub fn account(&self, ledger: u32) -> AccountId {
-        named_account(ledger, self.as_str())
+        named_account(ledger, &self.stored())
     }
-}
 
-impl FromStr for AccountName {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<AccountName, NameError> {
+    fn from_stored(text: &str) -> Result<AccountName, NameError> {
         check(text, "an account", ACCOUNT_SIGNS)?;
-        Ok(AccountName { text: text.into() })
+        Ok(AccountName { text: unescape(text).into() })
     }
 }
 
@@ -311,20 +361,16 @@ pub struct LedgerName {
 impl LedgerName {
     /// The account that holds the definition of the ledger with this name, if there is one.
     pub fn account(&self) -> AccountId {
-        AccountId::with_prefix(LEDGER_BY_NAME, hash(Sha256::new_with_prefix(self.as_str())) >> 32)
+        AccountId::with_prefix(LEDGER_BY_NAME, hash(Sha256::new_with_prefix(self.stored().as_bytes())) >> 32)
     }
-}
 
-impl FromStr for LedgerName {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<LedgerName, NameError> {
+    fn from_stored(text: &str) -> Result<LedgerName, NameError> {
         let of = "a ledger";
         check(text, of, SIGNS)?;
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(NameError { of, problem: "must not consist of digits only: that is a number".to_owned() });
         }
-        Ok(LedgerName { text: text.into() })
+        Ok(LedgerName { text: unescape(text).into() })
     }
 }
 
@@ -450,6 +496,33 @@ mod tests {
             assert!(first.is_name_home() && !first.needs_label() && Some(first.anchor()) == name.home());
         }
         assert!(order.id() != named.id() && order.id() != raw.id() && named.id() != raw.id());
+    }
+
+    #[test]
+    fn a_leading_sign_is_stored_as_every_release_reads_it() {
+        use crate::wire::codec::{from_slice, to_vec};
+        for (shown, stored) in [
+            ("-Zq", "0==.-Zq"),
+            ("_", "0==._"),
+            ("a@978:-b", "a@978:0==.-b"),
+            ("--a@978:_b@1:-c", "0==.--a@978:0==._b@1:-c"),
+            ("-a@~7", "0==.-a@~7"),
+            ("0==.a", "0==.a"),
+            ("0==.0==.-a", "0==.0==.-a"),
+        ] {
+            let name = name(shown);
+            assert_eq!((name.as_str(), to_vec(&name)), (shown, to_vec(&stored)));
+            assert_eq!(name.id(), TransferId(hash(Sha256::new_with_prefix(stored))));
+            assert_eq!((from_slice(&to_vec(&stored)), stored.parse()), (Ok(name.clone()), Ok(name)));
+            assert_eq!(from_slice::<TxnName>(&to_vec(&shown)).is_ok(), shown == stored, "one encoding");
+        }
+        let account = "-b@1:-c".parse::<AccountName>().unwrap();
+        assert_eq!((account.as_str(), account.account(978)), ("-b@1:-c", named_account(978, "0==.-b@1:-c")));
+        assert_eq!(name("a").at_named(978, &account).unwrap().home(), Some(account.account(978)));
+        assert_eq!(to_vec(&"_1".parse::<LedgerName>().unwrap()), to_vec(&"0==._1"));
+
+        assert!("-".repeat(251).parse::<TxnName>().is_ok());
+        assert!("-".repeat(252).parse::<TxnName>().unwrap_err().to_string().ends_with("counts as 5"));
     }
 
     #[test]

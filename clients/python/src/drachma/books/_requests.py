@@ -11,8 +11,8 @@ from .. import api
 from .._errors import Refused
 from ._types import Add, Amount, Append, Bound, Data, Delete, Extras, HasCommitted, Is, IsNot, Leg, Put, Scan
 
-_NAME = re.compile(r"[A-Za-z0-9][\w.:=-]*(@((0|[1-9]\d*):[A-Za-z0-9][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
-_SEGMENT = re.compile(r"[A-Za-z0-9~][\w.:=@-]{0,254}", re.ASCII)
+_NAME = re.compile(r"[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
+_SEGMENT = re.compile(r"[\w~-][\w.:=@-]{0,254}", re.ASCII)
 
 
 def _invalid(rule: str, value: object, field: str) -> Refused:
@@ -28,7 +28,7 @@ def checked_name(name: str, field: str = "name") -> str:
     """A payment's name. A header would lose the spaces or quotes around one, and so name another payment."""
     if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name):
         return _plain(name)
-    rule = "a name has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit"
+    rule = "a name has 1 to 255 letters, digits and -_.:=, and begins with none of .:="
     raise _invalid(f"{rule}. It may end in its home, as in @978:alice or @~42", name, field)
 
 
@@ -57,7 +57,7 @@ def _segment(text: object, field: str) -> str:
     """A part of a path. With a slash, or as `..`, it would lead to another resource."""
     if isinstance(text, str) and _SEGMENT.fullmatch(text):
         return _plain(text)
-    raise _invalid("a name has 1 to 255 letters, digits and -_.:=@, and begins with a letter or digit", text, field)
+    raise _invalid("a name has 1 to 255 letters, digits and -_.:=@, and begins with none of .:=@", text, field)
 
 
 def ledger_path(ledger: str | int) -> str:
