@@ -91,8 +91,12 @@ impl Call {
             return Err(refuse(body, kinds::OVERLOADED.problem()).await);
         }
         let limit = if parts.uri.path() == "/v1/batch" { BATCH_LIMIT } else { BODY_LIMIT };
-        let body =
+        let mut body =
             read(body, limit, |bytes| charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * bytes)).await.map_err(last)?;
+        // Generated clients in Go and Java send `null` for a body that was not given.
+        if matches!(strict::unmarked(&body).trim_ascii(), b"" | b"null") && is_json(&parts.headers) {
+            body.clear();
+        }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
         let until = Instant::now() + wait(&parts.headers);
         Ok((Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, until, charge }, pairs))
@@ -153,7 +157,12 @@ impl Call {
         parse(&self.headers, &self.body)
     }
 
-    /// The same, but a missing body counts as `{}`.
+    /// The name of the transaction with this index in the body of a batch, as far as that can be read.
+    pub(crate) fn name_in_batch(&self, index: usize) -> Option<TxnName> {
+        strict::name_in_batch(&self.body, index)
+    }
+
+    /// The same as `body`, but a missing body counts as `{}`.
     pub(crate) fn optional_body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         if self.body.is_empty() { strict::body(b"{}") } else { self.body() }
     }
@@ -262,11 +271,21 @@ pub(crate) fn parse<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Re
     if body.is_empty() {
         return Err(kinds::MALFORMED_JSON.because("the request has no body"));
     }
-    let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON)) || headers.contains_key(CONTENT_ENCODING) {
+    if !is_json(headers) {
         return Err(kinds::UNSUPPORTED_MEDIA_TYPE.problem());
     }
     strict::body(body)
+}
+
+/// Whether the headers declare JSON that is not compressed.
+fn is_json(headers: &HeaderMap) -> bool {
+    let is_any =
+        |word: &[u8], words: [&str; 2]| words.iter().any(|it| word.trim_ascii().eq_ignore_ascii_case(it.as_bytes()));
+    let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().split(|byte| *byte == b';').next());
+    let mut codings =
+        headers.get_all(CONTENT_ENCODING).into_iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b','));
+    media_type.is_some_and(|it| is_any(it, [JSON, "application/merge-patch+json"]))
+        && codings.all(|it| is_any(it, ["identity", ""]))
 }
 
 /// The decoded parameters of the path and the query.

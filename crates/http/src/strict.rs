@@ -6,8 +6,11 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use drachma_client::books::TxnName;
 use serde::de::value::{Error as ValueError, MapDeserializer};
-use serde::de::{DeserializeOwned, DeserializeSeed, Error, IntoDeserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Error, IgnoredAny, IntoDeserializer, MapAccess, SeqAccess, Visitor,
+};
 use serde::{Deserialize, Deserializer, forward_to_deserialize_any};
 use serde_path_to_error::{Path, Segment};
 
@@ -15,24 +18,84 @@ use crate::problem::{Problem, kinds};
 
 /// Parses a JSON body.
 pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    let bytes = unmarked(bytes);
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let error = match T::deserialize(Strict(&mut json)).and_then(|value| json.end().map(|()| value)) {
         Ok(value) => return Ok(value),
         Err(error) => error,
     };
-    if !error.is_data() {
-        return Err(kinds::MALFORMED_JSON.because(error.to_string()));
-    }
     // Tracking the path allocates for every member, so only a bad body pays for it.
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let again = serde_path_to_error::deserialize::<_, T>(Strict(&mut json)).err();
     let pointer = again.map(|error| pointer(error.path())).unwrap_or_default();
+    if !error.is_data() {
+        let problem = kinds::MALFORMED_JSON.because(error.to_string());
+        return Err(if pointer.is_empty() { problem } else { problem.at(&pointer) });
+    }
     let is_amount = ["/amount", "/at_least", "/at_most"].iter().any(|end| pointer.ends_with(end))
         && !pointer.contains("/metadata/")
         || pointer.starts_with("/amounts/");
     let kind = if is_amount { &kinds::INVALID_AMOUNT } else { &kinds::INVALID_REQUEST };
     let text = error.to_string();
     Err(kind.because(text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text)).at(&pointer))
+}
+
+/// A body without the byte order mark that .NET and PowerShell put before it.
+pub(crate) fn unmarked(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+/// The `id` of a transaction in a batch that was refused. Other members are skipped unchecked, so it may follow a bad text.
+pub(crate) fn name_in_batch(bytes: &[u8], index: usize) -> Option<TxnName> {
+    let mut name = None;
+    // The body may be broken after the name.
+    let _ =
+        NameFinder { index, name: &mut name }.deserialize(&mut serde_json::Deserializer::from_slice(unmarked(bytes)));
+    name
+}
+
+/// Descends through `transactions` and one of its items to `id`.
+struct NameFinder<'a> {
+    index: usize,
+    name: &'a mut Option<TxnName>,
+}
+
+impl<'de> DeserializeSeed<'de> for NameFinder<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for NameFinder<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a batch")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
+        while let Some(member) = members.next_key::<String>()? {
+            if member == "transactions" || member == "id" {
+                return members.next_value_seed(self);
+            }
+            members.next_value::<IgnoredAny>()?;
+        }
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
+        for _ in 0..self.index {
+            items.next_element::<IgnoredAny>()?;
+        }
+        items.next_element_seed(self).map(drop)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
+        *self.name = text.parse().ok();
+        Ok(())
+    }
 }
 
 /// Parses the parameters of a path and a query.

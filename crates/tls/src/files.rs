@@ -39,7 +39,9 @@ pub fn read(path: &Path, protection: Protection) -> Result<String, FileError> {
     }
     let user = rustix::process::geteuid().as_raw();
     check(protection, found.mode(), found.uid(), user).map_err(|message| FileError::new(path, message))?;
-    io::read_to_string(file.take(LIMIT)).map_err(cannot)
+    let text = io::read_to_string(file.take(LIMIT)).map_err(cannot)?;
+    // Windows editors put a byte order mark first.
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 pub(crate) fn check(protection: Protection, mode: u32, owner: u32, user: u32) -> Result<(), String> {

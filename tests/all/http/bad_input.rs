@@ -24,7 +24,18 @@ fn bad_requests_get_their_problems_and_move_nothing() {
     let (api, body) = (api.with("Idempotency-Key", "free"), one("alice", "bank", "1.00").to_string());
     let mut slow = api.begin("POST", PAYMENTS, &format!("Content-Length: {}", body.len() + 1));
     slow.write_all(body.as_bytes()).unwrap();
-    run(&rig, &api, checks![malformed_bodies, wrong_paths_and_headers, huge_bodies, one_token_takes_only_its_share]);
+    run(
+        &rig,
+        &api,
+        checks![
+            malformed_bodies,
+            a_fault_in_a_batch_names_its_payment,
+            harmless_spellings_are_accepted,
+            wrong_paths_and_headers,
+            huge_bodies,
+            one_token_takes_only_its_share
+        ],
+    );
     Reply::read(slow).fails(408, "request_timeout");
     assert_eq!([1, 2].map(|group| ballot(&rig, group)), before, "there was an election");
 
@@ -65,10 +76,46 @@ fn malformed_bodies(_: &Rig, api: &Api) {
     api.ask("POST", PAYMENTS, good.replace("EUR", "XXX"))
         .fails(404, "no_such_ledger")
         .has(json!({"pointer": "#/transfers/0/ledger"}));
-    let items = json!([{"id": "free", "transfers": [leg("alice", "bank", "1.00")]}, {"id": "b", "conditions": [{}]}]);
-    api.post("/v1/batch", json!({"transactions": items}))
-        .is(400)
-        .has(json!({"pointer": "#/transactions/1/conditions/0"}));
+}
+
+fn a_fault_in_a_batch_names_its_payment(_: &Rig, api: &Api) {
+    let good = json!({"id": "free", "transfers": [leg("alice", "bank", "1.00")]});
+    for (member, pointer) in [
+        (&br#""reference":"half of \ud83d""#[..], "reference"),
+        (b"\"metadata\":{\"memo\":\"Latin-1: \xe4\"}", "metadata/memo"),
+        (br#""reference":"""#, "reference"),
+        (br#""transfers":[{"amount":1}]"#, "transfers/0/amount"),
+        (br#""holds":{}"#, "holds"),
+        (br#""conditions":[{}]"#, "conditions/0"),
+    ] {
+        let start = format!("{{\"transactions\":[{good},{{");
+        let body = [start.as_bytes(), member, br#","id":"payout-2"},{"id":"c"}]}"#].concat();
+        let problem = json!({"id": "payout-2", "pointer": format!("#/transactions/1/{pointer}")});
+        api.ask("POST", "/v1/batch", body).is(400).has(problem).says("because of payout-2");
+    }
+}
+
+/// What HTTP libraries and generated clients send by default.
+fn harmless_spellings_are_accepted(_: &Rig, api: &Api) {
+    let (path, body) = ("/v1/ledgers/EUR/accounts/alice", r#"{"closed":false}"#);
+    api.ask("PATCH", path, format!("\u{feff}{body}")).is(200);
+    for (header, value) in [
+        ("Content-Encoding", "identity"),
+        ("Content-Encoding", "Identity, "),
+        ("Content-Type", "Application/JSON ; charset=utf-8"),
+        ("Content-Type", "application/merge-patch+json"),
+    ] {
+        api.with(header, value).ask("PATCH", path, body).is(200);
+    }
+    api.with("Content-Encoding", "identity, gzip").ask("PATCH", path, body).is(415);
+    for absent in ["null\n", "\u{feff}"] {
+        api.ask("PUT", path, absent).is(200);
+        api.ask("POST", "/v1/transactions/open:alice/reverse", absent).is(400);
+        api.without("Content-Type").ask("POST", "/v1/transactions/open:alice/reverse", absent).is(415);
+    }
+    for at in ["2020-01-01T02:00:00.000000%2B0200", "2020-01-01T02:00+02:00", "2020-01-01%2000:00:00Z"] {
+        api.get(&format!("{path}?at={at}")).is(200).has(json!({"at": "2020-01-01T00:00:00.000000Z"}));
+    }
 }
 
 fn wrong_paths_and_headers(_: &Rig, api: &Api) {

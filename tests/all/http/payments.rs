@@ -300,8 +300,9 @@ fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
         let first = api.pay(key, &body).is(201).has(json!({"id": key, "transfers": [{"from": "-Xa", "to": "_Xb"}]}));
         api.get(first.header("location")).is(200).has(json!({"id": key}));
         api.pay(key, &body).replays(&first);
-        let pay = format!("transfer --ledger EUR --name {key} -- -Xa _Xb 1.00");
-        rig.expect(0, &pay, "replayed");
+        let pay = format!("transfer --output json --timeout 30s --ledger EUR --name {key} -- -Xa _Xb 1.00");
+        let paid = rig.cli(&Vec::from_iter(pay.split(' ')));
+        assert!(paid.status.success() && String::from_utf8_lossy(&paid.stdout).contains("\"replayed\""), "{paid:?}");
         rig.expect(0, &format!("lookup {key}"), "committed");
         rig.says(0, &format!("transfer reverse {key} 0.25 --name -r{key}"));
     }

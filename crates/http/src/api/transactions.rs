@@ -119,10 +119,11 @@ fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction
     responses((status = 200, description = "A result for each transaction.", body = BatchResponse)),
 ))]
 pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
-    let items = call.body::<BatchRequest>()?.transactions;
+    let named = |problem: Problem| problem.in_batch(|index| call.name_in_batch(index));
+    let items = call.body::<BatchRequest>().map_err(named)?.transactions;
     let mut payments = Vec::with_capacity(items.len());
     for (index, item) in items.into_iter().enumerate() {
-        let within = |problem: Problem| problem.within(&format!("/transactions/{index}"));
+        let within = |problem: Problem| named(problem.within(&format!("/transactions/{index}")));
         payments.push((item.id.0.clone(), item.payment(Action::Pay).map_err(within)?));
     }
     let results = call.books().await?.pay_all(&payments, Some(call.time_left())).await;

@@ -42,7 +42,7 @@ fn a_body_has_only_one_reading() {
     for (body, expected) in [
         ("{", "malformed_json"),
         ("{} {}", "malformed_json"),
-        ("{\"reference\":\"\\ud800\"}", "malformed_json"),
+        ("{\"reference\":\"\\ud800\"}", "malformed_json #/reference"),
         ("[]", "invalid_request #"),
         ("null", "invalid_request #"),
         (r#"{"transfer":[]}"#, "invalid_request #/transfer"),
@@ -105,19 +105,28 @@ fn conditions_and_writes_have_their_forms() {
 }
 
 #[test]
-fn dates_are_rfc_3339_and_nothing_else() {
+fn a_date_has_a_time_and_an_offset() {
     let shown = |text: &str| {
         let date = strict::body::<DateTime>(json!(text).to_string().as_bytes());
         date.map_or(Value::Null, |date| serde_json::to_value(date).unwrap())
     };
-    for text in ["2026-11-01T10:00:00.25Z", "2026-11-01t10:00:00.250000999z", "2026-11-01T12:00:00.25+02:00"] {
+    for text in [
+        "2026-11-01T10:00:00.25Z",
+        "2026-11-01t10:00:00.250000999999z",
+        "2026-11-01T12:00:00.25+02:00",
+        "2026-11-01T12:00:00.250000+0200",
+        "2026-11-01T04:30:00.2500000-0530",
+        "2026-11-01 12:00:00.25+02",
+        "2026-11-01T12:00:00.25 02:00",
+    ] {
         assert_eq!(shown(text), "2026-11-01T10:00:00.250000Z", "{text}");
     }
+    assert_eq!(shown("2026-11-01T12:00+02:00"), "2026-11-01T10:00:00.000000Z");
     let relative =
-        ["today", "3d", "0", "2026-11-01", "2026-11-01T10:00:00", "2026-11-01 10:00:00Z", "2026-11-01T10:00:00.Z"];
-    for text in
-        relative.into_iter().chain(["1969-12-31T23:59:59Z", "2026-02-30T10:00:00Z", "2026-11-01T10:00:00+24:00"])
-    {
+        ["today", "3d", "0", "2026-11-01", "2026-11-01T10:00:00", "2026-11-01 10:00:00", "2026-11-01T10:00:00.Z"];
+    let relative =
+        relative.into_iter().chain(["2026-11-01T10Z", "2026-11-01T10:00:00+2", "2026-11-01T10:00:00 ", "2026-11-01ä"]);
+    for text in relative.chain(["1969-12-31T23:59:59Z", "2026-02-30T10:00:00Z", "2026-11-01T10:00:00+24:00"]) {
         assert_eq!(shown(text), Value::Null, "{text}");
     }
 }

@@ -136,20 +136,22 @@ impl Serialize for DateTime {
     }
 }
 
-/// Takes only RFC 3339. The command line's `today` would mean another day in a retry.
+/// Takes a date and time with an offset, by RFC 3339 or as common libraries write it. The command line's `today` would mean
+/// another day in a retry, and a time without an offset another moment on another machine.
 fn date_time(text: &str) -> Result<Date, String> {
-    let shape: String =
-        text.chars().map(|it| if it.is_ascii_digit() { '0' } else { it.to_ascii_uppercase() }).collect();
-    let zone = shape.strip_prefix("0000-00-00T00:00:00").map(|rest| match rest.strip_prefix(".0") {
-        Some(fraction) => fraction.trim_start_matches('0'),
-        None => rest,
-    });
-    let is_rfc_3339 = match zone {
-        Some("+00:00" | "-00:00") => text[text.len() - "00:00".len()..] < *"24",
-        zone => zone == Some("Z"),
-    };
-    let expected = "expected a time from 1970 to 9998, such as 2026-11-01T00:00:00Z; in a query, write `+` as %2B";
-    date::parse(text).ok().filter(|_| is_rfc_3339).map(Date).ok_or_else(|| expected.to_owned())
+    const NANOSECONDS: usize = "10:00:00.000000000".len();
+    let expected = "expected a time from 1970 to 9998 with an offset, such as 2026-11-01T00:00:00Z";
+    let (day, rest) = text.split_at_checked("2026-11-01T".len()).ok_or(expected)?;
+    let (time, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-', ' ']).ok_or(expected)?);
+    let shape = |part: &str| part.replace(|it: char| it.is_ascii_digit(), "0");
+    let is_whole = matches!(&*shape(day), "0000-00-00T" | "0000-00-00t" | "0000-00-00 ")
+        && shape(time).starts_with("00:00")
+        && (matches!(zone, "Z" | "z") || matches!(&*shape(&zone[1..]), "00" | "0000" | "00:00") && zone[1..] < *"24");
+    // A query's `+` arrives as a space, unless it was escaped. Digits after the nanoseconds cannot be parsed.
+    let is_cut = time.len() > NANOSECONDS && time.as_bytes()[NANOSECONDS..].iter().all(u8::is_ascii_digit);
+    let time = time.get(..NANOSECONDS).filter(|_| is_cut).unwrap_or(time);
+    let text = &[day, time, &zone.replace(' ', "+")].concat();
+    date::parse(text).ok().filter(|_| is_whole).map(Date).ok_or_else(|| expected.to_owned())
 }
 
 /// Your own text to search by, such as an invoice number: 1 to 255 bytes of UTF-8. It need not be unique.

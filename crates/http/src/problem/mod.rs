@@ -148,6 +148,14 @@ impl Problem {
         self
     }
 
+    /// Names the transaction of a batch into which it points. `name` finds that by its index.
+    pub(crate) fn in_batch(mut self, name: impl FnOnce(usize) -> Option<TxnName>) -> Problem {
+        let rest = self.0.pointer.as_deref().and_then(|pointer| pointer.strip_prefix("#/transactions/"));
+        let Some(name) = rest.and_then(|rest| rest.split('/').next()?.parse().ok()).and_then(name) else { return self };
+        self.0.detail = format!("The batch was refused because of {name}: {}", self.0.detail);
+        self.about(&name)
+    }
+
     pub(crate) fn in_parameter(mut self, name: &str) -> Problem {
         self.0.parameter = Some(cut(name).to_owned());
         self
