@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import random
+import runpy
 import shutil
 import signal
 import subprocess
@@ -16,13 +17,15 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 from conftest import BINARY
-from rig import NODE, NODES, ROOT, TIMEOUT, Cluster
+from drachma.changes import Change, Page, Transaction
+from rig import NODE, NODES, ROOT, TIMEOUT, Cluster, blocks
 
 psycopg = pytest.importorskip("psycopg", reason="psycopg is missing (pip install './clients/python[dev]')")
 
@@ -30,14 +33,15 @@ SEED = int(os.environ.get("FILL_SEED") or random.randrange(1 << 32))
 SECONDS = float(os.environ.get("FILL_SECONDS") or 15)
 CUSTOMERS = [f"customer:{number}" for number in range(6)]
 ACCOUNTS = ["bank", "spare", *CUSTOMERS]
+FILL = ROOT / "examples/postgres/fill.py"
 
 Json = dict[str, Any]
 
 
 class Postgres:
-    """A server of its own, on a Unix socket."""
+    """A server of its own, on a Unix socket. With a `primary`, it is a standby that receives no later commit."""
 
-    def __init__(self, programs: Path, directory: Path, log: Path) -> None:
+    def __init__(self, programs: Path, directory: Path, log: Path, primary: Postgres | None = None) -> None:
         self.programs, self.directory, self.log = programs, directory, log
         self.url = f"host={directory} user=test dbname=postgres"
         self.owner: Json = {}
@@ -46,8 +50,13 @@ class Postgres:
             user = pwd.getpwnam("nobody")
             os.chown(directory, user.pw_uid, user.pw_gid)
             self.owner = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
-        initdb = self._spawn("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", "-E", "UTF8")
-        assert initdb.wait(TIMEOUT) == 0, log.read_text()
+        if primary:
+            creation = self._spawn("pg_basebackup", "--no-sync", "--checkpoint=fast", "--dbname", primary.url)
+        else:
+            creation = self._spawn("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", "-E", "UTF8")
+        assert creation.wait(TIMEOUT) == 0, log.read_text()
+        if primary:
+            (directory / "data/standby.signal").touch()
         self._start()
 
     def _spawn(self, program: str, *words: str) -> subprocess.Popen[bytes]:
@@ -179,6 +188,16 @@ def compare(cluster: Cluster, postgres: Postgres, posted: dict[str, int]) -> Non
     assert dict(sums) == {key: amount for key, amount in posted.items() if amount}
 
 
+def fill(stack: ExitStack, cluster: Cluster, ports: list[int], *words: str) -> subprocess.Popen[bytes]:
+    """Starts a consumer, which logs to fill.log."""
+    command = [sys.executable, FILL, ",".join(f"http://{NODE}:{port}" for port in ports), *words]
+    with (cluster.directory / "fill.log").open("a") as log:
+        environment = os.environ | {"DRACHMA_TOKEN": cluster.tokens["owner"]}
+        process = stack.enter_context(subprocess.Popen(command, env=environment, stderr=log))
+    stack.callback(process.kill)
+    return process
+
+
 def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, postgres: Postgres) -> None:
     cluster, dice = own_cluster, random.Random(SEED)
     print(f"seed {SEED}; replay the choices with FILL_SEED={SEED} pytest clients/tests/test_postgres.py")
@@ -191,14 +210,8 @@ def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, 
     with ExitStack() as stack:
 
         def consumer() -> subprocess.Popen[bytes]:
-            urls = ",".join(f"http://{NODE}:{port}" for port in dice.sample(cluster.http_ports, len(NODES)))
-            limit = f"--limit={dice.choice([10, 100, 1000])}"
-            command = [sys.executable, ROOT / "examples/postgres/fill.py", urls, postgres.url, limit]
-            with (cluster.directory / "fill.log").open("a") as log:
-                environment = os.environ | {"DRACHMA_TOKEN": cluster.tokens["owner"]}
-                process = stack.enter_context(subprocess.Popen(command, env=environment, stderr=log))
-            stack.callback(process.kill)
-            return process
+            ports = dice.sample(cluster.http_ports, len(NODES))
+            return fill(stack, cluster, ports, postgres.url, f"--limit={dice.choice([10, 100, 1000])}")
 
         def until(query: str, is_met: Callable[[list[tuple[Any, ...]]], object] = bool) -> None:
             deadline = time.monotonic() + TIMEOUT
@@ -243,3 +256,106 @@ def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, 
             AND NOT EXISTS (SELECT FROM holds WHERE state = 'open' AND expires_at IS NOT NULL)""")
         print(len(posted), "transactions; holds:", postgres.rows("SELECT state, count(*) FROM holds GROUP BY 1"))
         compare(cluster, postgres, posted)
+
+
+def post_extremes(cluster: Cluster) -> list[tuple[str, str, str]]:
+    """Commits the largest values and the worst texts. Returns the balances of the named accounts."""
+    most, text, balances = str(2**128 - 1), "a\0\n\\.\n'\"%s\U0001f4b8", []
+    for ledger, number, scale in [("WEI", 2**32 - 1, 18), ("_" + "x" * 250, 0, 38), ("JPY", 392, 0)]:
+        assert cluster.request("PUT", f"/ledgers/{ledger}", {"number": number, "scale": scale})[0] in (200, 201)
+        amount = f"{most[: 39 - scale]}.{most[39 - scale :]}".rstrip(".")
+        body = {
+            "create": [{"ledger": ledger, "name": name, "rule": "none", "code": 65535} for name in ["-a", "b" * 255]],
+            "transfers": [{"ledger": ledger, "from": "-a", "to": "b" * 255, "amount": amount, "code": 65535}],
+            "writes": [{"key": text, "put": text}],
+        }
+        body |= {"reference": text, "metadata": {text: text}, "effective_at": "1970-01-01T00:00:00.000001Z"}
+        assert (answer := cluster.request("POST", "/transactions", body, key=f"-most-{scale}"))[0] == 201, answer
+        balances += [(ledger, "-a", f"-{amount}"), (ledger, "b" * 255, amount)]
+    debit = str(2**127)
+    cluster.command("account", "create", debit, "1", "--ledger=5", "--rule=none")
+    cluster.command("transfer", debit, "1", most, "--ledger=5", "--pending", "--expires=2900000d", f"--id={'f' * 31}e")
+    return balances
+
+
+def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster, postgres: Postgres) -> None:
+    cluster, log, paid = own_cluster, own_cluster.directory / "fill.log", []
+    balances = post_extremes(cluster)
+
+    def until(is_met: Callable[[], object]) -> None:
+        deadline = time.monotonic() + TIMEOUT
+        while not is_met():
+            assert consumer.poll() is None, log.read_text()
+            assert time.monotonic() < deadline, log.read_text()
+            time.sleep(0.05)
+
+    def pay(key: str) -> None:
+        create = [{"ledger": "EUR", "name": name, "rule": "none"} for name in ["bank", "shop"]]
+        body = {"create": create, "transfers": [leg("bank", "shop", 1)]}
+        assert cluster.request("POST", "/transactions", body, key=key)[0] == 201
+        paid.append((key,))
+
+    def has_copied(server: Postgres) -> bool:
+        return server.rows("SELECT transaction_name FROM transfers WHERE ledger = 978 ORDER BY position") == paid
+
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/tmp")))
+        # The standby is listed first.
+        url = postgres.url.replace("host=", f"host={directory},")
+        consumer = fill(stack, cluster, cluster.http_ports, url, "--timeout=3")
+        pay("replicated")
+        until(lambda: has_copied(postgres))
+        standby = Postgres(postgres.programs, directory, postgres.log, primary=postgres)
+        stack.callback(standby.stop)
+        until(lambda: has_copied(standby))
+        pay("lost-in-the-failover")
+        until(lambda: has_copied(postgres))
+
+        # The old primary keeps its connections, and refuses writes.
+        with psycopg.connect(postgres.url, autocommit=True) as database:
+            database.execute("ALTER SYSTEM SET default_transaction_read_only = on")
+            database.execute("SELECT pg_reload_conf()")
+        pay("without-a-primary")
+        until(lambda: "read-only" in log.read_text())
+        assert standby.rows("SELECT pg_promote()") == [(True,)]
+        until(lambda: has_copied(standby))
+
+        # The new primary hangs.
+        log.write_text("")
+        backends = standby.rows("SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend'")
+        with ExitStack() as stopped:
+            for [pid] in backends:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGSTOP)
+                    stopped.callback(subprocess.run, ["sh", "-c", f"kill -CONT {pid}"])
+            pay("while-it-hangs")
+            until(lambda: "retrying" in log.read_text())
+        until(lambda: has_copied(standby))
+
+        sums, report = blocks("docs/guides/fill-postgresql.md", "sql").split(";")[:2]
+        assert {total for _, total in standby.rows(sums)} == {0}
+        balances += [("EUR", "bank", "-0.04"), ("EUR", "shop", "0.04")]
+        assert Counter((ledger, name, f"{it:f}") for ledger, name, it in standby.rows(report)) == Counter(balances)
+        assert standby.rows("SELECT debit, amount, expires_at > '9900-01-01' FROM holds") == [
+            (2**127, 2**128 - 1, True)
+        ]
+
+
+def test_transfers_and_holds_may_share_an_id(postgres: Postgres) -> None:
+    """Version 0.2.0 committed such transfers, and a recovery begins such holds."""
+    program = runpy.run_path(str(FILL))
+    latest = "9999-12-31T23:59:59.000000Z"
+    twin = Change("transfer_posted", id="7", ledger=1, debit=1, credit=2, amount=5, code=1, effective_at=latest)
+    ends = ["hold_begun", "hold_expired", "hold_begun", "hold_voided"]
+    changes = (twin, twin, *(replace(twin, type=it, expires_at=latest) for it in ends))
+    deadline = time.monotonic() + TIMEOUT
+    while not postgres.rows("SELECT true"):
+        assert time.monotonic() < deadline, postgres.log.read_text()
+        time.sleep(0.05)
+    with psycopg.connect(postgres.url, autocommit=True) as database:
+        program["prepare"](database)
+        program["store"](
+            database, "start", Page((Transaction("c", 1, latest, "7@1", None, None, changes),), "c", False)
+        )
+        assert database.execute("SELECT sum(amount) FROM transfers").fetchall() == [(10,)]
+        assert database.execute("SELECT state FROM holds ORDER BY position").fetchall() == [("expired",), ("voided",)]

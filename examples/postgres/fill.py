@@ -10,9 +10,13 @@ from __future__ import annotations
 import argparse
 import logging
 import os
+import socket
 import sys
+import threading
 import time
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
 
@@ -21,7 +25,7 @@ import psycopg
 from drachma.changes import ChangeStream, Page
 
 END_HOLD = """UPDATE holds SET state = substr(%(type)s, length('hold_') + 1), posted = %(posted)s, ended_at = %(date)s
-    WHERE debit = %(debit)s::numeric AND id = %(id)s"""
+    WHERE debit = %(debit)s::numeric AND id = %(id)s AND state = 'open'"""
 # The statement for each type of change. None of them skips duplicates: only the cursor prevents them.
 STATEMENTS = {
     "ledger_defined": "INSERT INTO ledgers VALUES (%(ledger)s, %(ledger_name)s, %(scale)s)",
@@ -52,6 +56,8 @@ ADD_TOTALS = """UPDATE accounts SET debits_posted = debits_posted + %s, credits_
 COLUMNS = ["debits_posted", "credits_posted", "debits_pending", "credits_pending"]
 # Any number that no other user of the database locks.
 SCHEMA_LOCK = 0x64726163686D61
+# Errors that a new connection can fix. In a failover, the old primary may stay up and only refuse writes.
+TRANSIENT = (drachma.NotFinal, psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction)
 
 
 def prepare(database: psycopg.Connection) -> None:
@@ -88,14 +94,35 @@ def store(database: psycopg.Connection, cursor: str, page: Page) -> None:
                 database.execute(ADD_TOTALS, [*sums.values(), account])
 
 
-def follow(stream: ChangeStream, url: str) -> None:
-    """Copies pages until something fails."""
-    with psycopg.connect(url, autocommit=True) as database:
-        prepare(database)
+@contextmanager
+def watched(database: psycopg.Connection, timeout: int) -> Iterator[None]:
+    """Cuts the connection if the block takes too long. A server that hangs or has vanished never closes it."""
+    with socket.fromfd(database.fileno(), socket.AF_UNSPEC, socket.SOCK_STREAM) as line:
+        timer = threading.Timer(timeout, line.shutdown, [socket.SHUT_RDWR])
+        timer.start()
+        try:
+            yield
+        except psycopg.Error as error:
+            # A connection that breaks in a pipeline raises errors of several classes.
+            if database.broken:
+                raise psycopg.OperationalError(f"lost the connection: {error}") from error
+            raise
+        finally:
+            timer.cancel()
+
+
+def follow(stream: ChangeStream, url: str, timeout: int) -> None:
+    """Copies pages until something fails. Of several hosts in `url`, it uses the one that accepts writes."""
+    with psycopg.connect(url, autocommit=True, target_session_attrs="read-write", connect_timeout=timeout) as database:
+        with watched(database, timeout):
+            prepare(database)
         while True:
-            # Only the database knows whether the last commit took effect.
-            [cursor] = database.execute("SELECT cursor FROM stream").fetchone()
-            store(database, cursor, stream.page(cursor))
+            # Only the database knows whether the last commit took effect, and survived a failover.
+            with watched(database, timeout):
+                [cursor] = database.execute("SELECT cursor FROM stream").fetchone()
+            page = stream.page(cursor)
+            with watched(database, timeout):
+                store(database, cursor, page)
 
 
 def main() -> None:
@@ -104,18 +131,15 @@ def main() -> None:
     parser.add_argument("endpoints", help="URLs of Drachma nodes, with commas, such as http://127.0.0.1:7100")
     parser.add_argument("database", help="PostgreSQL connection string, such as postgresql:///books")
     parser.add_argument("--limit", type=int, default=1000, help="the most Drachma transactions in one commit")
+    parser.add_argument("--timeout", type=int, default=60, help="the seconds after which PostgreSQL counts as gone")
     options = parser.parse_args()
     logging.basicConfig(format="%(asctime)s %(message)s")
     try:
         stream = drachma.Client(options.endpoints, os.environ.get("DRACHMA_TOKEN", "")).changes(limit=options.limit)
         while True:
             try:
-                follow(stream, options.database)
-            except (
-                drachma.NotFinal,
-                psycopg.OperationalError,
-                psycopg.errors.IdleInTransactionSessionTimeout,
-            ) as error:
+                follow(stream, options.database, options.timeout)
+            except TRANSIENT as error:
                 logging.warning("retrying: %s", error)
                 time.sleep(0.5)
     except (drachma.DrachmaError, psycopg.Error) as error:

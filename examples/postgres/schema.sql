@@ -31,6 +31,7 @@ CREATE TABLE IF NOT EXISTS transfers (
     position bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     transaction_id text NOT NULL,
     transaction_name text,
+    -- Not a key: several transfers may have the same id, even from one account.
     id text NOT NULL,
     ledger bigint NOT NULL,
     debit numeric(39) NOT NULL,
@@ -42,6 +43,7 @@ CREATE TABLE IF NOT EXISTS transfers (
 );
 
 CREATE TABLE IF NOT EXISTS holds (
+    position bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     id text NOT NULL,
     transaction_name text,
     ledger bigint NOT NULL,
@@ -54,6 +56,6 @@ CREATE TABLE IF NOT EXISTS holds (
     state text NOT NULL DEFAULT 'open' CHECK (state IN ('open', 'posted', 'voided', 'expired')),
     posted numeric(39),
     ended_at timestamptz,
-    -- An id is only unique for its debit account.
-    PRIMARY KEY (debit, id)
+    -- An id is only unique among the open holds of its debit account.
+    EXCLUDE (debit WITH =, id WITH =) WHERE (state = 'open')
 );
