@@ -15,7 +15,7 @@ import pytest
 
 import drachma
 from conftest import ROOT, Fake
-from drachma.books import BlockingBooks, Books, Leg, PaymentRejected, Refused, with_home
+from drachma.books import BlockingBooks, Books, Leg, Payment, PaymentRejected, Refused, with_home
 from drachma.changes import AsyncChangeStream, ChangeStream
 
 HOMES = json.loads((ROOT / "clients/tests/homes.json").read_text())
@@ -47,6 +47,17 @@ def paying(amount: Any) -> Callable[[Any], object]:
 def test_a_mistake_is_refused_and_nothing_is_sent(call: Callable[[Any], object], fake: Fake) -> None:
     with drachma.Client(fake.urls, "t", timeout=1) as client, pytest.raises(Refused):
         call(client.books)
+    assert not fake.seen
+
+
+@pytest.mark.parametrize(
+    "extras",
+    [{"reference": "half of \ud83d"}, {"writes": [drachma.Put("k", "\udce4")]}, {"effective_at": datetime(2026, 1, 1)}],
+)
+def test_a_mistake_in_a_batch_names_its_payment(extras: Any, fake: Fake) -> None:
+    with drachma.Client(fake.urls, "t") as client, pytest.raises(Refused, match="because of payout-2") as caught:
+        client.books.batch([Payment("payout-1"), Payment("payout-2", **extras)])
+    assert str(caught.value.field).startswith("/transactions/1")
     assert not fake.seen
 
 

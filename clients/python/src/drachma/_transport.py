@@ -349,11 +349,18 @@ class Call:
         return _Failure(describe(problem), problem, float(asked) if asked.isdecimal() else 0)
 
 
+def encode(body: object) -> bytes:
+    """A body as JSON. Raises `Refused` for other values, and for text that is not Unicode."""
+    try:
+        return json.dumps(body, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    except (TypeError, ValueError) as error:
+        raise Refused("invalid_request", str(error)) from None
+
+
 def _encode(request: Request[R]) -> tuple[str, bytes | None]:
     try:
         query = urlencode({name: value for name, value in request.query.items() if value is not None})
-        text = json.dumps(request.body, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-        return request.path + (query and f"?{query}"), None if request.body is None else text.encode()
+        return request.path + (query and f"?{query}"), None if request.body is None else encode(request.body)
     except (TypeError, ValueError) as error:
         raise Refused("invalid_request", str(error)) from None
 

@@ -116,8 +116,8 @@ class Books:
         only if the batch is refused as a whole, so that none of it had an effect.
         """
         payments = list(payments)  # A generator would be empty the second time.
+        items = [requests.batch_item(index, it) for index, it in enumerate(payments)]
         names = [checked_name(it.name) for it in payments]
-        items = [{"id": it.name, **requests.payment(it.transfers, it.extras)} for it in payments]
         call, unsettled = Call(self._transport, timeout), list(range(len(items)))
         results: dict[int, Receipt | DrachmaError] = {}
         while unsettled:

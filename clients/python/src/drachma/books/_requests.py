@@ -9,7 +9,8 @@ from decimal import Decimal
 
 from .. import api
 from .._errors import Refused
-from ._types import Add, Amount, Append, Bound, Data, Delete, Extras, HasCommitted, Is, IsNot, Leg, Put, Scan
+from .._transport import encode
+from ._types import Add, Amount, Append, Bound, Data, Delete, Extras, HasCommitted, Is, IsNot, Leg, Payment, Put, Scan
 
 _NAME = re.compile(r"[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
 _SEGMENT = re.compile(r"[\w~-][\w.:=@-]{0,254}", re.ASCII)
@@ -91,7 +92,10 @@ def _amount(amount: Amount, field: str) -> str:
 def _hex(data: Data, field: str) -> str:
     if not isinstance(data, str | bytes | bytearray):
         raise _invalid("keys and values are bytes or str", data, field)
-    return (data.encode() if isinstance(data, str) else data).hex()
+    try:
+        return (data.encode() if isinstance(data, str) else data).hex()
+    except UnicodeEncodeError:
+        raise _invalid("a text must not have half of a surrogate pair", data, field) from None
 
 
 def _condition(it: Bound | Is | IsNot | HasCommitted, field: str) -> api.Condition:
@@ -167,6 +171,17 @@ def payment(transfers: Sequence[Leg], extras: Extras, amounts: Sequence[Amount] 
     if effective_at := date(extras.get("effective_at"), "/effective_at"):
         body["effective_at"] = effective_at
     return body
+
+
+def batch_item(index: int, it: Payment) -> dict[str, object]:
+    """A payment of a batch. A refusal names it, as that of a node does."""
+    try:
+        item = {"id": checked_name(it.name, "/id"), **payment(it.transfers, it.extras)}
+        encode(item)
+    except Refused as error:
+        detail = f"The batch was refused because of {it.name!s:.255}: {error}"
+        raise Refused(error.code, detail, f"/transactions/{index}{error.field or ''}") from None
+    return item
 
 
 def reads(accounts: Sequence[tuple[str, str]], keys: Sequence[Data], scans: Sequence[Scan]) -> api.ReadsRequest:
