@@ -148,6 +148,15 @@ fn a_token_has_one_form_and_never_shows_in_debug_output() {
 }
 
 #[test]
+fn a_file_may_have_a_byte_order_mark() {
+    let path = std::env::temp_dir().join(format!("drachma-marked-{}", std::process::id()));
+    std::fs::write(&path, "\u{feff}text\n").unwrap();
+    let text = crate::files::read(&path, Protection::None);
+    std::fs::remove_file(&path).unwrap();
+    assert_eq!(text.unwrap(), "text\n");
+}
+
+#[test]
 fn tenants_that_can_use_up_each_others_names_are_found() {
     let shares = |left: &str, right: &str| {
         access(&format!("{USER}{left}\n{}{right}", USER.replace("pay", "other"))).unwrap().shared_names().is_some()
