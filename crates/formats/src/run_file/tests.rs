@@ -441,6 +441,10 @@ fn the_ledger_decides_whether_a_row_has_names() {
     for text in ["1,bob,2.50\n", "amount;from;to\n2.50;1;bob\n", "1,\"(1, bob, 2.50)\",\n", "(1, bob, 2.50)\n"] {
         assert_eq!(mapped("EUR", "", text), Ok(vec![named.clone()]), "{text:?}");
     }
+    for [from, to] in [["-a", "_b"], ["_a", "-b"]] {
+        let expected = pay(payment("EUR", &[[from, to, "2.50"]]));
+        assert_eq!(mapped("EUR", "", &format!("{from},{to},2.50\n")), Ok(vec![expected]));
+    }
     let text = "from,to,amount,ledger\n1,bob,2.50,EUR\n1,2,3,1\n";
     for usual in ["1", "USD"] {
         assert_eq!(mapped(usual, "", text), Ok(vec![named.clone(), transfer(1, 2, 3)]));
