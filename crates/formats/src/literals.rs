@@ -367,7 +367,7 @@ mod tests {
     fn a_ledger_is_a_number_or_a_name() {
         assert_eq!(read("978"), Ok(LedgerWord::Number(978)));
         assert_eq!(read::<LedgerWord>("EUR").unwrap().name().unwrap().as_str(), "EUR");
-        for text in ["", "4294967296", "-1", "E R"] {
+        for text in ["", "4294967296", ".1", "E R"] {
             assert!(read::<LedgerWord>(text).is_err(), "{text}");
         }
     }
