@@ -6,6 +6,7 @@
 pub mod bytes;
 pub mod date;
 pub mod documents;
+pub mod escape;
 pub mod json;
 pub mod literals;
 pub mod plan_file;

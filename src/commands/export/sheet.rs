@@ -3,9 +3,13 @@
 use std::io::{self, BufWriter, Write};
 
 use drachma_formats::date;
+use drachma_formats::escape::escape;
 use serde::Serializer;
 
 use crate::output::Cell;
+
+/// This column is quoted in every row. DuckDB guesses the quote character from the first rows, and a reference could mislead it.
+const QUOTED: &str = "transaction";
 
 /// The format of a [`Sheet`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -48,12 +52,17 @@ impl<W: Write> Sheet<W> {
         self.rows += 1;
         match self.format {
             FileFormat::Jsonl => {
+                // PostgreSQL's text cannot have a null character, even from JSON.
+                let cells = cells.into_iter().map(|cell| match cell {
+                    Cell::Text(text) => Cell::Text(escape(&text, |it| it == '\0').into_owned()),
+                    other => other,
+                });
                 serde_json::Serializer::new(&mut self.out).collect_map(self.headers.iter().zip(cells))?;
             }
             FileFormat::Csv => {
                 for (index, cell) in cells.into_iter().enumerate() {
                     self.out.write_all(if index == 0 { b"" } else { b"," })?;
-                    self.out.write_all(field(cell)?.as_bytes())?;
+                    self.out.write_all(field(cell, self.headers.get(index) == Some(&QUOTED))?.as_bytes())?;
                 }
             }
         }
@@ -66,8 +75,9 @@ impl<W: Write> Sheet<W> {
     }
 }
 
-/// A field of CSV, as in RFC 4180.
-fn field(cell: Cell) -> io::Result<String> {
+/// A field of CSV, as in RFC 4180, but without control characters. After a line break, psql may take the text for the end of the
+/// data, and DuckDB for a row.
+fn field(cell: Cell, is_quoted: bool) -> io::Result<String> {
     let text = match cell {
         Cell::Absent | Cell::None => return Ok(String::new()),
         Cell::Number(digits) | Cell::Wide(digits) => return Ok(digits),
@@ -75,8 +85,9 @@ fn field(cell: Cell) -> io::Result<String> {
         Cell::Text(text) => text,
         other => serde_json::to_string(&other)?,
     };
-    let needs_quotes = text.is_empty() || text.contains([',', '"', '\r', '\n']);
-    Ok(if needs_quotes { format!("\"{}\"", text.replace('"', "\"\"")) } else { text })
+    let text = escape(&text, char::is_control);
+    let needs_quotes = is_quoted || text.is_empty() || text.contains([',', '"']);
+    Ok(if needs_quotes { format!("\"{}\"", text.replace('"', "\"\"")) } else { text.into_owned() })
 }
 
 #[cfg(test)]
@@ -86,11 +97,14 @@ mod tests {
     #[test]
     fn no_text_breaks_a_row_and_no_column_is_left_out() {
         let written = |format| {
-            let mut sheet = Sheet::new(Vec::new(), format, vec!["a", "b", "c"]).unwrap();
-            sheet.add([Cell::text("x,\"y\"\n"), Cell::None, Cell::number(7_u128)]).unwrap();
+            let mut sheet = Sheet::new(Vec::new(), format, vec!["a", "b", "c", QUOTED]).unwrap();
+            sheet.add([Cell::text("x,\"y\"\n\0"), Cell::None, Cell::number(7_u128), Cell::text("t")]).unwrap();
             String::from_utf8(sheet.finish().unwrap().0).unwrap()
         };
-        assert_eq!(written(FileFormat::Csv), "a,b,c\n\"x,\"\"y\"\"\n\",,7\n");
-        assert_eq!(written(FileFormat::Jsonl), "{\"a\":\"x,\\\"y\\\"\\n\",\"b\":null,\"c\":\"7\"}\n");
+        assert_eq!(written(FileFormat::Csv), concat!("a,b,c,transaction\n", r#""x,""y""\u{a}\u{0}",,7,"t""#, "\n"));
+        assert_eq!(
+            written(FileFormat::Jsonl),
+            concat!(r#"{"a":"x,\"y\"\n\\u{0}","b":null,"c":"7","transaction":"t"}"#, "\n")
+        );
     }
 }

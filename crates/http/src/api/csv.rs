@@ -2,6 +2,7 @@
 
 use drachma_client::books::Entry;
 use drachma_formats::date;
+use drachma_formats::escape::escape;
 
 const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,reference\r\n";
 
@@ -23,6 +24,7 @@ fn name(name: &impl ToString) -> String {
 
 /// Free text as a cell that no spreadsheet evaluates (hazard H15).
 fn cell(text: &str) -> String {
+    let text = escape(text, |it| it.is_control() && !matches!(it, '\t' | '\r' | '\n'));
     let mut cell = String::from(if text.starts_with(char::is_alphanumeric) { "\"" } else { "\"'" });
     // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.
     for (index, part) in text.split_inclusive([';', '\t', '\r', '\n']).enumerate() {
@@ -49,6 +51,7 @@ mod tests {
             ("@SUM(1)", "\"'@SUM(1)\""),
             (" \t=1", "\"' \t'=1\""),
             ("a;=1; +2; b\r\n@c", "\"a;'=1;' +2; b\r\n'@c\""),
+            ("a\0\u{1b}", r#""a\u{0}\u{1b}""#),
             ("＝1", "\"'＝1\""),
         ] {
             assert_eq!(cell(text), written);
