@@ -8,6 +8,7 @@
 pub mod cli;
 pub mod commands;
 pub mod exit;
+mod files;
 pub mod globals;
 pub mod id;
 pub mod local;

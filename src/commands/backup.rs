@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, Subcommand};
+use drachma_actors::signals::StopSignals;
 use drachma_admin::count;
 use drachma_backup::{Activity, Backup, Error, Verified, moment};
 use drachma_client::{ChangeCursor, ChangesError};
@@ -26,13 +27,14 @@ use crate::progress::Progress;
 #[command(
     subcommand_negates_reqs = true,
     after_help = "The backup has everything that was acknowledged before the command began. A later run continues it. S3 is \
-                  configured with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL."
+                  configured with AWS_PROFILE, or with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL \
+                  and AWS_CA_BUNDLE. On SIGTERM or Ctrl-C it first stores what it has read."
 )]
 pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
     /// A directory, or s3://BUCKET/PREFIX
-    #[arg(required = true)]
+    #[arg(required = true, value_parser = crate::files::location)]
     url: Option<String>,
     /// Keep running, and store new changes every 10 seconds
     #[arg(long)]
@@ -50,6 +52,7 @@ enum BackupCommand {
     /// Check that a backup is complete and its books are right; needs no cluster
     Verify {
         /// A directory, or s3://BUCKET/PREFIX
+        #[arg(value_parser = crate::files::location)]
         url: String,
     },
 }
@@ -98,9 +101,16 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
         let (activity, began) = (backup.activity(), SystemTime::now());
         tokio::spawn(drachma_actors::web::serve_metrics(listener, move || metrics(&activity.borrow(), began)));
     }
-    let activity = backup.activity();
-    shown(activity.clone(), "stored", backup.extend(&context.client, args.follow)).await?;
-    let Activity { changes, bytes, .. } = *activity.borrow();
+    let (activity, mut stop) = (backup.activity(), StopSignals::new()?);
+    let is_done =
+        progress(activity.clone(), "stored", backup.extend(&context.client, args.follow, stop.wait())).await?;
+    let Activity { changes, bytes, alarm, .. } = activity.borrow().clone();
+    if !is_done && !args.follow {
+        output::remark(format!(
+            "Interrupted after storing {changes} changes; run the command again to finish the backup"
+        ));
+        return Ok(Exit::Interrupted);
+    }
     let (cursor, hash) = (ChangeCursor::before(backup.cluster(), backup.end()).to_string(), to_hex(backup.hash()));
     match context.format {
         Format::Json => {
@@ -113,12 +123,14 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
             moment(backup.end())
         ))?,
     }
-    Ok(Exit::Done)
+    alarm.map_or(Ok(Exit::Done), |alarm| Err(Failure::failed(alarm)))
 }
 
 /// The page for Prometheus. A backup without changes is as old as the command.
 fn metrics(activity: &Activity, began: SystemTime) -> String {
-    let age = activity.current_at.unwrap_or(began).elapsed().unwrap_or_default().as_secs_f64();
+    let current_at = activity.current_at.unwrap_or(began);
+    let age =
+        activity.intact_at.map_or(current_at, |it| it.min(current_at)).elapsed().unwrap_or_default().as_secs_f64();
     let rows = [
         ("age_seconds", "gauge", "The backup has every change that was acknowledged this long ago", age),
         ("changes_total", "counter", "Changes that this process has stored", activity.changes as f64),
@@ -137,26 +149,41 @@ pub(super) async fn shown<T>(
     verb: &str,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Failure> {
-    let (mut progress, began, mut told) = (Progress::in_parts(), Instant::now(), None);
+    let work = async {
+        tokio::select! {
+            _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+            ended = work => ended.map_err(Failure::from),
+        }
+    };
+    progress(activity, verb, work).await
+}
+
+/// Shows the progress of work on a backup until it ends.
+async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: impl Future<Output = T>) -> T {
+    let (mut progress, began, mut told) = (Progress::in_parts(), Instant::now(), [None, None]);
     let show = async {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            let Activity { changes, bytes, position, done, waiting, .. } = activity.borrow().clone();
-            if waiting != told {
-                progress.tell(began.elapsed(), waiting.as_deref().unwrap_or("continuing"));
-                told = waiting;
+            let Activity { changes, bytes, position, done, waiting, alarm, .. } = activity.borrow().clone();
+            for (told, (now, over)) in
+                told.iter_mut().zip([(&waiting, "continuing"), (&alarm, "the objects are there again")])
+            {
+                if now != told {
+                    progress.tell(began.elapsed(), now.as_deref().unwrap_or(over));
+                    told.clone_from(now);
+                }
             }
             progress.reach(done);
             progress.draw(began.elapsed(), |_| {
                 // The position is unknown until something has been read.
                 let at = if position > FIRST { format!(", reading at {}", moment(position)) } else { String::new() };
-                format!("{verb} {changes} changes ({}){at}", output::bytes(bytes))
+                let alarm = alarm.map(|alarm| format!("{alarm}; ")).unwrap_or_default();
+                format!("{alarm}{verb} {changes} changes ({}){at}", output::bytes(bytes))
             });
         }
     };
     let ended = tokio::select! {
-        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
-        ended = work => ended.map_err(Failure::from),
+        ended = work => ended,
         never = show => never,
     };
     progress.end();

@@ -2,8 +2,12 @@
 //!
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_types::stream::chain`].
 
+mod bucket;
 mod error;
+mod files;
 mod fork;
+mod location;
+mod patrol;
 mod read;
 mod recover;
 mod store;
@@ -13,6 +17,8 @@ mod verify;
 mod write;
 
 pub use error::{Error, moment};
+pub use files::create_file;
+pub use location::{check_local, check_location};
 pub use read::{Backup, Windows, fits_memory};
 pub use recover::Assembly;
 pub use store::Activity;

@@ -1,7 +1,9 @@
 //! The objects of a backup in a directory or a bucket: their names, encryption, and retries.
 
 use std::io::Read;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -11,15 +13,15 @@ use drachma_types::stream::chain::{Envelope, Flaw, OBJECT_LIMIT};
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_types::wire::hex::from_hex;
-use futures_util::StreamExt;
-use object_store::aws::AmazonS3Builder;
+use futures_util::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use tokio::sync::watch;
 
-use crate::Error;
+use crate::location::Location;
+use crate::{Error, bucket, files};
 
 /// How long a bucket that has responded before may be away.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -41,15 +43,24 @@ pub struct Activity {
     pub current_at: Option<SystemTime>,
     /// What it is waiting for.
     pub waiting: Option<String>,
+    /// The number of the last object that a writer has stored or found.
+    pub last: u64,
+    /// When a continuous writer last looked for its objects, and found none missing.
+    pub intact_at: Option<SystemTime>,
+    /// Why `intact_at` stands still.
+    pub alarm: Option<String>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Store {
     pub(crate) url: String,
     pub(crate) activity: watch::Sender<Activity>,
     /// How long failed requests are repeated. Zero at first, so that a wrong address fails at once.
     pub(crate) patience: Duration,
-    objects: Box<dyn ObjectStore>,
-    key: Option<LessSafeKey>,
+    objects: Arc<dyn ObjectStore>,
+    /// `None` for a bucket. `object_store` only reads a directory: its files would be open to other users, and need hard links.
+    directory: Option<PathBuf>,
+    key: Option<Arc<LessSafeKey>>,
 }
 
 /// Random bytes from the operating system.
@@ -69,12 +80,12 @@ fn read_key(file: &Path) -> Result<LessSafeKey, Error> {
     })
 }
 
-/// Creates a directory durably (hazard B14).
-fn create_directory(directory: &Path) -> std::io::Result<()> {
-    let directory = std::path::absolute(directory)?;
-    let missing = directory.ancestors().take_while(|it| !it.exists()).count();
-    std::fs::create_dir_all(&directory)?;
-    directory.ancestors().skip(1).take(missing).try_for_each(|it| std::fs::File::open(it)?.sync_all())
+/// An error with its root cause, such as an untrusted certificate, which the store's own text leaves out.
+fn explain(error: &object_store::Error) -> String {
+    let root = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source()).last();
+    let (text, root) = (error.to_string(), root.map(ToString::to_string).unwrap_or_default());
+    let hint = if root.contains("UnknownIssuer") { "; name the server's CA in AWS_CA_BUNDLE" } else { "" };
+    if text.contains(&root) { text + hint } else { format!("{text}: {root}{hint}") }
 }
 
 fn name(number: u64) -> Name {
@@ -84,35 +95,33 @@ fn name(number: u64) -> Name {
 impl Store {
     /// With `creates`, a missing directory is created. A bucket never is.
     pub(crate) fn open(url: &str, key: Option<&Path>, creates: bool) -> Result<Store, Error> {
-        let key = key.map(read_key).transpose()?;
+        let key = key.map(read_key).transpose()?.map(Arc::new);
         let unusable = |cause: &dyn std::fmt::Display| Error::Usage(format!("cannot use {url} for a backup: {cause}"));
-        let objects: Box<dyn ObjectStore> = match url.split_once("://").unwrap_or(("file", url)) {
-            ("s3", rest) => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                let retry = RetryConfig { max_retries: 3, ..RetryConfig::default() };
-                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-                let prefix = Name::parse(prefix).map_err(|error| unusable(&error))?;
-                Box::new(PrefixStore::new(builder.build().map_err(|error| unusable(&error))?, prefix))
-            }
-            ("file", directory) => {
-                if creates {
-                    create_directory(Path::new(directory)).map_err(|error| unusable(&error))?;
-                } else if !Path::new(directory).is_dir() {
-                    return Err(Error::Usage(format!("there is no backup in {url}: no such directory")));
+        let (objects, directory): (Arc<dyn ObjectStore>, _) =
+            match Location::parse(url).map_err(|why| unusable(&why))? {
+                Location::Bucket { bucket, prefix } => {
+                    let prefix = Name::parse(prefix).map_err(|error| unusable(&error))?;
+                    (Arc::new(PrefixStore::new(bucket::open(bucket).map_err(|why| unusable(&why))?, prefix)), None)
                 }
-                Box::new(
-                    LocalFileSystem::new_with_prefix(directory).map_err(|error| unusable(&error))?.with_fsync(true),
-                )
-            }
-            _ => return Err(unusable(&"expected a directory, file://DIRECTORY or s3://BUCKET/PREFIX")),
-        };
+                Location::Directory(directory) => {
+                    if creates {
+                        files::create_directory(directory).map_err(|error| unusable(&error))?;
+                    } else if !directory.is_dir() {
+                        return Err(Error::Usage(format!("there is no backup in {url}: no such directory")));
+                    }
+                    // Reads and writes must agree, also if a symbolic link changes.
+                    let directory = directory.canonicalize().map_err(|error| unusable(&error))?;
+                    let objects = LocalFileSystem::new_with_prefix(&directory).map_err(|error| unusable(&error))?;
+                    (Arc::new(objects), Some(directory))
+                }
+            };
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Store { url, activity: watch::Sender::default(), patience: Duration::ZERO, objects, key })
+        Ok(Store { url, activity: watch::Sender::default(), patience: Duration::ZERO, objects, directory, key })
     }
 
     /// From now on, rides out an outage of a bucket. The errors of a directory do not pass by themselves.
     pub(crate) fn be_patient(&mut self) {
-        if self.url.starts_with("s3://") {
+        if self.directory.is_none() {
             self.patience = PATIENCE;
         }
     }
@@ -135,22 +144,26 @@ impl Store {
     where
         F: Future<Output = object_store::Result<T>>,
     {
-        let began = Instant::now();
+        let (began, mut has_waited) = (Instant::now(), false);
         loop {
             let error = match request().await {
                 Ok(answer) => {
-                    self.wait_for(None);
+                    // Otherwise the patrol's requests would end the writer's wait.
+                    if has_waited {
+                        self.wait_for(None);
+                    }
                     return Ok(answer);
                 }
-                Err(error) => error,
+                Err(error) => explain(&error),
             };
             if began.elapsed() >= self.patience {
-                return Err(Error::Store { place, cause: error.to_string() });
+                return Err(Error::Store { place, cause: error });
             }
             // The text has durations, so each attempt would be reported.
             if !self.activity.borrow().waiting.as_ref().is_some_and(|it| it.starts_with("waiting for the store")) {
                 self.wait_for(Some(format!("waiting for the store: {error}")));
             }
+            has_waited = true;
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -168,6 +181,35 @@ impl Store {
             Ok(numbers)
         })
         .await
+    }
+
+    /// Whether an object exists.
+    pub(crate) async fn has(&self, number: u64) -> Result<bool, Error> {
+        self.retry(self.place(number), || async {
+            match self.objects.head(&name(number)).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(false),
+                found => found.map(|_| true),
+            }
+        })
+        .await
+    }
+
+    /// The first of these objects that does not exist. The range begins after the founding.
+    pub(crate) async fn first_missing(&self, numbers: Range<u64>) -> Result<Option<u64>, Error> {
+        let mut listed = Vec::new();
+        // A directory can only be listed as a whole.
+        if self.directory.is_none() && !numbers.is_empty() {
+            let (prefix, before) = (Name::from("changes"), Name::from(format!("changes/{:012}", numbers.start - 1)));
+            let page = || self.objects.list_with_offset(Some(&prefix), &before).take(numbers.clone().count());
+            listed = self.retry(self.url.clone(), || page().map_ok(|it| it.location).try_collect()).await?;
+        }
+        for number in numbers {
+            // A listing may lag, so each gap is confirmed.
+            if listed.binary_search(&name(number)).is_err() && !self.has(number).await? {
+                return Ok(Some(number));
+            }
+        }
+        Ok(None)
     }
 
     /// The bytes of an object, if it exists.
@@ -189,6 +231,14 @@ impl Store {
             // A directory that was deleted or unmounted would be created again, with a hole (hazard B12).
             if let Some(previous) = number.checked_sub(1) {
                 self.objects.head(&name(previous)).await?;
+            }
+            if let Some(directory) = &self.directory {
+                let (path, bytes) = (directory.join(name(number).as_ref()), bytes.clone());
+                let created = tokio::task::spawn_blocking(move || {
+                    path.parent().filter(|_| number == 1).map_or(Ok(()), files::create_directory)?;
+                    files::create_file(&path, &bytes)
+                });
+                return created.await?.map_err(|it| object_store::Error::Generic { store: "file", source: it.into() });
             }
             match self.objects.put_opts(&name(number), bytes.clone().into(), PutMode::Create.into()).await {
                 Ok(_) => Ok(true),

@@ -17,6 +17,7 @@ use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
 use tempfile::TempDir;
 
+use crate::patrol::{PAGE, Patrol};
 use crate::store::Store;
 use crate::{Backup, Error};
 
@@ -130,6 +131,35 @@ async fn b12_a_directory_that_vanishes_is_not_created_again_with_a_hole() {
     let tip = backup.last.tip.clone();
     assert!(matches!(backup.append(Vec::new(), &tip).await, Err(Error::Store { .. })));
     assert!(!directory.path().exists());
+}
+
+#[tokio::test]
+async fn b12_a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round() {
+    let ((directory, backup), (other, _)) = (written(&three()).await, written(&[]).await);
+    let (last, founding, aside) = (2 * PAGE + 9, directory.path().join("founding"), directory.path().join("aside"));
+    (4..=last).for_each(|number| fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap());
+    let mut patrol = Patrol::new(&backup);
+    // Both ends are missed at once, wherever the pages are.
+    for (path, rounds) in [
+        (object(&directory, PAGE + 7), 1),
+        (object(&directory, 1), 0),
+        (object(&directory, last), 0),
+        (founding.clone(), 0),
+        (object(&directory, 2), 1),
+    ] {
+        fs::rename(&path, &aside).unwrap();
+        for _ in 0..rounds {
+            patrol.round(last).await.unwrap();
+        }
+        for _ in 0..2 {
+            assert!(matches!(patrol.round(last).await, Err(Error::Missing(place)) if place == url(&path)), "{path:?}");
+        }
+        assert!(matches!(Patrol::new(&backup).all(last).await, Err(Error::Missing(_))), "{path:?}");
+        fs::rename(&aside, &path).unwrap();
+        patrol.round(last).await.unwrap();
+    }
+    fs::copy(other.path().join("founding"), founding).unwrap();
+    assert!(matches!(patrol.run().await, Err(Error::Object { flaw: Flaw::Foreign, .. })));
 }
 
 #[tokio::test]

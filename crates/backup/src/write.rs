@@ -3,6 +3,7 @@
 //! The writer keeps nothing but the chain. It may be killed at any moment, and any writer continues after the last object.
 
 use std::path::Path;
+use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part,
 use drachma_types::time::{Date, Timestamp};
 
 use crate::fork::is_kept;
+use crate::patrol::Patrol;
 use crate::read::After;
 use crate::store::{PAUSE, Store, random};
 use crate::{Backup, Error};
@@ -37,6 +39,10 @@ const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 const BREAK: Duration = Duration::from_millis(200);
 /// After this long without a window, the cluster may have been restarted on older disks.
 const OUTAGE: Duration = Duration::from_millis(500);
+/// How long a writer that is stopped may take. Docker kills it after 10 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
+/// The part of that time in which it reads the last changes.
+const LAST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A run checks this many earlier objects, or this many bytes of them.
 const SAMPLE_OBJECTS: usize = 32;
 const SAMPLE_BYTES: usize = 32 << 20;
@@ -96,22 +102,72 @@ impl Backup {
         Ok(())
     }
 
-    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely. It waits
-    /// while a group is down.
+    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely, and
+    /// reports missing objects in its activity. It waits while a group is down.
+    ///
+    /// When `stop` resolves, it stores what it has read, and returns `false` within 8 s.
     ///
     /// # Errors
-    /// If the store stays away, or the cluster's stream does not continue the backup. All stored objects remain valid.
-    pub async fn extend(&mut self, client: &Client, follows: bool) -> Result<(), Error> {
+    /// If the store stays away, or the cluster's stream does not continue the backup; without `follows`, if an object has vanished. All
+    /// stored objects remain valid.
+    pub async fn extend(
+        &mut self,
+        client: &Client,
+        follows: bool,
+        stop: impl Future<Output = ()>,
+    ) -> Result<bool, Error> {
+        let (patrol, mut stop) = (Patrol::new(self), pin!(stop));
+        self.report(0, 0, None);
         if follows {
             self.store.patience = Duration::MAX;
+            // `create` has just found all objects.
+            self.store.activity.send_modify(|it| it.intact_at = Some(SystemTime::now()));
+            return tokio::select! {
+                Err(error) = patrol.run() => Err(error),
+                ended = self.write(client, follows, stop) => ended,
+            };
+        }
+        if !self.write(client, follows, &mut stop).await? {
+            return Ok(false);
+        }
+        tokio::select! {
+            found = patrol.all(self.last.number) => found.map(|()| true),
+            () = stop => Ok(false),
+        }
+    }
+
+    async fn write(&mut self, client: &Client, follows: bool, stop: impl Future<Output = ()>) -> Result<bool, Error> {
+        let (mut stop, mut is_overtaken) = (pin!(stop), false);
+        loop {
+            let begin = async {
+                if is_overtaken {
+                    self.pass_others().await?;
+                }
+                Run::begin(self, client, follows).await
+            };
+            let mut run = tokio::select! {
+                run = begin => run?,
+                () = &mut stop => return Ok(false),
+            };
+            match tokio::select! { ending = run.run() => Some(ending?), () = &mut stop => None } {
+                Some(Ending::Done) => return Ok(true),
+                Some(Ending::Overtaken) => is_overtaken = true,
+                None => {
+                    let place = run.backup.store.url.clone();
+                    let cause = "timed out while storing the last changes; the next run reads them again".to_owned();
+                    let stopped = tokio::time::timeout(STOP_TIMEOUT, run.stop()).await;
+                    return stopped.unwrap_or(Err(Error::Store { place, cause })).map(|()| false);
+                }
+            }
+        }
+    }
+
+    /// Moves the end past the objects of other writers.
+    async fn pass_others(&mut self) -> Result<(), Error> {
+        while let Some((link, hash, _)) = self.link(self.last.number + 1).await? {
+            self.last = After { number: link.number, hash, tip: link.tip };
         }
         self.report(0, 0, None);
-        while Run::begin(self, client, follows).await?.run().await? == Ending::Overtaken {
-            while let Some((link, hash, _)) = self.link(self.last.number + 1).await? {
-                self.last = After { number: link.number, hash, tip: link.tip };
-            }
-            self.report(0, 0, None);
-        }
         Ok(())
     }
 
@@ -133,6 +189,7 @@ impl Backup {
         self.store.activity.send_modify(|it| {
             (it.changes, it.bytes) = (it.changes + changes, it.bytes + bytes as u64);
             it.current_at = it.current_at.max(end).max(current_at);
+            it.last = self.last.number;
         });
     }
 }
@@ -148,6 +205,8 @@ enum Ending {
 #[derive(Default)]
 struct Draft {
     parts: Packed,
+    /// The same parts while they are being stored, which a stop may interrupt.
+    finished: Vec<Bytes>,
     changes: u64,
     /// With these parts, the backup has all that was acknowledged before this time.
     current_at: Option<SystemTime>,
@@ -187,12 +246,7 @@ impl<'a> Run<'a> {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
         let newest = (backup.compare_end(client).await?, Instant::now());
-        let changes = loop {
-            let asked = client.changes(ChangeCursor::before(client.cluster(), tip.end), ChangeFilter::ALL, TIMEOUT);
-            if let Some(changes) = backup.streamed(asked.await)? {
-                break changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights();
-            }
-        };
+        let changes = backup.stream(client, tip.end).await?;
         let (draft, sighting) = (Draft::default(), (began, goal));
         Ok(Run {
             backup,
@@ -210,7 +264,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn run(mut self) -> Result<Ending, Error> {
+    async fn run(&mut self) -> Result<Ending, Error> {
         let (mut check, mut next_check, mut stored) = (None::<Check>, Instant::now(), Instant::now());
         loop {
             let has_time = match &check {
@@ -248,6 +302,26 @@ impl<'a> Run<'a> {
                 self.scan().await?;
             }
         }
+    }
+
+    /// Stores the draft after [`Run::run`] was interrupted, and then what the cluster has acknowledged since, if that is quick.
+    async fn stop(&mut self) -> Result<(), Error> {
+        let mut is_stored = self.store().await?;
+        if is_stored {
+            tokio::time::timeout(LAST_READ_TIMEOUT, self.catch_up()).await.unwrap_or(Ok(()))?;
+            is_stored = self.store().await?;
+        }
+        if is_stored { Ok(()) } else { self.backup.pass_others().await }
+    }
+
+    async fn catch_up(&mut self) -> Result<(), Error> {
+        let Ok(cut) = self.client.cut(None, TIMEOUT).await else { return Ok(()) };
+        // The interruption may have dropped a window that the old stream has passed.
+        self.changes = self.backup.stream(self.client, self.tip.end).await?;
+        while self.tip.end < cut && self.draft.parts.bytes < OBJECT_BYTES {
+            self.read().await?;
+        }
+        Ok(())
     }
 
     /// Adds the next window. Returns whether the stream can spare a break.
@@ -317,18 +391,32 @@ impl<'a> Run<'a> {
 
     /// Stores the draft if it has anything. False if another writer was first.
     async fn store(&mut self) -> Result<bool, Error> {
-        if self.draft.parts.is_empty() {
+        if !self.draft.parts.is_empty() {
+            let finished = std::mem::take(&mut self.draft.parts).finish();
+            self.draft.finished =
+                finished.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?;
+        }
+        if self.draft.finished.is_empty() {
             return Ok(true);
         }
-        let Draft { parts, changes, current_at } = std::mem::take(&mut self.draft);
-        let parts = parts.finish().map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?;
-        let Some(size) = self.backup.append(parts, &self.tip).await? else { return Ok(false) };
+        let Some(size) = self.backup.append(self.draft.finished.clone(), &self.tip).await? else { return Ok(false) };
+        let Draft { changes, current_at, .. } = std::mem::take(&mut self.draft);
         self.backup.report(changes, size, current_at);
         Ok(true)
     }
 }
 
 impl Backup {
+    /// Opens the cluster's whole stream at a timestamp. Waits while a group is down.
+    async fn stream(&self, client: &Client, from: Timestamp) -> Result<Changes, Error> {
+        loop {
+            let asked = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
+            if let Some(changes) = self.streamed(asked.await)? {
+                return Ok(changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights());
+            }
+        }
+    }
+
     /// The answer of the stream; `None` if the request must be repeated.
     pub(crate) fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
         self.store.wait_for(answer.as_ref().err().map(ToString::to_string));

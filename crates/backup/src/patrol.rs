@@ -1,0 +1,89 @@
+//! Notices objects that vanish while a writer runs, as under a bucket's expiry rule (hazard B12).
+
+use std::convert::Infallible;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use drachma_types::stream::chain::{Envelope, Flaw, hash_of};
+
+use crate::store::Store;
+use crate::{Backup, Error};
+
+/// The pause between two rounds.
+const PERIOD: Duration = Duration::from_secs(5);
+/// The objects that a round looks for, besides both ends of the chain. S3 lists this many with one request.
+pub(crate) const PAGE: u64 = 1000;
+
+/// Looks for the objects of a backup in rounds, whose cost does not depend on its size.
+pub(crate) struct Patrol {
+    store: Store,
+    /// The hash of the founding.
+    founding: Bytes,
+    /// Where the next page begins.
+    next: u64,
+}
+
+impl Patrol {
+    pub(crate) fn new(backup: &Backup) -> Patrol {
+        // Errors are reported at once, and the next round is the retry.
+        let mut store = backup.store.clone();
+        store.patience = Duration::ZERO;
+        Patrol { store, founding: backup.first.hash.clone(), next: 1 }
+    }
+
+    /// Reports each round in the activity. The writer continues meanwhile, because a missing object can be put back.
+    ///
+    /// # Errors
+    /// If the location has another backup now.
+    pub(crate) async fn run(mut self) -> Result<Infallible, Error> {
+        loop {
+            let (began, last) = (SystemTime::now(), self.store.activity.borrow().last);
+            let alarm = match self.round(last).await {
+                Ok(()) => None,
+                Err(error @ Error::Missing(_)) => Some(format!("the backup cannot be restored: {error}")),
+                // The store's text has durations, so each round would be reported.
+                Err(Error::Store { .. }) => {
+                    Some("cannot check that the objects exist: the store does not respond, or refuses".to_owned())
+                }
+                Err(error) => return Err(error),
+            };
+            self.store.activity.send_modify(|it| {
+                it.intact_at = if alarm.is_none() { Some(began) } else { it.intact_at };
+                it.alarm = alarm;
+            });
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// Looks for all objects up to `last`.
+    pub(crate) async fn all(mut self, last: u64) -> Result<(), Error> {
+        self.store.be_patient();
+        for _ in 0..last.div_ceil(PAGE) {
+            self.round(last).await?;
+        }
+        Ok(())
+    }
+
+    /// Looks at the next page, and at both ends: expiry begins with the oldest objects, and a store that was set back lacks the newest.
+    pub(crate) async fn round(&mut self, last: u64) -> Result<(), Error> {
+        let missing = |number| Error::Missing(self.store.place(number));
+        // A founding that is being copied back is incomplete for a moment.
+        let founding = self.store.get(0).await?.filter(|it| Envelope::open(it) != Err(Flaw::Checksum));
+        if hash_of(&founding.ok_or_else(|| missing(0))?) != self.founding {
+            return Err(self.store.flawed(0, Flaw::Foreign));
+        }
+        let page = self.next..(self.next + PAGE).min(last + 1);
+        if let Some(number) = self.store.first_missing(page.clone()).await? {
+            // The rounds stay here until it is back.
+            self.next = number;
+            return Err(missing(number));
+        }
+        for number in [1, last].into_iter().filter(|it| last > 0 && !page.contains(it)) {
+            if !self.store.has(number).await? {
+                return Err(missing(number));
+            }
+        }
+        self.next = if page.end > last { 1 } else { page.end };
+        Ok(())
+    }
+}

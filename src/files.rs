@@ -1,0 +1,31 @@
+//! The files and directories that commands write: their paths are local, and those with books are private.
+
+use std::fs::{File, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+
+/// Parses a path to write to. Refuses a new one that looks like a remote location, such as `s3://vault` or `user@host:x`.
+pub(crate) fn local() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match path.exists() {
+        true => Ok(path),
+        false => drachma_backup::check_local(&path.to_string_lossy()).map(|()| path),
+    })
+}
+
+/// Parses the location of a backup.
+pub(crate) fn location(url: &str) -> Result<String, String> {
+    drachma_backup::check_location(url).map(|()| url.to_owned())
+}
+
+/// Creates or empties a file, and lets only its owner read it.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    if file.metadata()?.is_file() {
+        // For a file that existed. Some file systems have no modes.
+        let _ = file.set_permissions(Permissions::from_mode(0o600));
+    }
+    Ok(file)
+}
