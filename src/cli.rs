@@ -2,6 +2,7 @@
 
 mod ask;
 mod help;
+mod init;
 mod line;
 pub mod reference;
 
@@ -30,7 +31,7 @@ use crate::commands::up::UpArgs;
 use crate::commands::{self, ask};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::output::Format;
+use crate::output::{self, Format};
 use crate::run::{self, RunArgs};
 use crate::shell::ShellArgs;
 
@@ -120,6 +121,7 @@ pub(crate) enum Command {
     /// Write a manual page for each command
     Man {
         /// Where to write them; created if it is missing
+        #[arg(value_parser = crate::files::local())]
         directory: PathBuf,
     },
     /// Print the version
@@ -177,6 +179,10 @@ pub fn command_line<P: Parser>() -> Result<P, ExitCode> {
         if error.use_stderr() && wants_json(std::env::args_os()) {
             return Failure::from(error).report(Format::Json).into();
         }
+        // The parser would echo them unescaped, and a script may pass on a customer's text.
+        if error.use_stderr() && !std::env::args_os().all(|it| it.to_string_lossy().chars().all(output::is_visible)) {
+            return Failure::from(error).report(Format::Table).into();
+        }
         error.exit()
     })
 }
@@ -187,6 +193,13 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(status) => return status,
     };
+    // A node handles its signals from the start.
+    if std::process::id() == 1
+        && !matches!(cli.command, Command::Node(NodeLine { command: None, .. }))
+        && let Some(status) = init::supervise()
+    {
+        return status;
+    }
     let globals = &cli.globals;
     drachma_actors::node::abort_on_panic();
     let outcome = match cli.command {
@@ -245,7 +258,7 @@ pub fn main() -> ExitCode {
 fn completions(shell: clap_complete::Shell) -> Outcome {
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "drachma", &mut text);
-    crate::output::line(String::from_utf8_lossy(&text))?;
+    output::value(&text)?;
     Ok(Exit::Done)
 }
 

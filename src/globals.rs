@@ -23,7 +23,7 @@ pub struct Globals {
     #[arg(long, global = true, env = "DRACHMA_IDENTITY", value_name = "FILE")]
     pub identity: Option<PathBuf>,
     /// Directory that contains the nodes' data directories [default: from the configuration]
-    #[arg(long, global = true, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR", value_parser = crate::files::local())]
     pub data: Option<PathBuf>,
     /// How long to wait for a response, such as `500ms` or `2s` [default: the configuration's deadline]
     #[arg(long, global = true, value_name = "DURATION", value_parser = units::parse)]

@@ -166,12 +166,12 @@ pub fn page(format: Format, table: Table, next: Option<Cell>) -> io::Result<()> 
     print(format, &headers, &rows)
 }
 
-/// Prints one line to standard output, like [`print()`].
+/// Prints text and a line break to standard output, like [`print()`]. Its lines are shown [`visible`].
 ///
 /// # Errors
 /// See [`print()`].
 pub fn line(text: impl Display) -> io::Result<()> {
-    closed_is_fine(writeln!(io::stdout().lock(), "{text}"))
+    closed_is_fine(writeln!(io::stdout().lock(), "{}", visible_lines(&text.to_string())))
 }
 
 /// Prints a value as [`json`] to standard output, like [`print()`].

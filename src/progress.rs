@@ -71,7 +71,7 @@ impl Progress {
             output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
         } else {
             self.bar.set_position(self.reached.unwrap_or(at.as_millis() as u64));
-            self.bar.set_message(line);
+            self.bar.set_message(output::visible(&line).into_owned());
         }
     }
 

@@ -22,7 +22,7 @@ use crate::output::{self, Cell, Format};
 #[derive(Args, Clone, Debug)]
 pub struct CertArgs {
     /// Directory with the certificates [default: from the configuration]
-    #[arg(long, global = true, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR", value_parser = crate::files::local())]
     dir: Option<PathBuf>,
     #[command(subcommand)]
     command: CertCommand,

@@ -41,7 +41,7 @@ pub struct ChangesArgs {
     #[arg(long, value_name = "PREFIX")]
     keys: Option<String>,
     /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PATH
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = crate::files::location)]
     pub backup: Option<String>,
     /// The file with the backup's encryption key
     #[arg(long, value_name = "FILE", requires = "backup")]

@@ -29,7 +29,7 @@ pub async fn export(context: &Context) -> Outcome {
     super::rights::require_operator(context).await?;
     let survey = Survey::take(&context.client, context.timeout).await?;
     let settings = survey.settings(context.verified.then(|| context.settings.clone()), &context.client)?;
-    output::line(settings.export().trim_end())?;
+    output::value(settings.export().trim_end().as_bytes())?;
     Ok(Exit::Done)
 }
 

@@ -25,7 +25,7 @@ pub struct LevelArgs {
     #[arg(long, value_name = "LEVEL")]
     pub level: Option<Level>,
     /// File with the session token, so that later commands see this session's writes; created if it does not exist
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::files::local())]
     pub session: Option<PathBuf>,
 }
 
@@ -197,7 +197,7 @@ fn write(file: &Path, token: &SessionToken) -> std::io::Result<()> {
     let mut name = file.as_os_str().to_owned();
     name.push(".new");
     let beside = Path::new(&name);
-    let mut out = std::fs::File::create(beside)?;
+    let mut out = crate::files::create_private(beside)?;
     writeln!(out, "{token}")?;
     out.sync_all()?;
     std::fs::rename(beside, file)

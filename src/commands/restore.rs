@@ -41,9 +41,10 @@ const ANEW: &str = "repeat the first run's options, or delete the new cluster's 
 #[derive(Args, Debug, Default)]
 pub struct RestoreArgs {
     /// The backup: a directory, file://PATH or s3://BUCKET/PREFIX
+    #[arg(value_parser = crate::files::location)]
     url: String,
     /// Check the backup, and write the new cluster's configuration to this file, with the nodes and groups of --config
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::files::local())]
     prepare: Option<PathBuf>,
     /// Stop before the first change with this date or a later one [default: the end of the backup]
     #[arg(long, value_name = "DATE", value_parser = date::parse, group = "cut")]

@@ -18,7 +18,7 @@ use crate::output::{self, Cell, Format};
 #[derive(Args, Clone, Debug)]
 pub struct TokenArgs {
     /// Directory with access.toml [default: from the configuration]
-    #[arg(long, global = true, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR", value_parser = crate::files::local())]
     dir: Option<PathBuf>,
     #[command(subcommand)]
     command: TokenCommand,

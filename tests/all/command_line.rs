@@ -42,6 +42,20 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
 }
 
 #[test]
+fn no_command_takes_a_remote_location_for_a_local_path() {
+    let scratch = Scratch::new("locations");
+    let of_backups = "backup,backup verify,restore,changes --backup,export x --backup,recover merge x --backup";
+    let of_files = "export,recover --data x --into,recover collect --data x,restore x --prepare,reshard export,reshard plan,\
+                    cert create --dir,log all --txn ff --html,run x --history,get k --session,config check --data,man";
+    for (commands, place) in [(of_backups, "s3:/vault"), (of_backups, "user@host:x"), (of_files, "s3://vault/x")] {
+        commands
+            .split(',')
+            .for_each(|it| refused(&scratch, &format!("{it} {place}"), 2, "looks like a remote location"));
+    }
+    assert!(scratch.content().is_empty());
+}
+
+#[test]
 fn programs_read_errors_as_json_whatever_is_wrong() {
     let scratch = Scratch::new("json");
     std::fs::write(scratch.0.join("bad.toml"), "[cluster]\n\"n\\u001b[31m\\u202e\" = 1\n").unwrap();

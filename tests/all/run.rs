@@ -223,7 +223,7 @@ fn waiting(scratch: &Scratch) -> (Child, Vec<Pid>, BufReader<std::process::Child
 }
 
 /// The child processes of a process.
-fn children(parent: u32) -> Vec<Pid> {
+pub(crate) fn children(parent: u32) -> Vec<Pid> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").expect("a process table").flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };

@@ -4,8 +4,9 @@
 //! There is one line when an operation begins, and one when it ends. An operation without an end may have taken effect
 //! or not.
 
-use std::fs::File;
+use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,12 +40,13 @@ struct Out {
 }
 
 impl Recorder {
-    /// Writes to a new file.
+    /// Writes to a new file, which only its owner can read.
     ///
     /// # Errors
     /// If it cannot be created.
     pub fn create(path: &Path) -> io::Result<Recorder> {
-        Ok(Recorder::new(BufWriter::new(File::create(path)?)))
+        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        Ok(Recorder::new(BufWriter::new(file)))
     }
 
     /// Writes to `to`. Times are relative to this call.

@@ -4,8 +4,9 @@ mod sheet;
 mod source;
 mod tally;
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -19,6 +20,7 @@ use self::source::{End, Source};
 use self::tally::{Event, Naming, Tally};
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::files::create_private;
 use crate::named::rows;
 use crate::output::{self, Cell, Format};
 
@@ -71,7 +73,7 @@ const HOLD: [&str; 6] = ["state", "made_at", "expires_at", "ended_at", "ended_by
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ExportArgs {
     /// The directory to create; it appears only when the export is complete
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = crate::files::local())]
     directory: PathBuf,
     /// The format of the files
     #[arg(long = "as", value_name = "FORMAT", value_enum, default_value = "csv")]
@@ -94,7 +96,9 @@ pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format:
     let source = Source::open(context, &args.source).await?;
     let parent = target.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let prefix = format!("{}.partial-", name.to_string_lossy());
-    let mut partial = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent).map_err(cannot_write)?;
+    let partial =
+        tempfile::Builder::new().prefix(&prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
+    let mut partial = partial.map_err(cannot_write)?;
 
     let mut files = Files::create(partial.path(), args.format).map_err(cannot_write)?;
     let tally = source.read(ChangeFilter::LEDGER, |tally, event| files.add(tally, event).map_err(cannot_write)).await?;
@@ -107,7 +111,7 @@ pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format:
     let headers = ["ledgers", "accounts", "transfers", "holds", "at", "cursor"];
     let summary = Vec::from_iter(counts.map(Cell::number).into_iter().chain([at, cursor]));
     let publish = || {
-        let mut file = File::create_new(partial.path().join("export.json"))?;
+        let mut file = create_private(&partial.path().join("export.json"))?;
         writeln!(file, "{}", output::object(&headers, &summary))?;
         file.sync_all()?;
         File::open(partial.path())?.sync_all()?;
@@ -132,7 +136,7 @@ struct Files {
 impl Files {
     fn create(directory: &Path, format: FileFormat) -> io::Result<Files> {
         let sheet = |name: &str, headers: &[&[&'static str]]| {
-            let file = File::create_new(directory.join(name).with_extension(format.extension()))?;
+            let file = create_private(&directory.join(name).with_extension(format.extension()))?;
             Sheet::new(file, format, headers.concat())
         };
         Ok(Files {

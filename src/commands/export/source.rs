@@ -31,7 +31,7 @@ pub(crate) struct SourceArgs {
     #[arg(long, conflicts_with = "at")]
     cursor: Option<ChangeCursor>,
     /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = crate::files::location)]
     pub(crate) backup: Option<String>,
     /// The key file of an encrypted backup
     #[arg(long, value_name = "FILE", requires = "backup")]

@@ -36,7 +36,7 @@ pub struct LogArgs {
     #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
     pub txn: Option<TransferId>,
     /// Write the transaction's path through the logs of its groups to this file, as a web page
-    #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"])]
+    #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"], value_parser = crate::files::local())]
     pub html: Option<PathBuf>,
     /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies nothing
     #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]

@@ -5,7 +5,6 @@
 //! otherwise come before its cause.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
@@ -91,7 +90,7 @@ pub(super) async fn write(context: &Context, txn: TransferId, path: &Path, reade
     }
     let page = Page { note: (!silent.is_empty()).then(|| silent.join(" ")), ..page(txn, steps) };
     let told = |error| Failure::usage(format!("{}: {error}", path.display()));
-    let mut file = BufWriter::new(File::create(path).map_err(told)?);
+    let mut file = BufWriter::new(crate::files::create_private(path).map_err(told)?);
     page.write(&mut file).and_then(|()| file.flush()).map_err(told)?;
     Ok(exit)
 }

@@ -41,7 +41,7 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
     /// The directory for the new cluster's configuration and data, and for the report
-    #[arg(long, value_name = "DIR", required = true)]
+    #[arg(long, value_name = "DIR", required = true, value_parser = crate::files::local())]
     into: Option<PathBuf>,
     #[command(flatten)]
     merge: MergeArgs,
@@ -55,6 +55,7 @@ enum RecoverCommand {
         #[arg(long, value_name = "DIR", required = true)]
         data: Vec<PathBuf>,
         /// The directory that gets one salvage file for each node
+        #[arg(value_parser = crate::files::local())]
         out: PathBuf,
         /// Continue without asking; required without a terminal
         #[arg(long)]
@@ -63,6 +64,7 @@ enum RecoverCommand {
     /// Merge the salvage files of all surviving nodes into a verified backup
     Merge {
         /// The directory with the salvage files; it gets `backup` and `report.jsonl`
+        #[arg(value_parser = crate::files::local())]
         dir: PathBuf,
         #[command(flatten)]
         merge: MergeArgs,
@@ -75,7 +77,7 @@ struct MergeArgs {
     #[arg(long, value_name = "LEDGER=ACCOUNT", value_parser = suspense)]
     suspense: Vec<(u32, AccountId)>,
     /// Also use this backup of the old cluster: a directory, or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = crate::files::location)]
     backup: Option<String>,
     /// The file with that backup's encryption key
     #[arg(long, value_name = "FILE", requires = "backup")]

@@ -25,6 +25,7 @@ pub enum ReshardCommand {
     /// Save the hosts of all moved accounts as a plan, to apply it after a restore
     Export {
         /// The file to create
+        #[arg(value_parser = crate::files::local())]
         plan: PathBuf,
     },
     /// Pause all moves of accounts; applying their plan again resumes them

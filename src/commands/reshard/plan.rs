@@ -1,5 +1,6 @@
 //! `drachma reshard plan`: samples transactions, and writes a plan file.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -28,6 +29,7 @@ const UNEVEN: f64 = 1.25;
 #[derive(Args, Clone, Debug)]
 pub struct PlanArgs {
     /// The file to write; an earlier plan is replaced
+    #[arg(value_parser = crate::files::local())]
     pub plan: PathBuf,
     /// Plan for the transactions posted since this date: 1h (ago), yesterday, 2026-11-01T10:00:00Z
     #[arg(long, value_name = "DATE", default_value = "1h", value_parser = date::parse)]
@@ -81,7 +83,8 @@ pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     let Some((sampled, proposal)) = planned else { return Ok(exit) };
     let (name, effect) = (args.plan.display().to_string(), describe(&proposal, is_history));
     // Even without moves, so that an earlier plan is not applied by mistake.
-    std::fs::write(&args.plan, plan_file::write(&effect, &proposal.moves))
+    crate::files::create_private(&args.plan)
+        .and_then(|mut file| file.write_all(plan_file::write(&effect, &proposal.moves).as_bytes()))
         .map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))?;
     report(context.format, (&name, &effect), sampled, &proposal)
 }

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -10,9 +11,12 @@ use drachma::local::{data, ports};
 use drachma_client::{ChangeCursor, Status, Timestamp};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::disks::{Mounted, mount};
+use super::supervised::has_namespaces;
+use crate::rig::company::Company;
 use crate::rig::{PATIENCE, Rig, Running, configuration, skip, text, transfer, until};
 
 impl Rig {
@@ -39,6 +43,98 @@ fn request(port: u16, line: &str) -> String {
         let _ = stream.read_to_string(&mut response);
     }
     response
+}
+
+/// A metric of the backup that serves them on this port; 0 if it does not respond.
+fn metric(port: u16, name: &str) -> f64 {
+    let page = request(port, "GET /metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix(&format!("drachma_backup_{name} ")));
+    value.map_or(0.0, |value| value.parse().unwrap())
+}
+
+/// A command of the rig, run by another program.
+fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
+    let (inner, mut command) = (rig.command(&Vec::from_iter(line.split(' '))), Command::new(program[0]));
+    command.args(&program[1..]).arg(inner.get_program()).args(inner.get_args()).args(["--timeout", "30s"]);
+    command.current_dir(&rig.scratch.0).stdin(Stdio::null());
+    command
+}
+
+#[test]
+fn b12_a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
+    let rig = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
+    let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
+    let (port, [log, first, aside]) =
+        (taken.ports[0], ["log", "b/changes/000000000001", "aside"].map(|it| rig.scratch.0.join(it)));
+    let said = || fs::read_to_string(&log).unwrap();
+    let start = |program: &[&str], line: &str| {
+        let file = File::create(&log).unwrap();
+        Running(under(&rig, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap())
+    };
+    let (mut paid, follow) = (0, format!("backup b --follow --metrics 127.0.0.1:{port}"));
+    let mut pay = || {
+        paid += 1;
+        rig.pay_across(paid..paid + 1);
+        paid as u64
+    };
+    let mut stop = |mut follower: Running, process: Pid, signal| {
+        let paid = pay();
+        kill_process(process, signal).unwrap();
+        assert_eq!(follower.status(), Some(0), "{}", said());
+        let verified = rig.backup_json("verify b");
+        assert_eq!(verified["transactions"], paid);
+        assert!(said().contains(verified["hash"].as_str().unwrap()), "{}", said());
+    };
+    let has_stored = || until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
+
+    let follower = start(&["env"], &follow);
+    has_stored();
+    fs::rename(&first, &aside).unwrap();
+    // The cluster is idle, so no write notices it.
+    until("the object is missed", || said().contains("000000000001 is missing"));
+    assert!(metric(port, "age_seconds") >= 5.0);
+    fs::rename(&aside, &first).unwrap();
+    until("the backup is current again", || said().contains("there again") && metric(port, "age_seconds") < 5.0);
+    let process = Pid::from_child(&follower.0);
+    stop(follower, process, Signal::INT);
+
+    if has_namespaces() {
+        let unshare = ["unshare", "-pf", "--kill-child"];
+        let first_process = |unshare: &Running| crate::run::children(unshare.0.id())[0];
+        let follower = start(&unshare, &follow);
+        has_stored();
+        let process = first_process(&follower);
+        stop(follower, process, Signal::TERM);
+        // These leave the signals to the system.
+        for (line, signal, status) in [("changes --follow", Signal::TERM, 143), ("log n1 --follow", Signal::INT, 130)] {
+            let mut command = start(&unshare, line);
+            until("the command prints", || !said().is_empty());
+            kill_process(first_process(&command), signal).unwrap();
+            assert_eq!(command.status(), Some(status), "{line}");
+        }
+    }
+    files_with_books_are_private(&rig);
+}
+
+fn files_with_books_are_private(rig: &Rig) {
+    let permissive = ["sh", "-c", r#"umask 0 && exec "$@""#, "sh"];
+    rig.scratch.file("rows.csv", "from,to,amount\n1,2,1\n");
+    rig.scratch.file("page.html", "");
+    let nested = ["new", "new/b", "new/b/founding", "new/b/changes", "new/b/changes/000000000001"];
+    for (line, paths) in [
+        ("backup new/b", &nested[..]),
+        ("export out", &["out", "out/transfers.csv", "out/export.json"]),
+        ("transfer 1 2 1 --id ff --session session", &["session"]),
+        ("log all --txn ff --html page.html", &["page.html"]),
+        ("reshard export plan", &["plan"]),
+        ("run rows.csv --run-id r --history history", &["history"]),
+    ] {
+        let output = under(rig, &permissive, line).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        for path in paths {
+            assert_eq!(rig.scratch.0.join(path).metadata().unwrap().permissions().mode() & 0o077, 0, "{path}");
+        }
+    }
 }
 
 #[test]
@@ -127,6 +223,17 @@ fn b14_every_object_and_its_name_are_synced(rig: &Rig) {
     ] {
         assert!(lines.any(|line| line.contains(call) && line.contains(path)), "{call} {path}, in this order:\n{calls}");
     }
+
+    // As on FAT, and on many SMB and FUSE mounts.
+    for error in ["EPERM", "EOPNOTSUPP"] {
+        let inject = format!("--inject=link,linkat:error={error}");
+        let output = under(rig, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(fs::read_to_string(rig.scratch.0.join("calls")).unwrap().contains("INJECTED"));
+    }
+    assert_eq!(rig.backup_json("verify share")["checks"], 2);
 }
 
 fn a_full_store_keeps_what_it_has(rig: &Rig) {
@@ -240,13 +347,14 @@ fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
     assert_eq!(rig.backup_json("verify early")["transactions"], 30);
 }
 
-/// Starts SeaweedFS on eight ports. The filer has the fifth, and S3 the seventh.
+/// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.
 fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<Running> {
     let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \
                    -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
-                   -filer.localSocket=filer.sock -s3.localSocket=s3.sock";
+                   -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3.cert.file=tls.pem -s3.key.file=tls.pem";
     let names = ["master", "volume", "filer", "s3"].map(|it| [format!("-{it}.port"), format!("-{it}.port.grpc")]);
-    let ports = names.as_flattened().iter().zip(ports).map(|(name, port)| format!("{name}={port}"));
+    let names = names.into_iter().flatten().chain(["-s3.port.https".to_owned()]);
+    let ports = names.zip(ports).map(|(name, port)| format!("{name}={port}"));
     let mut command = Command::new("weed");
     command.args(options.split(' ')).args(ports).envs(S3_USER).current_dir(directory);
     command.stdout(Stdio::null()).stderr(File::create(directory.join("log"))?).spawn().map(Running)
@@ -260,9 +368,12 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
         return skip(&format!("cannot run weed, the S3 server of SeaweedFS: {error}"));
     }
     let rig = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
-    let (taken, directory) = (ports::take(9, drachma::id::random().unwrap() as u64).unwrap(), rig.scratch.0.join("s3"));
+    let (taken, directory) =
+        (ports::take(10, drachma::id::random().unwrap() as u64).unwrap(), rig.scratch.0.join("s3"));
     let ports = &taken.ports;
     fs::create_dir(&directory).unwrap();
+    let company = Company::new();
+    fs::write(directory.join("tls.pem"), company.issue(&["127.0.0.1"])).unwrap();
     let server = seaweed(&directory, ports).unwrap();
     until("the bucket exists", || {
         let response = request(ports[4], "POST /buckets/bucket/");
@@ -275,14 +386,10 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
         command.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", ports[6])).env("NO_PROXY", "127.0.0.1");
         command
     };
-    let metric = |name: &str| {
-        let page = request(ports[8], "GET /metrics");
-        let value = page.lines().find_map(|line| line.strip_prefix(&format!("drachma_backup_{name} ")));
-        value.map_or(0.0, |value| value.parse::<f64>().unwrap())
-    };
+    let metric = |name: &str| metric(ports[9], name);
     rig.pay_across(1..101);
     let log = rig.scratch.0.join("backup.log");
-    let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[8])]);
+    let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[9])]);
     let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
     let mut said = || {
         let said = fs::read_to_string(&log).unwrap();
@@ -298,11 +405,22 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     assert!(metric("age_seconds") > 1.0);
     let _server = seaweed(&directory, ports).unwrap();
     until("the backup continues", || (said(), metric("changes_total")).1 >= stored + 100.0);
-    drop(follower);
 
-    let output = backup(&["verify", "s3://bucket/ledger"]).output().unwrap();
+    let mut profile = rig.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);
+    let settings = format!(
+        "[profile books]\naws_access_key_id = test\naws_secret_access_key = test\nendpoint_url = https://127.0.0.1:{}\n",
+        ports[8]
+    );
+    profile.env_clear().env("AWS_PROFILE", "books").env("AWS_CONFIG_FILE", rig.scratch.file("aws", &settings));
+    let output = profile.env("AWS_CA_BUNDLE", rig.scratch.file("other.pem", Company::new().root())).output().unwrap();
+    assert!(text(&output.stderr).contains("certificate"), "{output:?}");
+    let output = profile.env("AWS_CA_BUNDLE", rig.scratch.file("ca.pem", company.root())).output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["transactions"], 200);
+
+    request(ports[4], "DELETE /buckets/bucket/ledger/changes/000000000001");
+    until("the object is missed", || said().contains("000000000001 is missing"));
+    drop(follower);
     for (name, port) in ["master", "volume", "filer", "s3"].iter().zip(ports.iter().skip(1).step_by(2)) {
         // No option moves these sockets.
         let _ = fs::remove_file(format!("/tmp/seaweedfs-{name}-grpc-{port}.sock"));

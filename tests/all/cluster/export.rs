@@ -75,6 +75,7 @@ fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
         .map(|words| (format!("changes --backup saved{words}"), printed(&rig, &format!("changes{words}"))));
     saves_moved_accounts(&rig);
     refuses_bad_input(&rig, &cursor);
+    escapes_text_in_files_and_output(&rig);
 
     for node in rig.nodes() {
         rig.cluster.kill(node).unwrap();
@@ -103,6 +104,51 @@ fn refuses_wrong_books(rig: &Rig, at: &str) {
     fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
     for command in ["export wrong", "trial-balance --ledger EUR"] {
         rig.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
+    }
+}
+
+fn escapes_text_in_files_and_output(rig: &Rig) {
+    // As TOML, in CSV, and in JSON.
+    let references = [
+        (r"a\u0000b", r"a\u{0}b", r"a\u{0}b"),
+        (r"a\r\n\\.\nb", r"a\u{d}\u{a}\.\u{a}b", "a\r\n\\.\nb"),
+        (r"\u001b[2K\u009b\u202e", "\\u{1b}[2K\\u{9b}\u{202e}", "\u{1b}[2K\u{9b}\u{202e}"),
+        (r"C:\\u \\u{0}", r"C:\u \u{5c}u{0}", r"C:\u \u{5c}u{0}"),
+    ];
+    for (index, (reference, ..)) in references.iter().enumerate() {
+        for (name, operation) in [("paid", "transfer"), ("held", "pend")] {
+            let text = format!(
+                "ledger = 'EUR'\nname = '{name}-{index}'\nreference = \"{reference}\"\n\
+                 [[operations]]\n{operation} = {{ debit = 'bank', credit = 'shop', amount = '1.00' }}"
+            );
+            rig.scratch.file("text.toml", &text);
+            rig.says(0, "txn text.toml");
+        }
+    }
+    rig.says(0, "export text");
+    rig.says(0, "export text-json --as jsonl");
+    let (csv, json) = (files(rig, "text"), files(rig, "text-json"));
+    for (index, (_, in_csv, in_json)) in references.iter().enumerate() {
+        for (file, name) in [("transfers", format!("paid-{index}")), ("holds", format!("held-{index}"))] {
+            assert!(csv[&format!("{file}.csv")].contains(&format!("\",{name},{in_csv},")), "{name}");
+            let found = columns(&json[&format!("{file}.jsonl")], "name reference");
+            assert!(found.contains(&format!("{name} {in_json}")), "{found:?}");
+        }
+    }
+    let hostile = "\u{1b}[2K\u{9b}\u{202e}";
+    rig.says(0, &format!("put k{hostile} {hostile}"));
+    for (status, line) in [
+        (0, "account statement shop --ledger EUR".to_owned()),
+        (0, "lookup paid-2".to_owned()),
+        (0, "lookup held-2 --output json".to_owned()),
+        (0, "changes --ledger EUR".to_owned()),
+        (0, "scan k".to_owned()),
+        (0, "log all".to_owned()),
+        (0, format!("backup b{hostile}")),
+        (2, format!("balance 1 --level {hostile}")),
+    ] {
+        let said = rig.says(status, &line);
+        assert!(said.contains("202e") && !said.contains(['\0', '\u{1b}', '\u{9b}', '\u{202e}']), "{line:?}: {said:?}");
     }
 }
 

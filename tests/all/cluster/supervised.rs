@@ -123,13 +123,13 @@ impl Running {
     }
 
     #[track_caller]
-    fn status(&mut self) -> Option<i32> {
+    pub(super) fn status(&mut self) -> Option<i32> {
         until("the process ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
     }
 }
 
-fn has_namespaces() -> bool {
+pub(super) fn has_namespaces() -> bool {
     let status = Command::new("unshare").args(["-mpf", "true"]).stderr(Stdio::null()).status();
     let has = status.is_ok_and(|status| status.success());
     if !has {
