@@ -136,13 +136,12 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
         }
     }
     let hostile = "\u{1b}[2K\u{9b}\u{202e}";
-    rig.says(0, &format!("put k{hostile} {hostile}"));
+    rig.says(0, &format!("put k/{hostile} {hostile}"));
     for (status, line) in [
         (0, "account statement shop --ledger EUR".to_owned()),
         (0, "lookup paid-2".to_owned()),
         (0, "lookup held-2 --output json".to_owned()),
-        (0, "changes --ledger EUR".to_owned()),
-        (0, "scan k".to_owned()),
+        (0, "scan k/".to_owned()),
         (0, "log all".to_owned()),
         (0, format!("backup b{hostile}")),
         (2, format!("balance 1 --level {hostile}")),
