@@ -8,7 +8,7 @@ use drachma_types::model::{Decision, Outcome, Reason, Record, RecordReply, Statu
 use drachma_types::planted::{Bug, planted};
 
 use crate::error::{Code, Error};
-use crate::note::Note;
+use crate::note::{NOT_HELD, Note};
 use crate::plan::{self, Facts, Plan};
 use crate::question::{Answer, Question, UNKNOWN, required};
 use crate::request::{AccountRef, Bound, LedgerRef, Payment};
@@ -239,7 +239,10 @@ impl Attempt {
             (Phase::RivalLedger(_, stored), Err(error)) => {
                 return Err(if self.owns(&stored) { in_doubt(error) } else { Error::Conflict(None) });
             }
-            (Phase::Pause, Ok(Answer::Paused)) => self.read_slots()?,
+            (Phase::Pause, Ok(Answer::Paused(random))) => {
+                self.facts.slot = random % NOT_HELD;
+                self.read_slots()?
+            }
             (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
         };
         Ok(Next::Wait(phase))
@@ -260,6 +263,9 @@ impl Attempt {
     }
 
     fn send(&self) -> Result<Phase, Error> {
+        if let Some(refusal) = self.plan.too_late() {
+            return Ok(Phase::Rival(Some(refusal)));
+        }
         self.plan.transaction(&self.facts).map(|(transaction, note)| Phase::Sent(transaction, note))
     }
 

@@ -31,8 +31,10 @@ pub(crate) struct Facts {
     pub(crate) swept: Vec<Option<Account>>,
     /// For a reversal: the slots of each derived step.
     pub(crate) slots: Vec<Slots>,
-    /// The number of earlier attempts that found an id taken. Holds take new ids each time.
+    /// The number of earlier attempts that found an id taken.
     pub(crate) round: u32,
+    /// The slot of its holds: 0 at first, and a random one after each such attempt.
+    pub(crate) slot: u32,
 }
 
 /// A reason to reject, and the step that has it.
@@ -284,15 +286,21 @@ impl Plan {
         self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
     }
 
+    /// Its refusal if the effective date is too late. Version 0.2.0 has accepted such dates, so it only applies to a free name.
+    pub(crate) fn too_late(&self) -> Option<Error> {
+        let is_late = self.note.effective_at.is_some_and(|date| date > Date::LAST);
+        is_late.then(|| invalid("/effective_at", "an effective date must be before the year 9999"))
+    }
+
     /// The facts before anything is read.
     pub(crate) fn facts(&self) -> Facts {
-        Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0 }
+        Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0, slot: 0 }
     }
 
     /// The transaction to send, and its note.
     pub(crate) fn transaction(&self, facts: &Facts) -> Result<(Transaction, Note), Error> {
         let mut note = self.note.clone();
-        note.steps.iter_mut().filter(|step| step.effect == Effect::Held).for_each(|step| step.slot = facts.round);
+        note.steps.iter_mut().filter(|step| step.effect == Effect::Held).for_each(|step| step.slot = facts.slot);
         let doom =
             self.doom.or(self.reverse(&mut note.steps, &facts.slots)).or(self.sweep(&mut note.steps, &facts.swept)?);
         let mut transaction = Transaction::default();
@@ -321,7 +329,7 @@ impl Plan {
             (step.slot, step.amount) = (slots.next, if self.is_full_reversal { left } else { step.amount });
             if step.amount > left {
                 doom.get_or_insert((Reason::ExceedsReversible, Some(index)));
-            } else if step.amount > 0 && slots.next >= REVERSALS_LIMIT {
+            } else if step.amount > 0 && slots.count >= REVERSALS_LIMIT {
                 doom.get_or_insert((Reason::TooLarge, Some(index)));
             }
         }

@@ -63,8 +63,8 @@ pub enum Answer {
         /// The decision, if it has an outcome.
         decision: Option<Decision>,
     },
-    /// The pause is over.
-    Paused,
+    /// The pause is over. With a random number, so that no other client can foresee the next ids of a hold.
+    Paused(u32),
 }
 
 /// The result after an answer that does not fit its question. It claims nothing about the payment.

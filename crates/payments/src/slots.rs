@@ -9,7 +9,8 @@ use crate::error::Error;
 use crate::note::{Step, reversal_id};
 use crate::question::UNKNOWN;
 
-/// Maximum number of reversals of one transfer, including cancelled slots. Each further one reads them all.
+/// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for anything else
+/// do not count, or they could get a refund rejected.
 pub const REVERSALS_LIMIT: u32 = 1000;
 /// The number of slots of each transfer in the first read, and the most in later ones.
 const SLOTS_AT_ONCE: (u32, u32) = (2, 128);
@@ -27,6 +28,8 @@ pub(crate) struct Slots {
     pub(crate) cap: u128,
     /// The sum in the slots before `next`.
     pub(crate) reversed: u128,
+    /// The number of those slots that count towards it.
+    pub(crate) count: u32,
     /// The first slot that is not known to be taken.
     pub(crate) next: u32,
     /// The transactions of the reversals, with their dates.
@@ -36,12 +39,12 @@ pub(crate) struct Slots {
 impl Slots {
     pub(crate) fn new(payment: &TxnName, leg: u32, step: &Step) -> Slots {
         let (debit, credit, cap) = (step.to.id, step.from.id, step.amount);
-        Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, next: 0, by: Vec::new() }
+        Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, count: 0, next: 0, by: Vec::new() }
     }
 
     /// Whether a further slot could matter.
     pub(crate) fn is_open(&self) -> bool {
-        self.reversed < self.cap && self.next < REVERSALS_LIMIT
+        self.reversed < self.cap && self.count < REVERSALS_LIMIT
     }
 
     pub(crate) fn id(&self, slot: u32) -> TxnId {
@@ -62,6 +65,7 @@ impl Slots {
             _ => return,
         };
         self.reversed = planted!(Bug::ReversalIgnoresSlot => amount, else self.reversed.saturating_add(amount));
+        self.count += 1;
         self.by.extend(used.transaction.map(|txn| (used.at, txn)));
     }
 }

@@ -351,7 +351,10 @@ fn a_slot_that_holds_no_reversal_is_skipped() {
         let next = *sent(&plan, |facts| facts.slots[0].take(&other)).transfers().next().unwrap();
         assert!(next.id != genuine.id && next.amount == 2000);
     }
-    assert_eq!(shown(stored(&sent(&plan, |facts| facts.slots[0].next = REVERSALS_LIMIT))), "too_large /amounts/0");
+    assert_eq!(shown(stored(&sent(&plan, |facts| facts.slots[0].count = REVERSALS_LIMIT))), "too_large /amounts/0");
+    let cancelled = used(Outcome::Rejected(Reason::Cancelled), None);
+    let past = sent(&plan, |facts| (0..=REVERSALS_LIMIT).for_each(|_| facts.slots[0].take(&cancelled)));
+    assert_eq!(past.transfers().count(), 1, "no number of cancelled slots gets it rejected");
 }
 
 #[test]

@@ -89,6 +89,10 @@ impl Sub<Span> for Time {
 }
 
 impl Date {
+    /// The latest effective date or expiry that a client may ask for: the end of 9998. The year that is left keeps it within
+    /// RFC 3339 in every time zone.
+    pub const LAST: Date = Date(253_370_764_799_999_999);
+
     /// The duration from `earlier` to this date; zero if `earlier` is later.
     #[inline]
     pub fn since(self, earlier: Date) -> Span {

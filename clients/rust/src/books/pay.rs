@@ -12,7 +12,7 @@ use drachma_types::model::{RecordReply, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 
 use super::{Books, Cancellation, Details, Error, LedgerRef, Line, Payment, Receipt, Until};
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::history::{Asked, Ended};
 use crate::race::within;
@@ -63,7 +63,7 @@ impl<'a> Driver<'a> {
             Question::Pause => {
                 self.turn = None;
                 Box::pin(single::pause(&mut self.backoff, until.0)).await;
-                Answer::Paused
+                Answer::Paused(random() as u32)
             }
         })
     }

@@ -122,7 +122,7 @@ fn h8_a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     }
     assert_eq!(loser.question(), Question::Pause);
     let cancelled = Some(used(Outcome::Rejected(Reason::Cancelled), None));
-    for answer in [Answer::Paused, Answer::Outcomes(vec![taken(&winner), cancelled])] {
+    for answer in [Answer::Paused(7), Answer::Outcomes(vec![taken(&winner), cancelled])] {
         assert_eq!(loser.on_answer(Ok(answer)), None);
     }
     assert!(matches!(loser.question(), Question::Outcomes(ids) if ids.len() == 8), "all were taken, so it reads more");
@@ -131,11 +131,21 @@ fn h8_a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
 }
 
 #[test]
+fn b29_a_date_after_9998_is_refused_unless_the_name_has_its_outcome() {
+    let dated = |date| Payment { effective_at: Some(date), ..pay("alice bob 1.00") };
+    assert_eq!(sending(&payer("p", dated(Date::LAST), [euros()])).transfers().count(), 1);
+    let late = dated(Date(Date::LAST.0 + 1));
+    let end = |answer| payer("p", late.clone(), [euros()]).on_answer(Ok(answer)).unwrap();
+    assert!(matches!(end(Answer::Record(RecordReply::Absent)), Err(Error::Refused(_))));
+    assert!(end(found(&made("p", &late, None))).is_ok_and(|receipt| receipt.replayed));
+}
+
+#[test]
 fn a_hold_takes_another_id_in_each_round_but_not_for_ever() {
     let (mut payer, mut ids) = (payer("h", hold("alice bob 1.00"), [euros()]), std::collections::BTreeSet::new());
     let result = loop {
         assert!(ids.insert(sending(&payer).operations[0].named()));
-        let answers = [CONFLICT, Answer::Record(RecordReply::Absent), Answer::Paused];
+        let answers = [CONFLICT, Answer::Record(RecordReply::Absent), Answer::Paused(ids.len() as u32)];
         if let Some(result) = answers.into_iter().find_map(|answer| payer.on_answer(Ok(answer))) {
             break result;
         }
@@ -170,7 +180,7 @@ fn an_answer_that_does_not_fit_decides_nothing() {
     assert_eq!(end(payer("s", pay("a b all"), [euros()]), Answer::Accounts(Vec::new())), Err(UNKNOWN));
     let reversal = payer("r", reverse("p", ""), [found(&made("p", &pay("a b 1.00"), None)), euros()]);
     assert_eq!(end(reversal, Answer::Outcomes(Vec::new())), Err(UNKNOWN));
-    assert_eq!(Lookup::new(&parse("p")).on_answer(Ok(Answer::Paused)), Some(Err(UNKNOWN)));
+    assert_eq!(Lookup::new(&parse("p")).on_answer(Ok(Answer::Paused(7))), Some(Err(UNKNOWN)));
 }
 
 #[test]

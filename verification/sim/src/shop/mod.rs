@@ -194,7 +194,10 @@ impl Shop {
             }
             (ShopAlarm::Begin(order), Some(_)) if self.calls.len() < CALLS_LIMIT => self.begin(now, *order, history),
             (ShopAlarm::Begin(order), None) if self.is_unsettled(&order.name) => self.begin(now, *order, history),
-            (ShopAlarm::Resume(call), _) => self.answer(now, call, Ok(Answer::Paused), history),
+            (ShopAlarm::Resume(call), _) => {
+                let random = self.rng.next_u64() as u32;
+                self.answer(now, call, Ok(Answer::Paused(random)), history);
+            }
             (ShopAlarm::GiveUp(call), Some(_)) => self.answer(now, call, Err(Status::Unknown.into()), history),
             (ShopAlarm::Retry { correlation, is_silent }, _) => self.transport.retry(now, correlation, is_silent),
             (ShopAlarm::Customer | ShopAlarm::Begin(_) | ShopAlarm::GiveUp(_), _) => {}
