@@ -2,24 +2,26 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::units;
 
 /// Microseconds of a day.
 const DAY: u64 = 86_400_000_000;
+/// 9999-12-31T23:59:59Z, in microseconds since 1970.
+const LAST_SECOND: u64 = 253_402_300_799_000_000;
 /// The digits of microseconds since 1970, from 2001 to 2286. Any other number is more likely something else: a year, a
 /// date without hyphens, seconds, milliseconds or nanoseconds.
 const MICROSECONDS_DIGITS: usize = 16;
 
 /// Formats a time given in microseconds since 1970: `2026-11-01T10:00:00.000000Z`, always with six digits of a second,
-/// so that texts sort in the order of time. After the year 9999, which RFC 3339 does not support, it is the number
-/// itself.
+/// so that texts sort in the order of time. RFC 3339 ends with the year 9999, so any later time is its last second.
 pub fn show(micros: u64) -> String {
-    let timestamp = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-    timestamp.map_or_else(|| micros.to_string(), |timestamp| format!("{timestamp:.6}"))
+    // A `Timestamp` ends a day earlier, to leave room for offsets.
+    let since = SignedDuration::from_micros(micros.min(LAST_SECOND) as i64);
+    format!("{:.6}Z", DateTime::constant(1970, 1, 1, 0, 0, 0, 0).saturating_add(since))
 }
 
 /// Reads a time from the command line, in microseconds since 1970: a date or a time (in UTC unless it has an offset),
@@ -97,7 +99,11 @@ mod tests {
             assert_eq!(show(micros), text);
             assert_eq!(parse(text), Ok(micros), "{text}");
         }
-        assert_eq!(show(u64::MAX), "18446744073709551615");
+        assert_eq!(show(drachma_types::time::Date::LAST.0), "9998-12-31T23:59:59.999999Z");
+        assert_eq!(show(LAST_SECOND - 1), "9999-12-31T23:59:58.999999Z");
+        for late in [LAST_SECOND, LAST_SECOND + 1_000_000, 1 << 63, u64::MAX] {
+            assert_eq!(show(late), "9999-12-31T23:59:59.000000Z");
+        }
     }
 
     #[test]
