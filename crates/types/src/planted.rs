@@ -359,6 +359,10 @@ bugs! {
     OutcomesUnfiltered = "outcomes-unfiltered", Safety:
         "The stream shows every reader all outcomes, because they have no ledger (hazard B26).";
     NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format level above its own (hazard B27).";
+    TwinRowsUnpaired = "twin-rows-unpaired", Safety: "A reader pairs the sides of postings by their ids alone (hazard B28).";
+    DerivedIdTaken = "derived-id-taken", Safety:
+        "An operation may have the id that its transaction derives for another one (hazard B28).";
+    DateUnbounded = "date-unbounded", Safety: "Effective dates and expiries may be after 9998 (hazard B29).";
     // Format levels.
     LeaderWritesOwnLevel = "leader-writes-own-level", Safety:
         "A leader writes entries for the level of its build, not of its group (hazard G47).";

@@ -165,27 +165,32 @@ impl<'a> Remains<'a> {
     }
 
     /// Passes on every row that is still on the disk, whether it counts or not: a row that a move has left behind may be the only
-    /// one that survives. Each comes with whether this group has written it at or after `from`.
+    /// one that survives. Each comes with the number of the stay that has brought it, and whether this group has written it at or
+    /// after `from`.
     ///
     /// # Errors
     /// Those of `each`.
     pub(crate) fn rows<E>(
         self,
         from: HistoryCursor,
-        mut each: impl FnMut(Change, bool) -> Result<(), E>,
+        mut each: impl FnMut(Change, u64, bool) -> Result<(), E>,
     ) -> Result<(), E> {
         let (state, history) = (self.0, &self.0.history);
         for (position, row) in all(history.posted()) {
-            each(of_posted(state, &row, row.posted), row.stay == 0 && position >= from.posted)?;
+            each(of_posted(state, &row, row.posted), row.stay, row.stay == 0 && position >= from.posted)?;
         }
         for (position, row) in all(history.transitions()) {
-            each(of_transition(state, &row, row.transition.clone()), row.stay == 0 && position >= from.transitions)?;
+            each(
+                of_transition(state, &row, row.transition.clone()),
+                row.stay,
+                row.stay == 0 && position >= from.transitions,
+            )?;
         }
         // A participant's note of a commit proves it. That of a rejection does not: the id may have had another outcome at home.
         let outcomes = all(history.outcomes()).filter(|(_, (_, it))| !it.is_pinned || it.outcome == Outcome::Committed);
         // An id outside all ranges is not in the stream either: it can never commit, and any group may have rejected it.
         for (position, (id, row)) in outcomes.filter(|(_, (id, _))| state.shards.map().shard_of(id.first).is_some()) {
-            each(of_outcome(state, position, id, &row), row.stay == 0 && position >= from.outcomes)?;
+            each(of_outcome(state, position, id, &row), row.stay, row.stay == 0 && position >= from.outcomes)?;
         }
         Ok(())
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot};
+use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::salvage::{KeyTable, Remains, Stage};
 use crate::lsm::file::MemoryDevice;
 use crate::message::changes::{PAGE_BYTES, StreamOrigin};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Account, Change, Changed, Key, ROW_BYTES, Value};
+use crate::model::{Account, Change, Changed, Key, Posting, PostingKind, ROW_BYTES, Sides, Transfer, Value};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::stream::chain::{Part, Tip};
@@ -94,8 +94,11 @@ pub(super) struct RowBlock {
     pub(super) span: (Timestamp, Timestamp),
     /// Whether the tail has written its rows.
     pub(super) is_tail: bool,
+    /// If its only row is a posting that its transaction has made more than once: the number of equal ones before it. Any other
+    /// equal row is a copy (hazard B28).
+    pub(super) repeat: u32,
 }
-wire_struct!(RowBlock { number, span, is_tail });
+wire_struct!(RowBlock { number, span, is_tail; repeat });
 
 /// Describes the keys of a shard.
 #[derive(Clone, Debug, PartialEq)]
@@ -140,6 +143,9 @@ struct Writer {
     blocks: u64,
     /// The next block of other rows, and that of the tail; each with its size.
     open: [(Vec<Change>, usize); 2],
+    /// The transaction and the stay of the last posting, and how often each of their postings has come.
+    run: (Timestamp, TxnId, u64),
+    postings: BTreeMap<(Transfer, Sides), u32>,
 }
 
 impl Writer {
@@ -149,7 +155,30 @@ impl Writer {
         Ok(self.blocks - 1)
     }
 
-    fn row<E>(&mut self, row: Change, is_tail: bool, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<(), E> {
+    /// The number of equal postings that the same transaction has right before this row. A move brings them together.
+    fn repeat(&mut self, row: &Change, stay: u64) -> u32 {
+        let Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within }) = row.what else { return 0 };
+        let run = (row.at.timestamp, row.txn, stay);
+        if std::mem::replace(&mut self.run, run) != run {
+            self.postings.clear();
+        }
+        *self.postings.entry((transfer, sides)).and_modify(|count| *count += 1).or_default()
+    }
+
+    fn row<E>(
+        &mut self,
+        row: Change,
+        stay: u64,
+        is_tail: bool,
+        emit: &mut impl FnMut(&Block) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let repeat = self.repeat(&row, stay);
+        if repeat > 0 {
+            let span = (row.at.timestamp, row.at.timestamp);
+            let number = self.block(&Block::Rows(vec![row]), emit)?;
+            self.contents.rows.push(RowBlock { number, span, is_tail, repeat });
+            return Ok(());
+        }
         let (rows, bytes) = &mut self.open[usize::from(is_tail)];
         *bytes += row.bytes();
         rows.push(row);
@@ -161,7 +190,7 @@ impl Writer {
         let timestamps = rows.iter().map(|row| row.at.timestamp);
         let Some(span) = timestamps.clone().min().zip(timestamps.max()) else { return Ok(()) };
         let number = self.block(&Block::Rows(rows), emit)?;
-        self.contents.rows.push(RowBlock { number, span, is_tail });
+        self.contents.rows.push(RowBlock { number, span, is_tail, repeat: 0 });
         Ok(())
     }
 
@@ -308,9 +337,9 @@ impl Collector {
         let (remains, mut writer) = (Remains::of(&self.ledger), Writer::default());
         (writer.contents.chosen, writer.contents.accepted) = (stage, remains.stage());
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
-        remains.rows(end, |row, is_tail| writer.row(row, is_tail, &mut emit))?;
-        key_changes.into_iter().try_for_each(|row| writer.row(row, false, &mut emit))?;
-        self.key_changes.into_iter().try_for_each(|row| writer.row(row, true, &mut emit))?;
+        remains.rows(end, |row, stay, is_tail| writer.row(row, stay, is_tail, &mut emit))?;
+        key_changes.into_iter().try_for_each(|row| writer.row(row, 0, false, &mut emit))?;
+        self.key_changes.into_iter().try_for_each(|row| writer.row(row, 0, true, &mut emit))?;
         let mut accounts = remains.accounts().peekable();
         while accounts.peek().is_some() {
             let block = Block::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
@@ -351,7 +380,7 @@ impl BackupCollector {
         if let Part::Changes(stretch) = part {
             stretch.transactions().try_for_each(|rows| self.books.apply(rows))?;
             let mut rows = stretch.rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)));
-            rows.try_for_each(|row| self.writer.row(row.clone(), false, &mut emit))?;
+            rows.try_for_each(|row| self.writer.row(row.clone(), 0, false, &mut emit))?;
         }
         self.tip = tip.clone();
         Ok(part.settle(tip, &mut self.books)?)

@@ -6,9 +6,9 @@ use super::contest::{Place, accounts};
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::salvage::Doubt;
 use crate::model::{
-    Change, Changed, ContentDigest, Decided, Decision, Flags, Key, Label, OPERATIONS_LIMIT, Operation, Outcome, Pend,
-    PendingRef, PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Subject, Switch, Transaction,
-    Transfer, Transition, UserName, Value,
+    Change, Changed, ContentDigest, Decided, Decision, Flags, Key, Label, Operation, Outcome, Pend, PendingRef,
+    PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Subject, Switch, Transaction, Transfer,
+    Transition, UserName, Value,
 };
 use crate::stream::{Replay, rank};
 use crate::time::Moment;
@@ -41,6 +41,11 @@ pub(super) fn hold_of(row: &Changed) -> Option<&PendingTransfer> {
 pub(super) fn switch_of(row: &Changed) -> Option<Switch> {
     let Changed::Transition(it) = row else { return None };
     if let Transition::Switched(switch) = **it { Some(switch) } else { None }
+}
+
+/// The transfer of a posting that is an operation of a transaction.
+fn posted_within(row: &Changed) -> Option<&Transfer> {
+    if let Changed::Posted(Posting { transfer, kind: PostingKind::Within, .. }) = row { Some(transfer) } else { None }
 }
 
 /// The outcome that some rows give their transaction, and the digest of its content.
@@ -83,11 +88,11 @@ impl Draft {
         Draft { at, txn, by: None, rows, keys: Vec::new(), written: Vec::new(), is_completed: false }
     }
 
-    /// Joins the rows of a transaction, each with its source, and whether it is a write that the source's keys lack. Those of
-    /// one source must be in its order.
-    pub(super) fn join(at: Moment, txn: TxnId, found: impl Iterator<Item = (usize, bool, Change)>) -> Draft {
-        let (mut draft, mut switchers) = (Draft::new(at, txn, Vec::new()), BTreeMap::new());
-        for (source, is_write, Change { by, what, .. }) in found {
+    /// Joins the rows of a transaction, each with its source, whether it is a write that the source's keys lack, and the
+    /// number of equal postings before it. Those of one source must be in its order.
+    pub(super) fn join(at: Moment, txn: TxnId, found: impl Iterator<Item = (usize, bool, u32, Change)>) -> Draft {
+        let (mut draft, mut switchers, mut rows) = (Draft::new(at, txn, Vec::new()), BTreeMap::new(), Vec::new());
+        for (source, is_write, repeat, Change { by, what, .. }) in found {
             draft.by = draft.by.max(by);
             match what {
                 Changed::Key(write) => {
@@ -96,14 +101,17 @@ impl Draft {
                 }
                 // A transaction may close an account twice, so these rows have no identity. One source has them all.
                 _ if switch_of(&what).is_some_and(|it| *switchers.entry(it.account).or_insert(source) != source) => {}
-                _ => draft.rows.push(what),
+                _ => rows.push((what, repeat)),
             }
         }
-        draft.rows.sort_by_key(rank);
-        draft.rows.dedup_by(|other, row| {
-            let is_copy = rank(other) == rank(row) && switch_of(row).is_none();
-            is_copy.then(|| absorb(row, other)).is_some()
+        // At level 1, a transaction may have several postings under one id (hazard B28).
+        let identity = |(row, repeat): &(Changed, u32)| (rank(row), posted_within(row).copied(), *repeat);
+        rows.sort_by_key(identity);
+        rows.dedup_by(|other, row| {
+            let is_copy = identity(other) == identity(row) && switch_of(&row.0).is_none();
+            is_copy.then(|| absorb(&mut row.0, &other.0)).is_some()
         });
+        draft.rows.extend(rows.into_iter().map(|(row, _)| row));
         draft
     }
 
@@ -128,6 +136,11 @@ impl Draft {
     pub(super) fn commits(&self, doubt: &Doubt) -> bool {
         // A participant votes without knowing that the home has committed the id long ago.
         if doubt.since.is_some_and(|since| since.timestamp > self.at.timestamp) {
+            return false;
+        }
+        // An expiry within a group has no outcome, so a client may have a transaction under its id.
+        let expires = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Expired);
+        if expires && doubt.transaction.is_some() {
             return false;
         }
         let uses = |subject| doubt.transaction.iter().flat_map(Transaction::subjects).any(|it| it == subject);
@@ -189,10 +202,25 @@ impl Draft {
         holds.find(|hold| TxnId::from(&hold.transfer) == id && (hold.state == PendingState::Open) == begins)
     }
 
-    fn add_posting(&mut self, transfer: Transfer, index: u32) {
-        let id = if transfer.id == TransferId(0) { self.txn.posting(index as usize) } else { transfer.id };
-        let (transfer, sides, kind) = (Transfer { id, ..transfer }, Sides::Both, PostingKind::Within);
-        self.add(Changed::Posted(Posting { transfer, sides, kind }));
+    /// Adds those postings of operations, each with its index, that are not there. Several may have one id.
+    fn add_postings(&mut self, postings: Vec<(u32, Transfer)>) {
+        let mut wanted = BTreeMap::<TxnId, Vec<Transfer>>::new();
+        for (index, transfer) in postings {
+            let id = if transfer.id == TransferId(0) { self.txn.posting(index as usize) } else { transfer.id };
+            wanted.entry(TxnId { id, first: transfer.debit }).or_default().push(Transfer { id, ..transfer });
+        }
+        for row in &self.rows {
+            let Changed::Posted(Posting { transfer, .. }) = row else { continue };
+            if let Some(missing) = wanted.get_mut(&TxnId::from(transfer)).filter(|missing| !missing.is_empty()) {
+                missing.remove(missing.iter().position(|it| it == transfer).unwrap_or(0));
+            }
+        }
+        for transfer in wanted.into_values().flatten() {
+            let row = Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within });
+            let place = self.rows.partition_point(|it| (rank(it), posted_within(it)) <= (rank(&row), Some(&transfer)));
+            self.rows.insert(place, row);
+            self.is_completed = true;
+        }
     }
 
     /// Ends a hold, and returns its transfer; `None` if the hold is lost altogether.
@@ -208,7 +236,7 @@ impl Draft {
 
     /// Adds the rows of a committed transaction's operations, each with its index. Returns whether all could be derived.
     pub(super) fn execute(&mut self, operations: &[(u32, Operation)], labels: &[Label], books: &Replay) -> bool {
-        let (mut is_whole, mut closed) = (true, BTreeMap::new());
+        let (mut is_whole, mut closed, mut postings) = (true, BTreeMap::new(), Vec::new());
         for (index, operation) in operations {
             let mut is_done = true;
             match operation {
@@ -216,11 +244,11 @@ impl Draft {
                     let label = labels.iter().find(|label| label.accounts().any(|it| it == new.id));
                     self.add(transition(Transition::Created((*new, label.cloned()))));
                 }
-                Operation::Transfer(transfer) => self.add_posting(*transfer, *index),
+                Operation::Transfer(transfer) => postings.push((*index, *transfer)),
                 Operation::Pend(pend) => self.add(transition(Transition::Hold(begun(pend, self.at, self.txn)))),
                 Operation::Post(post) => {
                     let held = self.end_hold(post.named(), (PendingState::Posted, post.amount), books);
-                    is_done = held.map(|held| self.add_posting(post.posted(&held), *index)).is_some();
+                    is_done = held.map(|held| postings.push((*index, post.posted(&held)))).is_some();
                 }
                 Operation::Void(it) => {
                     is_done = self.end_hold(it.named(), (PendingState::Voided, Some(0)), books).is_some()
@@ -234,6 +262,7 @@ impl Draft {
             }
             is_whole &= is_done;
         }
+        self.add_postings(postings);
         for (account, is_closed) in closed {
             match self.account(account, books) {
                 Some((ledger, flags)) if flags.has(Flags::CLOSED) != is_closed => {
@@ -262,7 +291,6 @@ impl Draft {
         let is_recorded = self.outcome().is_some();
         let has_capture = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Posted);
         let (txn, mut commits) = (self.txn, Vec::new());
-        let is_derived = |id| (0..OPERATIONS_LIMIT).any(|index| txn.posting(index) == id);
         for row in &mut self.rows {
             let sides = row.sided().map_or(Sides::Both, |(_, sides)| sides);
             self.is_completed |= sides != Sides::Both;
@@ -270,7 +298,7 @@ impl Draft {
                 Changed::Posted(it) => {
                     if it.kind != PostingKind::Within {
                         it.kind = if is_recorded { PostingKind::Recorded } else { PostingKind::Alone };
-                    } else if sides == Sides::Credit && !is_derived(it.transfer.id) {
+                    } else if sides == Sides::Credit && !txn.derives(it.transfer.id) {
                         // The content of a capture is not in its rows.
                         commits.push((TxnId::from(&it.transfer), (!has_capture).then(|| it.transfer.digest())));
                     }

@@ -6,7 +6,7 @@ use super::complete::Draft;
 use super::plan::Owners;
 use crate::ids::{AccountId, TxnId};
 use crate::model::{
-    Change, Changed, ContentDigest, Operation, Outcome, PendingState, Subject, Transaction, Transition,
+    Change, Changed, ContentDigest, Operation, Outcome, PendingState, PostingKind, Subject, Transaction, Transition,
 };
 use crate::time::Timestamp;
 
@@ -22,6 +22,11 @@ pub(super) enum Claim {
     Account(AccountId),
     /// End a hold.
     End(TxnId),
+}
+
+/// Whether a row is a posting under an id that its transaction derives. Any other transaction may use that id, too (hazard B28).
+fn is_derived(txn: TxnId, row: &Changed) -> bool {
+    matches!(row, Changed::Posted(it) if it.kind == PostingKind::Within && txn.derives(it.transfer.id))
 }
 
 fn claim(row: &Changed) -> Option<Claim> {
@@ -76,7 +81,8 @@ impl Contest {
 
     /// Gives the claims of a row to its transaction.
     pub(super) fn award(&mut self, row: &Change) {
-        let mut won = Vec::from_iter(claim(&row.what));
+        let own = claim(&row.what).filter(|claim| self.claims.contains_key(claim) && !is_derived(row.txn, &row.what));
+        let mut won = Vec::from_iter(own);
         if let Some((accounts, ledger)) = accounts(&row.what) {
             let is_other = |account: &AccountId| self.ledgers.get(account).is_some_and(|it| *it != ledger);
             won.extend(accounts.into_iter().filter(is_other).map(Claim::Account));
@@ -114,7 +120,7 @@ impl Contest {
             let mut votes = self.votes.get(&(owner, draft.txn)).into_iter().flatten();
             votes.any(|(since, content)| *since <= place.0 && digest.is_none_or(|digest| digest == *content))
         };
-        !draft.rows.iter().filter_map(claim).any(|claim| self.is_lost(claim, place))
-            && subjects.filter_map(|subject| owners.of(subject)).all(has_voted)
+        let has_lost = |row| claim(row).is_some_and(|claim| self.is_lost(claim, place)) && !is_derived(draft.txn, row);
+        !draft.rows.iter().any(has_lost) && subjects.filter_map(|subject| owners.of(subject)).all(has_voted)
     }
 }

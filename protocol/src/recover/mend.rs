@@ -118,12 +118,14 @@ pub(super) struct Journal {
     bytes: usize,
     /// What is added to timestamps. A repair takes one of its own, right before the transaction that needs it.
     shift: u64,
+    /// The end of the surviving history. It is part of the ids of repairs, so that no client can have used them (hazard B28).
+    end: Timestamp,
     pub(super) last: Timestamp,
     pub(super) ready: Vec<Merged>,
 }
 
 impl Journal {
-    pub(super) fn new(origin: &StreamOrigin, suspense: BTreeMap<u32, AccountId>) -> Journal {
+    pub(super) fn new(origin: &StreamOrigin, suspense: BTreeMap<u32, AccountId>, end: Timestamp) -> Journal {
         let (lacking, decided, rows, ready) = Default::default();
         Journal {
             books: Replay::new(origin),
@@ -133,6 +135,7 @@ impl Journal {
             rows,
             bytes: 0,
             shift: 0,
+            end,
             last: Timestamp(0),
             ready,
         }
@@ -181,7 +184,7 @@ impl Journal {
 
     /// Makes one repair, and returns what must be reported.
     fn supply(&mut self, need: Need, draft: &mut Draft) -> Result<Option<Repair>, MergeError> {
-        let (at, cause) = (draft.at, (draft.txn, self.shift));
+        let (at, cause) = (draft.at, (draft.txn, self.shift, self.end));
         let id = TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&cause)));
         let (first, row, what) = match need {
             Need::Ledger => return Ok(None),

@@ -151,6 +151,8 @@ struct Found {
     block: Option<u64>,
     /// For a change of a key: whether the source's copy of the keys lacks it. Otherwise it only proves its transaction.
     is_write: bool,
+    /// See [`RowBlock::repeat`].
+    repeat: u32,
     row: Change,
 }
 
@@ -193,8 +195,8 @@ impl<'a> Merge<'a> {
             return Err(MergeError::Suspense(*id, "is reserved, or outside the ranges of the layout"));
         }
         let (plan, sources) = plan(layout, salvages);
-        let owners = Owners::new(layout, &sources);
-        let (keys, journal) = (Keys::new(layout, &sources, &owners), Journal::new(origin, suspense));
+        let (owners, end) = (Owners::new(layout, &sources), end_of(&sources).timestamp);
+        let (keys, journal) = (Keys::new(layout, &sources, &owners), Journal::new(origin, suspense, end));
         let (cluster, (contest, doubts, open, unsettled, pending)) = (*cluster, Default::default());
         Ok(Merge { cluster, origin, plan, sources, owners, contest, keys, journal, doubts, open, unsettled, pending })
     }
@@ -204,17 +206,11 @@ impl<'a> Merge<'a> {
         &self.plan
     }
 
-    /// A moment after all rows and votes of the sources.
-    fn end(&self) -> Moment {
-        let stages = self.sources.iter().flat_map(|it| it.stages());
-        stages.fold(Moment { timestamp: FIRST, ..Moment::default() }, |end, stage| end.latest(stage.next))
-    }
-
     /// The origin of the backup. The backup must have a new cluster id: its history is not that of the old cluster, whose cursors
     /// are only valid while nothing is lost (hazard B15).
     pub fn origin(&self) -> StreamOrigin {
         let mut origin = self.origin.clone();
-        let cut = self.plan.exact_until.unwrap_or(self.end()).timestamp.max(FIRST);
+        let cut = self.plan.exact_until.unwrap_or(end_of(&self.sources)).timestamp.max(FIRST);
         origin.ancestors.iter_mut().for_each(|(_, earlier)| *earlier = cut.min(*earlier));
         origin.ancestors.push((self.cluster, cut));
         origin
@@ -250,7 +246,7 @@ impl<'a> Merge<'a> {
             // The keys of a healthy group are taken after its tail, and those of any other before it.
             let is_write = block.is_tail && !self.sources[source].is_healthy;
             for row in self.rows(source, &block, &mut read)? {
-                self.add(Found { evidence, source, block: Some(block.number), is_write, row });
+                self.add(Found { evidence, source, block: Some(block.number), is_write, repeat: block.repeat, row });
             }
         }
         self.finish(&mut read, &mut out)
@@ -324,7 +320,7 @@ impl<'a> Merge<'a> {
                 };
                 let row = Change { at, txn: TxnId::from(&transfer), by: bundle.by.of(index).user().cloned(), what };
                 if self.origin.layout.shard_of(transfer.debit).is_some() {
-                    self.add(Found { evidence, source, block: None, is_write: false, row });
+                    self.add(Found { evidence, source, block: None, is_write: false, repeat: 0, row });
                 }
             }
         }
@@ -371,7 +367,7 @@ impl<'a> Merge<'a> {
         let writers = Vec::from_iter(tails.filter(|it| it.block.is_some()).map(|it| it.source));
         let has_home = self.owners.of(Subject::Account(txn.first)).is_some()
             || found.iter().any(|it| !self.sources[it.source].is_healthy);
-        let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.is_write, it.row)));
+        let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.is_write, it.repeat, it.row)));
         let mut doubts = self.doubts.get(&txn).cloned().unwrap_or_default();
         doubts.retain(|(_, doubt)| draft.commits(doubt));
         if planted!(Bug::RecoverPresumesAbort => doubts.iter().any(|(_, it)| it.since.is_some()), else false) {
@@ -527,7 +523,7 @@ impl<'a> Merge<'a> {
                 accounts.iter().try_for_each(|live| self.compare(live))?;
             }
         }
-        let (end, last) = (self.end(), self.journal.last);
+        let (end, last) = (end_of(&self.sources), self.journal.last);
         let until = end.timestamp.max(last.next());
         self.journal.end_part(until, end.date);
         self.journal.ready.drain(..).try_for_each(&mut *out)?;
@@ -555,6 +551,12 @@ impl<'a> Merge<'a> {
         };
         if self.journal.books.account(live.id).is_some_and(agrees) { Ok(()) } else { Err(MergeError::Differs(live.id)) }
     }
+}
+
+/// A moment after all rows and votes of the sources.
+fn end_of(sources: &[Source<'_>]) -> Moment {
+    let stages = sources.iter().flat_map(|it| it.stages());
+    stages.fold(Moment { timestamp: FIRST, ..Moment::default() }, |end, stage| end.latest(stage.next))
 }
 
 /// The row that the end of its bundle gives a transfer.

@@ -47,6 +47,6 @@ pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
 pub use reply::{REQUESTERS_LIMIT, ROW_BYTES};
 pub use standing::{MemberRole, Standing};
 pub use transaction::SMALL_MEMORY;
-pub use transaction::{OPERATIONS_LIMIT, SMALL_TRANSACTIONS_LIMIT, Transaction};
-pub use transfer::{BATCH_LIMIT, ItemResult, Posted, Sides, Transfer, TransferResult};
+pub use transaction::{SMALL_TRANSACTIONS_LIMIT, Transaction};
+pub use transfer::{BATCH_LIMIT, ItemResult, OPERATIONS_LIMIT, Posted, Sides, Transfer, TransferResult};
 pub use transition::{Switch, Transition};

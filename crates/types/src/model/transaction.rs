@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
+use crate::time::Date;
 use crate::wire::codec::{DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, to_vec, trailing};
 
 use super::account::NewAccount;
@@ -23,12 +24,14 @@ use super::key::Key;
 use super::name::{Label, LedgerDefinition, SCALE_LIMIT, TxnName};
 use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
 use super::outcome::Reason;
-use super::record::{Naming, RECORD_LIMIT};
+use super::pending::Pend;
+use super::record::{Blame, Naming, RECORD_LIMIT, Rejection};
 use super::reply::Reply;
-use super::transfer::Transfer;
+use super::transfer::{OPERATIONS_LIMIT, Transfer};
 
-/// The maximum number of conditions and operations together, and that of labels.
-pub const OPERATIONS_LIMIT: usize = 1024;
+/// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs indexes that
+/// are at least this far apart.
+const COLLISION_DISTANCE: usize = 64;
 
 /// Conditions and operations that count as one step of applying an entry.
 const OPERATIONS_PER_STEP: usize = 4;
@@ -282,6 +285,38 @@ impl Transaction {
     /// For example, a named payment with five legs does.
     pub fn is_small(&self) -> bool {
         !self.operations.iter().any(Operation::has_reply) && self.memory() < SMALL_MEMORY
+    }
+
+    /// Its rejection from format level 2 on, if it would leave rows that mislead readers: with a date after [`Date::LAST`], or
+    /// with an id that it also derives. `txn` returns its identity. These are no [faults](Transaction::fault), because such
+    /// transactions have committed at level 1, and must still be decoded.
+    pub fn misleading(&self, txn: impl FnOnce() -> TxnId, today: Date) -> Option<Rejection> {
+        let is_too_late = |operation: &Operation| match operation {
+            Operation::Transfer(transfer) => transfer.is_too_late(),
+            Operation::Pend(Pend { transfer, timeout }) => {
+                let expires_late = timeout.is_some_and(|timeout| today + timeout > Date::LAST);
+                transfer.is_too_late() || planted!(Bug::DateUnbounded => false, else expires_late)
+            }
+            _ => false,
+        };
+        let late = self.operations.iter().position(is_too_late).map(|index| (Reason::Overflow, index));
+        let (reason, index) = late.or_else(|| Some((Reason::IdConflict, self.takes_derived_id(txn)?)))?;
+        planted!(Bug::DerivedIdTaken => if reason == Reason::IdConflict { return None }, else {});
+        Some(Rejection::new(reason).or(Blame::Operation(index as u32)))
+    }
+
+    /// The index of an operation whose id is derived for another one. `txn` returns the transaction's identity.
+    pub fn takes_derived_id(&self, txn: impl FnOnce() -> TxnId) -> Option<usize> {
+        let all = || self.operations.iter().enumerate();
+        let own = || all().filter_map(|(index, operation)| Some((operation.named()?.id, index)));
+        let posts = |it: &Operation| matches!(it, Operation::Transfer(_) | Operation::Post(_)) && it.named().is_none();
+        // An ordinary payment pays for no hash.
+        if (self.operations.len() <= COLLISION_DISTANCE && own().next().is_none()) || !self.operations.iter().any(posts)
+        {
+            return None;
+        }
+        let (txn, mut ids) = (txn(), BTreeMap::from_iter(own()));
+        all().filter(|(_, operation)| posts(operation)).find_map(|(index, _)| ids.insert(txn.posting(index), index))
     }
 
     /// Why the transaction is invalid in any state; `None` if it is not.

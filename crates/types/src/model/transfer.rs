@@ -9,13 +9,16 @@ use super::digest::ContentDigest;
 use super::grant::UserRole;
 use super::outcome::{Outcome, Reason};
 
+/// The maximum number of conditions and operations of a transaction together, and that of its labels.
+pub const OPERATIONS_LIMIT: usize = 1024;
+
 /// The maximum number of transfers in a batch.
 pub const BATCH_LIMIT: usize = 8190;
 
 /// A movement of money between two accounts of one ledger.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Transfer {
-    /// Permanently unique per debit account.
+    /// Permanently unique per debit account, among the ids that clients choose. A [derived one](TxnId::posting) may repeat.
     pub id: TransferId,
     /// The account to debit.
     pub debit: AccountId,
@@ -34,7 +37,7 @@ pub struct Transfer {
     /// Arbitrary user data.
     pub user_data_32: u32,
     /// The date on which it counts for the business, if that is not the date of its posting; 0 for none. Only importers may
-    /// set it. Limits and running balances follow the order of posting.
+    /// set it, up to [`Date::LAST`]. Limits and running balances follow the order of posting.
     pub effective_at: Date,
 }
 wire_struct!(Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32; effective_at });
@@ -53,6 +56,12 @@ impl Transfer {
         } else {
             UserRole::Importer
         }
+    }
+
+    /// Whether its effective date is after [`Date::LAST`].
+    #[inline]
+    pub fn is_too_late(&self) -> bool {
+        planted!(Bug::DateUnbounded => false, else self.effective_at > Date::LAST)
     }
 
     /// A fast hash of the whole content, for the digest of the state. Clients can make it collide, so it must never
@@ -78,7 +87,7 @@ pub struct Posted {
 wire_struct!(Posted { transfer, sides, posted_at, transaction });
 
 /// The accounts of a transfer that a group owns.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Sides {
     /// The debit account only.
     Debit,
@@ -182,9 +191,19 @@ wire_struct!(ItemResult { index, result, replayed });
 
 impl TxnId {
     /// The id under which the transaction posts its operation with this index, if that has no id of its own. It is the same in
-    /// all groups.
+    /// all groups. It gets no outcome, so another transaction may use it, too, and cannot keep this one out (hazard B28).
     pub fn posting(self, index: usize) -> TransferId {
         TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, index as u64))))
+    }
+
+    /// The number of indexes for which this id is that of the transaction's [posting](TxnId::posting). It takes a thousand hashes.
+    pub fn derivations(self, id: TransferId) -> usize {
+        (0..OPERATIONS_LIMIT).filter(|index| self.posting(*index) == id).count()
+    }
+
+    /// Whether this id is that of one of the transaction's [postings](TxnId::posting). It may take a thousand hashes.
+    pub fn derives(self, id: TransferId) -> bool {
+        (0..OPERATIONS_LIMIT).any(|index| self.posting(index) == id)
     }
 
     /// The id under which this pending transfer expires, when it is due at this date.

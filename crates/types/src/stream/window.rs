@@ -11,6 +11,7 @@ use crate::model::{
     Transition,
 };
 use crate::placement::map::ShardMap;
+use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 
 /// The maximum number of opening accounts in a window.
@@ -64,7 +65,8 @@ impl Window {
     }
 }
 
-/// The place of a row in its transaction, but for its key and sides. It does not depend on where the accounts are.
+/// The place of a row in its transaction, but for its key and sides. It does not depend on where the accounts are. At format level
+/// 1, several postings may have one place (hazard B28).
 pub fn rank(row: &Changed) -> (u8, TxnId) {
     let of = |first| TxnId { id: TransferId(0), first };
     match row {
@@ -79,31 +81,51 @@ pub fn rank(row: &Changed) -> (u8, TxnId) {
     }
 }
 
-/// The order within a transaction.
+/// The order within a transaction. The sides of a transfer are equal in it.
 fn order(one: &Change, other: &Change) -> Ordering {
-    let is_credit = |row: &Change| row.what.sided().is_some_and(|(_, sides)| sides == Sides::Credit);
     match (&one.what, &other.what) {
         (Changed::Key((one, _)), Changed::Key((other, _))) => one.cmp(other),
-        _ => (rank(&one.what), is_credit(one)).cmp(&(rank(&other.what), is_credit(other))),
+        (one, other) => {
+            let transfers = || [one, other].map(|row| row.sided().map(|(transfer, _)| transfer));
+            let by_content =
+                || planted!(Bug::TwinRowsUnpaired => Ordering::Equal, else transfers()[0].cmp(&transfers()[1]));
+            rank(one).cmp(&rank(other)).then_with(by_content)
+        }
     }
 }
 
-/// Makes the debit side of a posting or a hold the whole row, if `credit` is its other side.
-fn join(debit: &mut Changed, credit: &Changed) -> bool {
-    let fits = |(transfer, sides)| sides == Sides::Debit && credit.sided() == Some((transfer, Sides::Credit));
-    if !debit.sided().is_some_and(fits) || rank(debit) != rank(credit) {
-        return false;
-    }
-    match debit {
-        Changed::Posted(posting) => posting.sides = Sides::Both,
-        Changed::Transition(transition) => {
-            if let Transition::Hold(hold) = &mut **transition {
-                hold.sides = Sides::Both;
-            }
+fn sides(row: &Change) -> Option<Sides> {
+    row.what.sided().map(|(_, sides)| sides)
+}
+
+/// Makes the debit sides among rows of one place and content whole. There may be several, if a transaction has posted the same
+/// transfer under its derived id and as an operation with that id.
+///
+/// # Errors
+/// A side without its partner.
+fn join(rows: &mut [Change]) -> Result<(), Box<Change>> {
+    let of = |wanted| rows.iter().filter(move |row| sides(row) == Some(wanted));
+    let (mut debits, mut credits) = (of(Sides::Debit), of(Sides::Credit));
+    let is_single = planted!(Bug::TwinRowsUnpaired => rows.len() <= 2, else true);
+    loop {
+        match (debits.next(), credits.next()) {
+            (None, None) => break,
+            (Some(debit), Some(credit)) if debit.at == credit.at && is_single => {}
+            (Some(alone), _) | (_, Some(alone)) => return Err(Box::new(alone.clone())),
         }
-        Changed::Outcome(_) | Changed::Key(_) => {}
     }
-    true
+    for row in rows.iter_mut().filter(|row| sides(row) == Some(Sides::Debit)) {
+        match &mut row.what {
+            Changed::Posted(posting) => posting.sides = Sides::Both,
+            Changed::Transition(transition) => {
+                if let Transition::Hold(hold) = &mut **transition {
+                    hold.sides = Sides::Both;
+                }
+            }
+            Changed::Outcome(_) | Changed::Key(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Puts the rows of all groups into the order of the stream, and joins their sides.
@@ -113,17 +135,17 @@ fn join(debit: &mut Changed, credit: &Changed) -> bool {
 pub(super) fn merge(rows: &mut Vec<Change>) -> Result<(), Box<Change>> {
     // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account and open it again.
     rows.sort_by_cached_key(|row| (row.at.timestamp, row.txn));
-    for rows in rows.chunk_by_mut(is_one_transaction).filter(|rows| rows.len() > 1) {
-        rows.sort_by(order);
-        // Only the debit side knows the user of a hold that expires.
-        let by = rows.iter().map(|row| &row.by).max().cloned().flatten();
-        rows.iter_mut().filter(|row| row.by != by).for_each(|row| row.by.clone_from(&by));
+    for rows in rows.chunk_by_mut(is_one_transaction) {
+        if rows.len() > 1 {
+            rows.sort_by(order);
+            // Only the debit side knows the user of a hold that expires.
+            let by = rows.iter().map(|row| &row.by).max().cloned().flatten();
+            rows.iter_mut().filter(|row| row.by != by).for_each(|row| row.by.clone_from(&by));
+        }
+        rows.chunk_by_mut(|one, other| order(one, other).is_eq()).try_for_each(join)?;
     }
-    rows.dedup_by(|credit, debit| {
-        debit.at == credit.at && debit.txn == credit.txn && join(&mut debit.what, &credit.what)
-    });
-    let alone = rows.iter().find(|row| row.what.sided().is_some_and(|(_, sides)| sides != Sides::Both));
-    alone.map_or(Ok(()), |row| Err(Box::new(row.clone())))
+    rows.retain(|row| sides(row) != Some(Sides::Credit));
+    Ok(())
 }
 
 /// The opening accounts as transactions at timestamp 0, in windows. No group has rows for them, but a consumer needs them to get the

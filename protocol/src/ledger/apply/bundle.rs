@@ -225,7 +225,7 @@ impl Preparing {
         if transfer.id == TransferId(0) {
             return Err(TransferRow::No(Reason::ZeroId));
         }
-        if let Err(OperationError::Never(rejection)) = check_content(transfer) {
+        if let Err(OperationError::Never(rejection)) = check_content(state, transfer) {
             return Err(TransferRow::No(rejection.reason));
         }
         let Lookup::Local(place) = account else {

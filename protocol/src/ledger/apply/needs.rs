@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use crate::collections::small_map::SmallMap;
+use crate::format::SECOND;
 use crate::ids::{AccountId, Slot, TxnId};
 use crate::ledger::admission::in_doubt::refusal;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
@@ -114,6 +115,11 @@ impl<'a> LockSetBuilder<'a> {
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, state.shards.scope(listed));
         let has_name = needs.names(transaction)?;
+        if state.clock.level() >= SECOND
+            && let Some(rejection) = transaction.misleading(|| transaction.txn(state.shards.map()), state.clock.date)
+        {
+            return Err(OperationError::Never(rejection));
+        }
         transaction.creations().try_for_each(|new| needs.creation(new))?;
         for (index, condition) in (0..).zip(&transaction.conditions) {
             match condition.subject() {
@@ -274,7 +280,7 @@ impl<'a> LockSetBuilder<'a> {
 
     /// Adds the effects of a transfer. `moved` changes the debit side of one account and the credit side of the other.
     fn transfer(&mut self, transfer: &Transfer, moved: SideChange) -> Result<(), OperationError> {
-        check_content(transfer)?;
+        check_content(self.state, transfer)?;
         let none = SideChange::default();
         for (account, debit, credit) in [(transfer.debit, moved, none), (transfer.credit, none, moved)] {
             let (ledger, effect) = if let Some((new, effect)) = self.created.get_mut(&account) {
@@ -361,7 +367,7 @@ pub(super) fn effects_within(
     transfer: &Transfer,
     accounts: [Lookup; 2],
 ) -> Result<AccountEffects, OperationError> {
-    check_content(transfer)?;
+    check_content(state, transfer)?;
     match accounts {
         [Lookup::Local(from), Lookup::Local(to)] => {
             let mut effects = AccountEffects::default();
@@ -384,7 +390,7 @@ pub(super) fn effects_in(
     scope: Scope<'_>,
     transfer: &Transfer,
 ) -> Result<AccountEffects, OperationError> {
-    check_content(transfer)?;
+    check_content(state, transfer)?;
     let mut effects = AccountEffects::default();
     let debit = AccountEffect::debit as fn(AccountRef, u128) -> AccountEffect;
     let both = [(transfer.debit, debit), (transfer.credit, AccountEffect::credit)];

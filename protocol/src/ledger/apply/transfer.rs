@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::balances::Legs;
 use super::needs;
+use crate::format::SECOND;
 use crate::ids::{AccountId, Age, TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
@@ -359,7 +360,10 @@ pub(crate) fn alone(transfer: &Transfer, checksum: u128, effects: &AccountEffect
 }
 
 /// Checks the parts of a transfer that do not depend on its accounts.
-pub(crate) fn check_content(transfer: &Transfer) -> Result<(), OperationError> {
+pub(crate) fn check_content(state: &LedgerState, transfer: &Transfer) -> Result<(), OperationError> {
+    if transfer.is_too_late() && state.clock.level() >= SECOND {
+        return Err(OperationError::Never(Reason::Overflow.into()));
+    }
     if transfer.amount == 0 {
         return Err(OperationError::Never(Reason::ZeroAmount.into()));
     }

@@ -128,7 +128,9 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
         if transaction.is_some() && posted.transaction != transaction {
             break;
         }
-        if posted.transaction == Some(txn) || TxnId::from(&posted.transfer) == txn {
+        // Another transaction may have derived the same id (hazard B28).
+        let is_own = TxnId::from(&posted.transfer) == txn && posted.transaction == row.within;
+        if posted.transaction == Some(txn) || is_own {
             told.push(recorded(txn, &posted));
         }
         if posted.transaction.is_none() {
@@ -137,6 +139,14 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
         transaction = posted.transaction;
     }
     told.reverse();
+    // At level 1, so may its own transaction.
+    let has_content = |it: &&Recorded| it.transfer.is_some_and(|transfer| transfer.digest() == row.digest);
+    if row.within.is_some()
+        && told.len() > 1
+        && let Some(own) = told.iter().find(has_content)
+    {
+        return vec![*own];
+    }
     if told.is_empty() { vec![alone] } else { told }
 }
 

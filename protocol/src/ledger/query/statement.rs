@@ -171,7 +171,11 @@ fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks
         Step::FindLast | Step::List => (None, None, true),
     };
     let among = List { since, until, newest, from: None, ..*list };
-    let search = Wanted { limit: usize::MAX, ..wanted(&among, rows.of, all.clone(), Some(position)) };
+    let mut search = Wanted { limit: usize::MAX, ..wanted(&among, rows.of, all.clone(), Some(position)) };
+    // No row is after a period without an end, not even one with the greatest effective date.
+    if since.is_some() && list.newest && list.until.is_none() {
+        search.positions = 0..0;
+    }
     let at = |step, position, totals| Some(Progress { step, place: Place { position, ..from.place }, totals, ..from });
     if let Step::AddLate | Step::TakeLater = from.step {
         let found = rows.index.find(search, looks, |position| rows.at(position));

@@ -15,6 +15,7 @@ mod homes;
 pub(super) mod keys;
 mod levels;
 mod lists;
+mod misleading;
 mod moves;
 mod moving;
 mod names;

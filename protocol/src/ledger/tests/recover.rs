@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, id};
 use super::keys::{Over, key_of, of, pair, pay, put};
+use super::misleading::{derived, old_pair, twins};
 use super::moving::{Moving, S0, move_shard};
 use super::names::{name_in, named};
 use super::phases::{pend, post};
@@ -31,8 +32,8 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
     let (accepted, genesis) = (attempt(1).ballot, genesis(group, Limits::default()));
     let start =
         LeaderStart { ballot: accepted, members: Some((1..=3).map(member).collect()), capacity: Capacity::default() };
-    let first =
-        to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) });
+    let format = world.ledger.level();
+    let first = to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) });
     let (chosen, mut blocks) = (Slot(chosen as u64), Vec::new());
     let mut collector = Collector::new(Ledger::new(3, &genesis), chosen, stop);
     for entry in [&first].into_iter().chain(&world.log[1..length]) {
@@ -397,4 +398,46 @@ fn no_forged_byte_panics_a_merge() {
     let mut large = healthy(&g2);
     large.iter_mut().for_each(|(it, _)| it.origin.accounts = u64::MAX);
     assert_eq!(merge_with([large, vec![]], None).err(), Some(MergeError::Invalid(0)));
+}
+
+#[test]
+fn b28_postings_with_one_id_are_told_from_copies() {
+    let (mut g1, mut g2) = old_pair();
+    commit_both(&mut g1, &mut g2, twins(1, 11, (11, 1)));
+    commit_both(&mut g1, &mut g2, twins(2, 12, (12, 2)));
+    g1.committed(&twins(3, 2, (2, 1)));
+    let accounts = [1, 11, 12, 2];
+    assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).balances(accounts), [5, 12, 13, 10], "from credit sides alone");
+    assert_eq!(
+        merge([survivor(&g1, 3), vec![]]).balances(accounts),
+        [8, 12, 10, 10],
+        "from debit sides and the action"
+    );
+    // Each move leaves copies behind.
+    move_shard(S0, &mut g1, &mut g2);
+    move_shard(S0, &mut g2, &mut g1);
+    assert_eq!(merge([healthy(&g1), healthy(&g2)]).balances(accounts), [3, 12, 13, 12]);
+}
+
+#[test]
+fn b28_an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&of(1, &[pay(1, 2, 1)]));
+    g1.transfer(move_money(derived(1), 1, 3, 2));
+    g2.run([]);
+    let after = merge([disks(&g1, 1, (1, 3), None), healthy(&g2)]);
+    assert_eq!((after.balances([1, 2, 3]), after.kinds()), ([7, 11, 12], vec!["adopted"; 2]));
+}
+
+#[test]
+fn b28_an_expiry_does_not_commit_a_transaction_under_its_id() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&pend(1, 1, 2, 1, Span(10)));
+    let id = TxnId { id: TransferId(1), first: AccountId(1) }.expiry(Date(10));
+    let over = Over::new(of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
+    g2.one(over.prepare());
+    g1.time = 10;
+    g1.run([]);
+    let after = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!((after.balances([1, 2, 11]), after.books.holds().count()), ([10; 3], 0));
 }

@@ -2,6 +2,7 @@
 
 use super::account_moves::move_accounts;
 use super::keys::{Over, key_of, of, pair, pay, put};
+use super::misleading::{old_pair, twins};
 use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
 use super::phases::{pend, post};
@@ -268,4 +269,25 @@ fn b9_a_window_reports_the_changes_of_keys_that_are_dropped() {
         windows[0].trimmed.is_some()
     };
     assert_eq!([trimmed(ChangeFilter::ALL), trimmed(ChangeFilter::LEDGER)], [true, false]);
+}
+
+#[test]
+fn b28_postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
+    let (mut g1, mut g2) = old_pair();
+    for (id, other) in [(1, (2, 1)), (2, (2, 2)), (3, (3, 1))] {
+        g1.committed(&twins(id, 2, other));
+    }
+    let mut cluster = [g1.clone(), g2.clone()];
+    let together = all_rows(&mut cluster);
+    assert_eq!(together.iter().filter(|row| row.what.sided().is_some()).count(), 6);
+    move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
+    let mut cluster = [g1, g2];
+    assert_eq!(all_rows(&mut cluster), together);
+    let lose_one = |answer: &mut ChangesAnswer| {
+        let ChangesAnswer::Rows(page) = answer else { return };
+        let credit = page.rows.iter().position(|row| matches!(row.what.sided(), Some((_, Sides::Credit))));
+        credit.into_iter().for_each(|place| drop(page.rows.remove(place)));
+    };
+    let read = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), usize::MAX, lose_one);
+    assert!(matches!(read, Err(StreamError::Unpaired(_))), "{read:?}");
 }

@@ -7,7 +7,7 @@ use crate::ids::{CommandRef, Origin, Slot};
 use crate::message::client::{
     CreatedDone, OutcomeDone, Refused, Response, TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
 };
-use crate::message::command::Command;
+use crate::message::command::{COMMAND_LIMIT, Command};
 use crate::message::level::{Level, WriteDone, WriteResult};
 use crate::message::local::LARGE_ENTRY;
 use crate::message::output::{ClientOutput, CommandResult};
@@ -15,11 +15,12 @@ use crate::model::ItemResult;
 use crate::paxos::leader::common::Context;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
-use crate::time::{Span, Time};
-use crate::wire::codec::Nothing;
+use crate::time::{Date, Span, Time};
+use crate::wire::codec::{Encode, Nothing};
 
 use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, Pending};
+use super::door::Door;
 use super::shares::Shares;
 
 /// Maximum size of an entry's commands in bytes; a larger command gets its own entry. Limited, because one step copies
@@ -210,6 +211,26 @@ impl Commands {
         if commands.is_empty() { None } else { Some(commands) }
     }
 
+    /// Puts the cancels of the [`Door`] before the commands that [`next_entry`](Self::next_entry) has just returned for `slot`,
+    /// as far as the entry has room.
+    pub(super) fn guard(&mut self, slot: Slot, commands: &mut Vec<Command>, today: Date) {
+        let Some(door) = self.open.map().map(|map| Door { map, today }) else { return };
+        let mut cancels = commands.iter().flat_map(|command| door.cancels(command)).map(Command::Cancel).peekable();
+        if cancels.peek().is_none() {
+            return;
+        }
+        let mut bytes = commands.encoded_len();
+        let cancels = Vec::from_iter(cancels.take_while(|cancel| {
+            bytes += cancel.encoded_len();
+            bytes <= COMMAND_LIMIT
+        }));
+        let shifted = |place: CommandRef| CommandRef { index: place.index + cancels.len() as u32, ..place };
+        let waiting = self.waiting.split_off(&CommandRef { slot, index: 0 });
+        self.waiting.extend(waiting.into_iter().map(|(place, client)| (shifted(place), client)));
+        self.unwritten.iter_mut().filter(|place| place.slot == slot).for_each(|place| *place = shifted(*place));
+        commands.splice(..0, cancels);
+    }
+
     /// Acknowledges the commands that only had to reach the own disk, whose log has this length.
     pub(super) fn on_written(&mut self, length: Slot, effects: &mut Effects) {
         while let Some(place) = self.unwritten.pop_front_if(|place| place.slot < length) {
@@ -287,6 +308,39 @@ mod tests {
             matches!(commands.next_entry(Slot(slot), Time(0), &mut effects).unwrap()[0], Command::Cancel(_))
         });
         assert_eq!(has_client, [false, true, false, true]);
+    }
+
+    #[test]
+    fn b29_the_door_cancels_misleading_requests_first_and_their_clients_keep_their_places() {
+        use crate::model::{Operation, Pend, Transaction};
+        let (debit, credit) = (AccountId(1), AccountId(2));
+        let plain = |id| Transfer { id: TransferId(id), debit, credit, amount: 1, ..Transfer::default() };
+        let late = |id| Transfer { effective_at: Date(u64::MAX), ..plain(id) };
+        let hold =
+            |id, span| Transaction::of_chain(vec![Operation::Pend(Pend { transfer: plain(id), timeout: Some(span) })]);
+        let taken = plain(TxnId::from(&plain(6)).posting(0).0);
+        let twins = Transaction::new(TransferId(6), Vec::new(), [plain(0), taken].map(Operation::Transfer).to_vec());
+        let (mut commands, mut effects) = (Commands::default(), effects());
+        commands.open = OpenShards::new(&ShardMap::new(Layout::hash(1), vec![GroupId(1)]), GroupId(1));
+        let (id, body) = (BundleId::default(), to_vec(&vec![late(1), plain(2)]).into());
+        let bundle = Command::Bundle(Bundle { id, count: 2, body, by: BundleGrants::default() });
+        commands.push_internal(vec![bundle], Time(0), &mut effects);
+        for (kind, body) in [
+            (CommandKind::Transfers, to_vec(&vec![plain(3), late(4)])),
+            (CommandKind::Transaction, to_vec(&hold(5, Date::LAST.since(Date(0))))),
+            (CommandKind::TransactionsAtOnce, to_vec(&vec![twins, hold(7, Span(1))])),
+        ] {
+            let (deadline, body, by) = (Span(1), body.into(), Grant::UNRESTRICTED);
+            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 2, body };
+            let (origin, wanted, command) = (Origin::default(), AckLevel::Result, ClientWork::Command(command));
+            commands.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects);
+        }
+        let mut entry = commands.next_entry(Slot(0), Time(0), &mut effects).unwrap();
+        commands.guard(Slot(0), &mut entry, Date(1));
+        let cancelled =
+            entry.iter().map_while(|it| if let Command::Cancel(it) = it { Some(it.txn.id.0) } else { None });
+        assert_eq!(Vec::from_iter(cancelled), [1, 4, 5, 6]);
+        assert_eq!(Vec::from_iter(commands.waiting.keys().map(|place| place.index)), [5, 6, 7]);
     }
 
     fn effects() -> Effects {

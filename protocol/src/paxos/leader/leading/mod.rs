@@ -2,7 +2,7 @@
 //!
 //! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
-//! time. [`clients`] converts requests, [`batch`] collects commands, [`shares`] paces large ones,
+//! time. [`clients`] converts requests, [`batch`] collects commands, [`shares`] paces large ones, [`door`] guards level 1,
 //! [`commands`] responds to them, [`reads`] confirms reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
 //! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`] and [`raise`], and [`digests`] compares the
 //! replicas' states.
@@ -12,6 +12,7 @@ mod batch;
 mod clients;
 mod commands;
 mod digests;
+mod door;
 mod followers;
 mod health;
 mod leader_transfer;
@@ -28,6 +29,7 @@ mod shares;
 
 pub(super) use clients::ClientCall;
 
+use crate::format::FIRST;
 use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
 use crate::message::address::RoleKind;
 use crate::message::client::{Response, Why};
@@ -270,7 +272,11 @@ impl Leading {
                 return;
             }
             let (slot, now) = (self.replication.log().length(), cx.common.now);
-            let Some(commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
+            let Some(mut commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
+            // In the simulator, a node that only knows level 1 stands in for 0.2.0, which has no door.
+            if cx.common.membership.level() == Some(FIRST) && cx.common.config.known_level > FIRST {
+                self.commands.guard(slot, &mut commands, self.replication.clock.date(now));
+            }
             bytes += self.replication.append(Content::Commands(commands), cx);
         }
         cx.effects.push(Effect::Continue);

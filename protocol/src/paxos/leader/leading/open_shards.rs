@@ -17,6 +17,11 @@ impl OpenShards {
         OpenShards(Some((map.clone(), map.plain_shards_of(group))))
     }
 
+    /// The map when the leader began to serve.
+    pub(super) fn map(&self) -> Option<&ShardMap> {
+        self.0.as_ref().map(|(map, _)| map)
+    }
+
     /// These shards, which are sorted.
     pub(super) fn set(&mut self, shards: Vec<ShardId>) {
         if let Some((_, open)) = &mut self.0 {

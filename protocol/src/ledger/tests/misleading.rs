@@ -1,0 +1,121 @@
+//! Tests clients that take derived ids, or ask for dates beyond the calendar. Level 1 accepts both.
+
+use super::bundles::{bundle, id};
+use super::keys::{Over, of, pay};
+use super::lists::{ALL, listed};
+use super::phases::{pend, post};
+use super::*;
+use crate::format::{FIRST, SECOND};
+use crate::message::txn::Refusal;
+use crate::model::{List, ListOf, ListedRows, Members, Operation, Pend, PostPending, Transaction, VoidPending};
+use crate::time::Dated;
+
+/// The id of the first posting of a transaction of account 1.
+pub(super) fn derived(id: u128) -> u128 {
+    TxnId { id: TransferId(id), first: AccountId(1) }.posting(0).0
+}
+
+/// A transaction that pays 1 from account 1 under its derived id, and then an amount under the same id.
+pub(super) fn twins(id: u128, credit: u128, (other_credit, amount): (u128, u128)) -> Transaction {
+    of(id, &[pay(1, credit, 1), Operation::Transfer(move_money(derived(id), 1, other_credit, amount))])
+}
+
+/// Two groups at level 1.
+pub(super) fn old_pair() -> (World, World) {
+    [G1, G2].map(|group| World::at_level(FIRST, group, Limits::default())).into()
+}
+
+fn raise(world: &mut World) {
+    world.entry(Content::Members(Members { level: SECOND, ..Members::default() }));
+}
+
+/// The result of a transaction, and whether it is replayed.
+fn result(world: &mut World, transaction: &Transaction) -> (TransferResult, bool) {
+    world.transact(transaction).map(|done| (done.result, done.replayed)).expect("it does not wait")
+}
+
+/// The amounts in the records of an id.
+fn amounts(world: &World, id: u128) -> Vec<Option<u128>> {
+    let page = listed(world, List { of: ListOf::Id(TransferId(id)), ..ALL }).expect("it is a valid list");
+    let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
+    rows.iter().map(|row| row.transfer.map(|it| it.amount)).collect()
+}
+
+fn void(id: u128, pending: u128) -> Operation {
+    let (id, pending) = (TransferId(id), TransferId(pending));
+    Operation::Void(VoidPending { id, pending, debit: AccountId(1), credit: AccountId(2) })
+}
+
+#[test]
+fn b28_from_level_2_on_no_operation_has_an_id_that_its_transaction_derives() {
+    let (mut g1, mut g2) = old_pair();
+    g1.committed(&pend(9, 1, 2, 1, None));
+    let old = twins(1, 2, (3, 2));
+    g1.committed(&old);
+    assert_eq!(amounts(&g1, derived(1)), [Some(2)], "the id's outcome is that of the operation that has it");
+    [&mut g1, &mut g2].into_iter().for_each(raise);
+    assert_eq!(result(&mut g1, &old), (COMMITTED, true));
+
+    let taken = move_money(derived(2), 1, 2, 1);
+    let (pending, debit, credit) = (TransferId(9), AccountId(1), AccountId(2));
+    let capture = Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() });
+    for operations in [
+        [pay(1, 2, 1), Operation::Transfer(taken)],
+        [pay(1, 2, 1), Operation::Pend(Pend { transfer: taken, timeout: None })],
+        [pay(1, 2, 1), void(derived(2), 9)],
+        [capture, Operation::Transfer(taken)],
+    ] {
+        assert_eq!(result(&mut g1, &of(2, &operations)), (rejected(Reason::IdConflict), false), "{operations:?}");
+    }
+    let over = Over::new(twins(2, 11, (11, 1)), 1);
+    for vote in [votes(&g1.one(over.begin())), votes(&g2.one(over.prepare()))] {
+        assert_eq!(vote, [VoteKind::No(Reason::IdConflict.into())]);
+    }
+}
+
+#[test]
+fn b28_another_transaction_under_a_derived_id_keeps_no_payment_out() {
+    let mut world = World::new(G1);
+    assert_eq!(world.transfer(move_money(derived(1), 1, 2, 2)), Some(COMMITTED));
+    world.one(cancel(move_money(derived(2), 1, 2, 1)));
+    world.committed(&pend(derived(3), 1, 2, 1, None));
+    for id in 1..=4 {
+        world.committed(&of(id, &[pay(1, 3, 1)]));
+    }
+    world.committed(&of(5, &[void(derived(4), derived(3))]));
+    assert_eq!(world.balance(3), 14);
+    assert_eq!([1, 4].map(|id| amounts(&world, derived(id))), [[Some(2)], [None]], "lookups do not mix them up");
+}
+
+#[test]
+fn b29_from_level_2_on_dates_end_with_9998() {
+    let (mut g1, mut g2) = old_pair();
+    let dated = |id, credit, date| Transfer { effective_at: Date(date), ..move_money(id, 1, credit, 1) };
+    let (late, endless) = (Date::LAST.0 + 1, pend(1, 1, 2, 1, Span(u64::MAX)));
+    g1.committed(&endless);
+    assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
+    let list = List { of: ListOf::Entries((AccountId(1), Dated::Effective)), newest: true, ..ALL };
+    let ListedRows::Entries(entries) = listed(&g1, list).unwrap().rows else { panic!("a statement has entries") };
+    assert_eq!(Vec::from_iter(entries.iter().map(|it| it.debits_posted)), [1], "even the last date is in the balance");
+
+    [&mut g1, &mut g2].into_iter().for_each(raise);
+    assert_eq!(result(&mut g1, &endless), (COMMITTED, true));
+    assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
+    g1.committed(&post(3, (1, 1, 2), None));
+
+    g1.time = 5;
+    g1.committed(&pend(4, 1, 2, 1, Span(Date::LAST.0 - 5)));
+    assert_eq!(g1.transfer(dated(5, 2, Date::LAST.0)), Some(COMMITTED));
+    assert_eq!(g1.transfer(dated(6, 2, late)), Some(rejected(Reason::Overflow)));
+    for transaction in [
+        pend(7, 1, 2, 1, Span(late - 5)),
+        of(8, &[Operation::Transfer(dated(0, 2, late))]),
+        of(9, &[Operation::Pend(Pend { transfer: dated(9, 2, late), timeout: None })]),
+    ] {
+        assert_eq!(result(&mut g1, &transaction), (rejected(Reason::Overflow), false));
+    }
+    assert_eq!(g2.prepare(dated(10, 11, late), 1, 1), [VoteKind::No(Reason::Overflow.into())]);
+    let outputs = g1.one(bundle(id(1, 1), &[dated(11, 11, late)]));
+    let [Output::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
+    assert_eq!(vote.refused[..], [(0, Refusal::No(Reason::Overflow))]);
+}
