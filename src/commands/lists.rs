@@ -107,7 +107,7 @@ const SMALLEST_PAGE: u32 = 256;
 type Posting = (GroupId, Posted, Option<UserName>);
 
 /// Postings by id and date.
-type Changes = BTreeMap<(TransferId, Date), Posted>;
+type Changes = BTreeMap<(TransferId, Date), Option<Posted>>;
 
 /// Lists posted or pending transfers.
 ///
@@ -179,7 +179,7 @@ async fn show(context: &Context, of: ListOf, filter: Filter, page: &ListPage, na
         None => {
             let after = paging::cursor(from)?;
             let (rows, next) = paging::first(context.between_moves(|| of_all(context, &list, after)).await?, limit);
-            show_posted(context, rows, next, named).await
+            show_posted(context, rows.concat(), next, named).await
         }
     }
 }
@@ -253,8 +253,8 @@ async fn show_one(
         }
         ListOf::Balances(_) => {
             let changes = changes(context, account, &pages).await?;
-            let rows =
-                rows_of(&pages, balances).map(|(row, _)| BalanceChange::new(row, changes.get(&(row.transfer, row.at))));
+            let rows = rows_of(&pages, balances)
+                .map(|(row, _)| BalanceChange::new(row, changes.get(&(row.transfer, row.at)).and_then(Option::as_ref)));
             paging::print(context, rows.collect(), next)
         }
         _ => {
@@ -303,6 +303,7 @@ fn balances(rows: &ListedRows) -> &[BalancesAt] {
 }
 
 /// The transfers posted at the changes in these rows, by id and date. Reserved and released amounts are not included.
+/// `None` if different transfers have both in common.
 async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Result<Changes, Failure> {
     let rows = pages.iter().flat_map(|page| balances(&page.rows));
     let dates = rows.map(|row| row.at);
@@ -311,11 +312,15 @@ async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Res
     let of = ListOf::Account(account);
     let list = List { of, newest: false, since: Some(first), until, from: None, limit: u32::MAX };
     let (pages, _) = pages_of(context, account, list, Filter::default()).await?;
-    Ok(rows_of(&pages, posted).map(|(row, _)| ((row.transfer.id, row.posted_at), *row)).collect())
+    let mut changes = Changes::new();
+    for (row, _) in rows_of(&pages, posted) {
+        changes.entry((row.transfer.id, row.posted_at)).or_insert(Some(*row)).take_if(|it| it.transfer != row.transfer);
+    }
+    Ok(changes)
 }
 
 /// The first `list.limit + 1` transfers of all groups after a key, in the order of the list. The two sides of a transfer
-/// become one row.
+/// become one row. Several transfers have one key if a client has used a derived id.
 ///
 /// A group's rows are only nearly in the order of their dates. So each group is read to its end, but the period shrinks
 /// as soon as enough rows are known, and the group skips the rows outside it.
@@ -323,7 +328,7 @@ async fn of_all(
     context: &Context,
     list: &List,
     after: Option<TransferKey>,
-) -> Result<Vec<(TransferKey, Posting)>, Failure> {
+) -> Result<Vec<(TransferKey, Vec<Posting>)>, Failure> {
     let (newest, wanted) = (list.newest, (list.limit as usize).saturating_add(1));
     let mut list = List { limit: list.limit.saturating_add(1).max(SMALLEST_PAGE), ..list.clone() };
     let end_with = |list: &mut List, key: &TransferKey, is_latest: bool| match is_latest {
@@ -331,7 +336,7 @@ async fn of_all(
         false => list.since = list.since.max(Some(key.date)),
     };
     after.iter().for_each(|after| end_with(&mut list, after, newest));
-    let mut found: BTreeMap<TransferKey, Posting> = BTreeMap::new();
+    let mut found: BTreeMap<TransferKey, Vec<Posting>> = BTreeMap::new();
     for group in &context.topology().groups {
         loop {
             let Listed { rows: ListedRows::Posted(rows), next, by } = page(context, group.id, &list).await? else {
@@ -340,8 +345,8 @@ async fn of_all(
             for (row, by) in with_users(&rows, &by) {
                 let key = TransferKey::new(row.posted_at, &row.transfer);
                 let is_after = after.is_none_or(|after| if newest { key < after } else { key > after });
-                if is_after && (row.sides == Sides::Debit || !found.contains_key(&key)) {
-                    found.insert(key, (group.id, *row, by));
+                if is_after {
+                    add_side(found.entry(key).or_default(), (group.id, *row, by));
                 }
                 if found.len() > wanted {
                     if newest {
@@ -360,6 +365,15 @@ async fn of_all(
         }
     }
     Ok(if newest { found.into_iter().rev().collect() } else { found.into_iter().collect() })
+}
+
+/// Adds a row to those with its key. Credit sides only count while no debit side is known.
+fn add_side(rows: &mut Vec<Posting>, new: Posting) {
+    let is_credit = |(_, row, _): &Posting| row.sides == Sides::Credit;
+    rows.push(new);
+    if !rows.iter().all(is_credit) {
+        rows.retain(|row| !is_credit(row));
+    }
 }
 
 /// The rows of a page, each with its user, if the page has one for it.

@@ -1,10 +1,11 @@
 //! Compares postings, transfer by transfer. Has no I/O.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use drachma_protocol::ids::{AccountId, GroupId, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
 use drachma_protocol::model::{Account, Posted, Sides, Transfer};
+use drachma_protocol::time::Date;
 
 use super::judgement::Judgement;
 use super::report::name;
@@ -141,38 +142,68 @@ impl Recomputed {
     }
 }
 
+/// How often the debit side and the credit side of a transfer were seen.
+type Counts = [u16; 2];
+
 /// Matches the postings of all groups, one replica each: nothing twice, and both sides of every transfer. After a
-/// move, one group may have the two sides as two rows (hazard G27).
+/// move, one group may have the two sides as two rows (hazard G27). An id that a transaction derives may also be used once by a
+/// client (hazard B28).
 #[derive(Debug, Default)]
 pub(super) struct Matching {
-    // Whether the debit side, and whether the credit side of a transfer was seen.
-    seen: HashMap<Key, (bool, bool)>,
-    // Transfers of which one side was seen: the group and the posting.
-    half: HashMap<Key, (GroupId, Posted)>,
+    // The separate transfers, and the postings of transactions with their dates.
+    alone: HashMap<Key, Counts>,
+    within: HashMap<Key, Vec<(TxnId, Date, Counts)>>,
+    // The sides whose partners were not seen: the group and the posting.
+    half: HashMap<Key, Vec<(GroupId, Posted)>>,
     doubled: Vec<(GroupId, Posted)>,
-    unequal: Vec<((GroupId, Posted), (GroupId, Posted))>,
 }
 
 impl Matching {
+    fn counts(&mut self, row: &Posted) -> &mut Counts {
+        let Some(txn) = row.transaction else { return self.alone.entry(key(row)).or_default() };
+        let all = self.within.entry(key(row)).or_insert_with(|| Vec::with_capacity(1));
+        let place = all.iter().position(|(other, at, _)| (*other, *at) == (txn, row.posted_at)).unwrap_or_else(|| {
+            all.push((txn, row.posted_at, Counts::default()));
+            all.len() - 1
+        });
+        &mut all[place].2
+    }
+
+    /// Whether a side, given as an index of [`Counts`], was seen more often than its id allows.
+    fn is_doubled(&self, key: Key, side: usize) -> bool {
+        let alone = self.alone.get(&key).map_or(0, |counts| usize::from(counts[side]));
+        let within =
+            self.within.get(&key).into_iter().flatten().map(|(txn, _, counts)| (*txn, usize::from(counts[side])));
+        let within = within.filter(|(_, count)| *count > 0);
+        if alone + within.clone().map(|(_, count)| count).sum::<usize>() <= 1 {
+            return false;
+        }
+        // All postings of a transaction have one date.
+        let mut seen = BTreeSet::new();
+        !within.clone().all(|(txn, _)| seen.insert(txn))
+            || alone + within.map(|(txn, count)| count.saturating_sub(txn.derivations(key.0))).sum::<usize>() > 1
+    }
+
     /// Adds a posting of a group.
     pub(super) fn posted(&mut self, group: GroupId, row: Posted) {
-        let (debit, credit) = (row.sides != Sides::Credit, row.sides != Sides::Debit);
-        let seen = self.seen.entry(key(&row)).or_default();
-        if debit && seen.0 || credit && seen.1 {
-            self.doubled.push((group, row));
-            return;
+        let has = [row.sides != Sides::Credit, row.sides != Sides::Debit];
+        let (counts, key) = (self.counts(&row), key(&row));
+        let before = *counts;
+        *counts = [0, 1].map(|side| before[side].saturating_add(has[side].into()));
+        if (0..2).any(|side| has[side] && self.is_doubled(key, side)) {
+            *self.counts(&row) = before;
+            return self.doubled.push((group, row));
         }
-        *seen = (seen.0 || debit, seen.1 || credit);
         if row.sides == Sides::Both {
             return;
         }
-        match self.half.entry(key(&row)) {
-            Entry::Vacant(entry) => drop(entry.insert((group, row))),
-            Entry::Occupied(entry) => {
-                let half = entry.remove();
-                if half.1.transfer != row.transfer {
-                    self.unequal.push((half, (group, row)));
-                }
+        let halves = self.half.entry(key).or_default();
+        match halves.iter().position(|(_, half)| half.sides != row.sides && half.transfer == row.transfer) {
+            Some(_) if halves.len() == 1 => drop(self.half.remove(&key)),
+            Some(place) => drop(halves.remove(place)),
+            None => {
+                halves.reserve_exact(1);
+                halves.push((group, row));
             }
         }
     }
@@ -184,14 +215,15 @@ impl Matching {
             judgement.posted_twice(&row.transfer, finding);
         }
         let side = |row: &Posted| format!("the {} side of {}", side(row), name(&row.transfer));
-        for ((first, half), (group, row)) in self.unequal {
-            let finding = format!("{first} has posted {}, but {group} {}", side(&half), side(&row));
-            judgement.report.violated(finding);
-        }
-        let half: BTreeMap<Key, (GroupId, Posted)> = self.half.into_iter().collect();
-        for (group, row) in half.into_values() {
-            let finding = format!("{group} has posted {}, no group the other", side(&row));
-            judgement.lost(&row.transfer, finding);
+        for halves in BTreeMap::from_iter(self.half).into_values() {
+            match &halves[..] {
+                [(first, half), (group, row)] if half.sides != row.sides => {
+                    judgement.report.violated(format!("{first} has posted {}, but {group} {}", side(half), side(row)));
+                }
+                _ => halves.iter().for_each(|(group, row)| {
+                    judgement.lost(&row.transfer, format!("{group} has posted {}, no group the other", side(row)));
+                }),
+            }
         }
     }
 }

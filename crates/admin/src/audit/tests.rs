@@ -421,3 +421,24 @@ fn the_report_has_the_fields_of_the_summary() {
     let fields = r#"{"verdict":"clean","conserved":true,"acknowledged":0,"missing":0,"doubled":0,"in_doubt":0,"#;
     assert_eq!(text, format!("{fields}\"replicas\":0,\"findings\":[]}}"));
 }
+
+#[test]
+fn b28_a_client_may_use_a_derived_id_once() {
+    let txn = drachma_protocol::ids::TxnId { id: TransferId(7), first: AccountId(1) };
+    let alone = |amount, sides| posted(txn.posting(0).0, 1, 5, amount, sides);
+    let within = |amount, sides| Posted { transaction: Some(txn), ..alone(amount, sides) };
+    let across = |rows: &[Posted]| {
+        let side = |group, sides| rows.iter().map(move |row| (group, Posted { sides, ..*row }));
+        matched(&Vec::from_iter(side(1, Sides::Debit).chain(side(2, Sides::Credit).rev())))
+    };
+    let (derived, twin, separate) = (within(1, Sides::Both), within(2, Sides::Both), alone(2, Sides::Both));
+    for rows in [[derived, separate], [separate, derived], [derived, twin], [derived, derived]] {
+        assert_eq!((matched(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
+    }
+    let (again, own) = (Posted { posted_at: Date(0), ..derived }, Posted { transaction: Some(txn), ..rows()[0] });
+    for rows in [&[derived, twin, separate][..], &[derived, separate, separate], &[derived, again], &[own, own]] {
+        assert_eq!(across(rows).doubled, 1, "{rows:?}");
+    }
+    let half = [within(1, Sides::Debit), within(1, Sides::Debit), within(1, Sides::Credit)];
+    assert_eq!(matched(&half.map(|row| (1, row))).missing, 1);
+}
