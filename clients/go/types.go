@@ -206,7 +206,7 @@ type Change struct {
 	// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
 	// `history`.
 	Flags []string `json:"flags,omitzero"`
-	// Of a transfer or hold: its hexadecimal id, which is unique for its debit account. Of a rejection: `ID@FIRST`.
+	// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`.
 	ID string `json:"id,omitzero"`
 	// The key, in base64.
 	Key string `json:"key,omitzero"`

@@ -214,7 +214,7 @@ export interface Change {
    * `history`.
    */
   flags?: string[];
-  /** Of a transfer or hold: its hexadecimal id, which is unique for its debit account. Of a rejection: `ID@FIRST`. */
+  /** Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`. */
   id?: string;
   /** The key, in base64. */
   key?: string;

@@ -91,7 +91,7 @@ enum ChangeType {
 struct Change {
     #[serde(rename = "type")]
     kind: ChangeType,
-    /// Of a transfer or hold: its hexadecimal id, which is unique for its debit account. Of a rejection: `ID@FIRST`.
+    /// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     /// The number of the account that was created, closed or opened.
