@@ -14,6 +14,8 @@
 //! | [`tpcb`] | TPC-B: account, teller, branch and history together | the four sums are equal |
 //! | [`smallbank`] | SmallBank, conserving: two accounts per customer | all accounts add up to zero, no savings below it |
 //!
+//! [`hostile`] aims at derived ids and at the extremes of every field, to test the readers of the history.
+//!
 //! [`communities`] draws the partners of transfers for measurements of resharding.
 //!
 //! [`play`] has each of them as a whole, from the setup to the final check.
@@ -24,6 +26,7 @@ pub mod bank;
 pub mod communities;
 pub mod cycle;
 pub mod draw;
+pub mod hostile;
 pub mod jobs;
 pub mod ledger;
 pub mod play;
