@@ -1,4 +1,4 @@
-//! Chooses the newest copy of each shard's keys, and adds the writes that it lacks (rule 5).
+//! Chooses the newest copy of each shard's keys, and adds the writes that it lacks (rule 6).
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,16 @@
-//! Makes a transaction fit the books when something before it is lost (rule 4).
+//! Makes a transaction fit the books when something before it is lost (rules 4 and 5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::complete::{Draft, hold_of, switch_of, transition};
 use super::contest::accounts;
 use super::merge::{Finding, MergeError, Merged, Repair};
+use super::room::{HUGE, Turnover, largest_total, overflows};
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::{
-    Account, Change, Changed, Flags, NewAccount, Operation, Pend, PendingState, PendingTransfer, Posting, PostingKind,
-    Sides, Switch, Transfer, Transition, TxnName,
+    Account, AccountName, Change, Changed, Flags, Label, NewAccount, Operation, Pend, PendingState, PendingTransfer,
+    Posting, PostingKind, Sides, Switch, Transfer, Transition, TxnName,
 };
 use crate::stream::Replay;
 use crate::stream::chain::{Part, Stretch};
@@ -113,6 +114,7 @@ pub(super) struct Journal {
     pub(super) lacking: BTreeMap<u32, u128>,
     /// The ids of damaged shards that have got outcomes since the mark. No group has checked them against each other.
     pub(super) decided: BTreeSet<TxnId>,
+    pub(super) turnover: Turnover,
     /// The rows of the next part, and their size.
     rows: Vec<Change>,
     bytes: usize,
@@ -126,12 +128,13 @@ pub(super) struct Journal {
 
 impl Journal {
     pub(super) fn new(origin: &StreamOrigin, suspense: BTreeMap<u32, AccountId>, end: Timestamp) -> Journal {
-        let (lacking, decided, rows, ready) = Default::default();
+        let (lacking, decided, turnover, rows, ready) = Default::default();
         Journal {
             books: Replay::new(origin),
             suspense,
             lacking,
             decided,
+            turnover,
             rows,
             bytes: 0,
             shift: 0,
@@ -144,6 +147,46 @@ impl Journal {
     /// Whether a transaction fits the books, but for accounts that were created in a lost entry of another group.
     pub(super) fn fits(&self, draft: &Draft) -> bool {
         matches!(need(draft, &self.books), None | Some(Need::Account(..)))
+    }
+
+    /// Whether a transaction changes the totals of an account that may run out of room.
+    pub(super) fn is_tight(&self, draft: &Draft) -> bool {
+        let mut accounts = draft.rows.iter().filter_map(Changed::sided).flat_map(|(it, _)| [it.debit, it.credit]);
+        accounts.any(|id| self.turnover.is_tight(id, &self.books))
+    }
+
+    /// Releases holds whose ends may be lost, the largest first, while a transaction finds no room or no funds at their account.
+    fn make_room(
+        &mut self,
+        draft: &mut Draft,
+        name: Option<&TxnName>,
+        is_damaged: &dyn Fn(AccountId) -> bool,
+    ) -> Result<(), MergeError> {
+        if !self.is_tight(draft) {
+            return Ok(());
+        }
+        for id in totals_after(draft, &self.books).into_keys() {
+            let is_strained = |books: &Replay, draft: &Draft| {
+                books.account(id).is_some_and(|it| overflows(draft, it))
+                    || shortfall(&totals_after(draft, books)[&id]).is_some()
+            };
+            if !self.turnover.is_tight(id, &self.books) || !is_strained(&self.books, draft) {
+                continue;
+            }
+            let is_doubtful = |hold: &PendingTransfer| {
+                let accounts = [hold.transfer.debit, hold.transfer.credit];
+                let is_ended_here = draft.hold(TxnId::from(&hold.transfer), false).is_some();
+                accounts.contains(&id) && accounts.into_iter().all(is_damaged) && !is_ended_here
+            };
+            let mut holds = Vec::from_iter(self.books.holds().map(|(hold, _)| *hold).filter(is_doubtful));
+            holds.sort_by_key(|hold| hold.transfer.amount);
+            while let Some(hold) = holds.pop().filter(|_| is_strained(&self.books, draft)) {
+                // If it was open after all, its end begins it again, and must not decide its id again.
+                self.decided.insert(TxnId::from(&hold.transfer));
+                self.supply(Need::Void(hold), draft)?.into_iter().for_each(|what| self.report(draft, name, what));
+            }
+        }
+        Ok(())
     }
 
     fn shifted(&self, at: Moment) -> Moment {
@@ -159,10 +202,16 @@ impl Journal {
         }));
     }
 
-    /// Appends a transaction, after the repairs that it needs.
-    pub(super) fn append(&mut self, draft: &mut Draft, name: Option<&TxnName>) -> Result<(), MergeError> {
+    /// Appends a transaction, after the repairs that it needs. `is_damaged` tells the accounts that no healthy group has.
+    pub(super) fn append(
+        &mut self,
+        draft: &mut Draft,
+        name: Option<&TxnName>,
+        is_damaged: &dyn Fn(AccountId) -> bool,
+    ) -> Result<(), MergeError> {
         // Each repair removes its need. The limit only guards against rules that no balance can obey.
         for _ in 0..8 * (draft.rows.len() + 1) {
+            self.make_room(draft, name, is_damaged)?;
             match need(draft, &self.books) {
                 None | Some(Need::Ledger) => break,
                 Some(need) => self.supply(need, draft)?.into_iter().for_each(|what| self.report(draft, name, what)),
@@ -189,7 +238,7 @@ impl Journal {
         let (first, row, what) = match need {
             Need::Ledger => return Ok(None),
             Need::Account(id, ledger) => {
-                self.create(at, NewAccount { id, ledger, code: 1, ..NewAccount::default() })?;
+                self.create(at, NewAccount { id, ledger, code: 1, ..NewAccount::default() }, None)?;
                 return Ok(Some(Repair::AccountRecreated(id)));
             }
             Need::Begin(hold) => return Ok(Some(self.begin(hold, draft))),
@@ -237,19 +286,26 @@ impl Journal {
     }
 
     /// The suspense account for a shortfall, which exists afterwards.
-    fn suspense_for(
-        &mut self,
-        at: Moment,
-        &Transfer { ledger, amount, .. }: &Transfer,
-    ) -> Result<AccountId, MergeError> {
-        let id = self.suspense.get(&ledger).copied().unwrap_or_else(|| {
-            // The merge goes on with a number that no account can have, so that its error names all ledgers.
+    fn suspense_for(&mut self, at: Moment, shortfall: &Transfer) -> Result<AccountId, MergeError> {
+        let &Transfer { debit, credit, ledger, amount, .. } = shortfall;
+        // Without one, the merge goes on with a number that no account can have, so that its error names all ledgers.
+        let absent = AccountId(AccountId::name_home(ShardId(0)).0 | 1 << 64 | u128::from(ledger));
+        let id = self.suspense.get(&ledger).copied().unwrap_or(absent);
+        if amount >= HUGE || self.books.account(id).map_or(0, largest_total).checked_add(amount).is_none() {
+            // One account cannot pay for several such shortfalls, but it can for those of one account.
+            let name: AccountName = format!("suspense:{}:{}", self.end.0, debit.max(credit).0).parse().expect("a name");
+            let new = NewAccount { id: name.account(ledger), ledger, code: 1, ..NewAccount::default() };
+            if self.books.account(new.id).is_none() {
+                self.create(at, new, Some(Label::Account { ledger, name }))?;
+            }
+            return Ok(new.id);
+        }
+        if id == absent {
             let sum = self.lacking.entry(ledger).or_default();
             *sum = sum.saturating_add(amount);
-            AccountId(AccountId::name_home(ShardId(0)).0 | 1 << 64 | u128::from(ledger))
-        });
+        }
         match self.books.account(id) {
-            None => self.create(at, NewAccount { id, ledger, code: 1, ..NewAccount::default() })?,
+            None => self.create(at, NewAccount { id, ledger, code: 1, ..NewAccount::default() }, None)?,
             Some(it) if it.ledger != ledger => return Err(MergeError::Suspense(id, "is in another ledger")),
             Some(it) if it.flags.without(Flags::HISTORY) != Flags::NONE => {
                 return Err(MergeError::Suspense(id, "has a rule, or is closed"));
@@ -259,8 +315,8 @@ impl Journal {
         Ok(id)
     }
 
-    fn create(&mut self, at: Moment, new: NewAccount) -> Result<(), MergeError> {
-        self.put_repair(at, TxnId { id: TransferId(0), first: new.id }, transition(Transition::Created((new, None))))
+    fn create(&mut self, at: Moment, new: NewAccount, label: Option<Label>) -> Result<(), MergeError> {
+        self.put_repair(at, TxnId { id: TransferId(0), first: new.id }, transition(Transition::Created((new, label))))
     }
 
     fn put_repair(&mut self, at: Moment, txn: TxnId, row: Changed) -> Result<(), MergeError> {

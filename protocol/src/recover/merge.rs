@@ -81,7 +81,7 @@ pub enum Repair {
     BundleEnded(Outcome),
     /// It was in doubt, and has no outcome. It may have been acknowledged, and can be sent again.
     Aborted,
-    /// A survivor had accepted it, but it was not chosen.
+    /// A survivor had accepted it, but it was not chosen, or might take the room of a certain change.
     Dropped,
     /// It has committed, but its record is lost, or a hold or an account that the record mentions.
     RecordRebuilt,
@@ -96,7 +96,7 @@ pub enum Repair {
     AccountReopened(AccountId),
     /// The beginning of a hold that it ends is lost.
     HoldRecreated(TxnId),
-    /// An adopted hold had the id of one of its own, and has ended.
+    /// This hold has ended: it was adopted and had the id of one of its own, or it took its room and its end may be lost.
     HoldVoided(TxnId),
     /// Its funding is lost. This transfer with the suspense account comes right before it.
     Suspense(Transfer),
@@ -233,6 +233,7 @@ impl<'a> Merge<'a> {
         let mut blocks = Vec::from_iter(all);
         blocks.sort_by_key(|(_, block)| block.span.0);
         self.hold_contest(&blocks, &mut read)?;
+        self.count_turnover(&blocks, &mut read)?;
         for next in blocks.iter().map(Some).chain([None]) {
             while let Some(first) = self.pending.first_entry()
                 && next.is_none_or(|(_, block)| first.key().0 < block.span.0)
@@ -347,6 +348,25 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
+    /// Adds up what each account gets from the first loss on.
+    fn count_turnover<E: From<MergeError>>(
+        &mut self,
+        blocks: &[(usize, RowBlock)],
+        read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
+    ) -> Result<(), E> {
+        let Some(Moment { timestamp: since, .. }) = self.plan.exact_until else { return Ok(()) };
+        for (source, block) in blocks.iter().filter(|(_, block)| block.span.1 >= since) {
+            let rows = self.rows(*source, block, read)?;
+            rows.iter()
+                .filter(|row| row.at.timestamp >= since)
+                .for_each(|row| self.journal.turnover.add_row(&row.what));
+        }
+        self.pending.values().flatten().for_each(|found| self.journal.turnover.add_row(&found.row.what));
+        let actions = self.doubts.values().flatten().flat_map(|(_, doubt)| &doubt.transaction);
+        actions.flat_map(|it| &it.operations).for_each(|operation| self.journal.turnover.add_operation(operation));
+        Ok(())
+    }
+
     /// Merges the rows of one transaction.
     fn settle(&mut self, mut found: Vec<Found>) -> Result<(), MergeError> {
         found.sort_by_key(|it| (it.evidence, it.source, it.block));
@@ -376,8 +396,8 @@ impl<'a> Merge<'a> {
         let action = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
         draft.add_outcome(doubts.first().map(|(_, doubt)| doubt.digest));
         let (name, loss) = self.complete(&mut draft, action, has_home);
-        let is_refuted =
-            || (evidence == Evidence::Tail && (is_forked || self.is_complete_at(at))) || !self.admits(&draft, action);
+        let is_unsafe = || is_forked || self.is_complete_at(at) || self.journal.is_tight(&draft);
+        let is_refuted = || (evidence == Evidence::Tail && is_unsafe()) || !self.admits(&draft, action);
         if evidence != Evidence::Chosen && planted!(Bug::RecoverTrustsTail => false, else is_refuted()) {
             self.contest.forked.extend(writers);
             self.journal.report(&draft, name.as_ref(), Repair::Dropped);
@@ -396,7 +416,7 @@ impl<'a> Merge<'a> {
         self.write_keys(&mut draft, &doubts, &mut findings);
         self.note_outcomes(&mut draft, evidence, !doubts.is_empty());
         findings.into_iter().for_each(|what| self.journal.report(&draft, name.as_ref(), what));
-        self.journal.append(&mut draft, name.as_ref())
+        self.journal.append(&mut draft, name.as_ref(), &|id| self.owners.of(Subject::Account(id)).is_none())
     }
 
     /// Whether the certain rows include all rows of a moment.

@@ -15,10 +15,12 @@
 //!    change does not fit the books. That change and the replica's later ones are dropped.
 //! 4. A certain change may depend on a lost one. The missing account or hold is then recreated, a closed account is reopened, and a
 //!    shortfall is posted from the ledger's suspense account.
-//! 5. The keys of a shard come from its newest copy, with the writes of the transactions that were completed.
+//! 5. No guess may take the room that a certain change needs. If an account's totals may come near 2^128, none of its changes is
+//!    adopted, and its holds whose ends may be lost are released before it overflows or gets funds.
+//! 6. The keys of a shard come from its newest copy, with the writes of the transactions that were completed.
 //!
 //! So nothing that a healthy group has is lost, every ledger balances, and every limit holds. Below [`Plan::exact_until`], the
-//! history is that of the old cluster. Every use of the rules 2 to 4 is a [`Finding`].
+//! history is that of the old cluster. Every use of the rules 2 to 5 is a [`Finding`].
 
 mod collect;
 mod complete;
@@ -27,6 +29,7 @@ mod keys;
 mod mend;
 mod merge;
 mod plan;
+mod room;
 
 pub use collect::{BackupCollector, Block, Collector, Contents, ReplicaLog, Salvage, Step};
 pub use merge::{Finding, Merge, MergeError, Merged, Repair};

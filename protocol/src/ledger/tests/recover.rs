@@ -8,7 +8,7 @@ use super::keys::{Over, key_of, of, pair, pay, put};
 use super::misleading::{derived, old_pair, twins};
 use super::moving::{Moving, S0, move_shard};
 use super::names::{name_in, named};
-use super::phases::{pend, post};
+use super::phases::{pend, post, void};
 use super::*;
 use crate::ids::{ClusterId, Incarnation, NodeId, ShardId};
 use crate::message::changes::StreamOrigin;
@@ -440,4 +440,61 @@ fn b28_an_expiry_does_not_commit_a_transaction_under_its_id() {
     g1.run([]);
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.balances([1, 2, 11]), after.books.holds().count()), ([10; 3], 0));
+}
+
+/// Two groups. In g1, accounts 101 and 102 have no rule, and 103 and 104 must not be overdrawn.
+fn with_banks() -> (World, World) {
+    let (mut g1, g2) = pair();
+    let new = |id| NewAccount::new(AccountId(id), 1);
+    g1.create(&[NewAccount { flags: Flags::NONE, ..new(101) }, NewAccount { flags: Flags::NONE, ..new(102) }]);
+    g1.committed(&of(100, &[Operation::Create(new(103)), Operation::Create(new(104))]));
+    (g1, g2)
+}
+
+#[test]
+fn a_hold_whose_end_is_lost_takes_no_room_from_a_certain_change() {
+    // The hold itself fills the account.
+    let (mut g1, mut g2) = with_banks();
+    g1.committed(&pend(1, 101, 102, 1, None));
+    g1.committed(&pend(2, 101, 102, u128::MAX - 1, None));
+    let kept = g1.log.len();
+    g1.committed(&void(3, (2, 101, 102)));
+    commit_both(&mut g1, &mut g2, of(4, &[pay(101, 11, 1)]));
+    let after = merge([survivor(&g1, kept), healthy(&g2)]);
+    assert_eq!(after.kinds(), ["completed", "partly_lost", "hold_voided"]);
+    assert_eq!((after.balances([101, 11]), after.books.holds().count()), ([-1, 11], 1), "the small hold stays");
+
+    // Its funding would, much later.
+    let (mut g1, mut g2) = with_banks();
+    g1.committed(&of(1, &[pay(101, 103, 5)]));
+    g1.committed(&pend(2, 103, 101, 5, None));
+    let kept = g1.log.len();
+    g1.committed(&void(3, (2, 103, 101)));
+    commit_both(&mut g1, &mut g2, of(4, &[pay(103, 11, 5)]));
+    commit_both(&mut g2, &mut g1, named(&name_in(G2, "shop", 0), &[], &[pay(102, 103, u128::MAX - 5)]));
+    let after = merge([survivor(&g1, kept), healthy(&g2)]);
+    assert_eq!(after.kinds(), ["completed", "partly_lost", "hold_voided", "completed"]);
+    assert_eq!(after.books.account(AccountId(103)).unwrap().credits_posted, u128::MAX);
+}
+
+#[test]
+fn huge_shortfalls_do_not_overflow_the_suspense_account() {
+    let ((mut g1, mut g2), half) = (with_banks(), 1 << 127);
+    let kept = g1.log.len();
+    g1.committed(&of(1, &[pay(101, 103, half), pay(102, 104, half)]));
+    commit_both(&mut g1, &mut g2, of(2, &[pay(103, 11, half), pay(104, 12, half)]));
+    let after = merge([survivor(&g1, kept), healthy(&g2)]);
+    assert_eq!(after.kinds(), ["completed", "partly_lost", "suspense", "suspense"]);
+    assert_eq!(after.books.accounts().filter(|it| it.id.is_named() && it.debits_posted == half).count(), 2);
+}
+
+#[test]
+fn no_change_is_adopted_that_may_take_the_room_of_a_certain_one() {
+    let (mut g1, mut g2) = with_banks();
+    let (kept, mut deposed) = (g1.log.len(), g1.clone());
+    deposed.committed(&of(1, &[pay(101, 102, 11)]));
+    g1.time = 50;
+    commit_both(&mut g1, &mut g2, of(2, &[pay(101, 11, u128::MAX - 10)]));
+    let after = merge([disks(&deposed, 1, (kept, kept + 1), None), healthy(&g2)]);
+    assert_eq!((after.kinds(), after.balances([102])), (vec!["dropped", "completed", "partly_lost"], [0]));
 }
