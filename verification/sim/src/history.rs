@@ -249,6 +249,17 @@ impl TransactionRecord {
     }
 }
 
+/// One content that a [hostile](drachma_workload::hostile) client has sent under an id.
+#[derive(Clone, Debug)]
+pub struct HostileRecord {
+    /// The operations of the transaction, or the single transfer.
+    pub operations: Vec<Operation>,
+    /// Whether it must never get a conflict.
+    pub is_honest: bool,
+    /// Every final response.
+    pub answers: Vec<Outcome>,
+}
+
 /// Keys and accounts read together outside a transaction.
 #[derive(Clone, Debug)]
 pub struct QueryRecord {
@@ -364,6 +375,8 @@ pub struct History {
     pub pending_accounts: BTreeMap<TxnId, TransactionRecord>,
     /// For each name of the shop, the transaction that was told its outcome.
     pub payments: BTreeMap<TxnId, TransactionRecord>,
+    /// The contents that hostile clients have sent under each id.
+    pub hostile: BTreeMap<TxnId, Vec<HostileRecord>>,
     /// The calls of the shop, in the order in which they began.
     pub calls: Vec<CallRecord>,
     /// In the order in which they ended.
@@ -487,6 +500,15 @@ impl History {
         if !done.replayed {
             self.firsts.entry(txn).or_default().insert(request);
         }
+    }
+
+    /// Records a final response, if it is to a hostile request; returns whether it is the first.
+    pub fn answer_hostile(&mut self, txn: TxnId, operations: &[Operation], outcome: Outcome) -> bool {
+        let mut contents = self.hostile.get_mut(&txn).into_iter().flatten();
+        contents.find(|record| record.operations == operations).is_some_and(|record| {
+            record.answers.push(outcome);
+            record.answers.len() == 1
+        })
     }
 
     /// The transactions of all kinds that have one content under their id.

@@ -42,6 +42,7 @@ impl Plan {
         }
         let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
         swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
+        swarm.clients.hostile = pick(&mut own, &[0, 0, 0, 0, 5, 15]);
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
@@ -117,6 +118,7 @@ const KNOBS: &[Knob] = &[
     knob("names", 100, |s| s.clients.names, |s, n| s.clients.names = n),
     knob("payments", 3_600_000_000, |s| s.payments.unwrap_or(0), |s, n| s.payments = (n > 0).then_some(n)),
     knob("flurries", 100, |s| s.clients.flurries, |s, n| s.clients.flurries = n),
+    knob("hostile", 100, |s| s.clients.hostile, |s, n| s.clients.hostile = n),
     knob("handed-tokens", 90, |s| s.clients.handed_tokens, |s, n| s.clients.handed_tokens = n),
     knob("members", 3_600_000_000, |s| s.members.unwrap_or(0), |s, n| s.change_members((n > 0).then_some(n))),
     knob(
@@ -176,6 +178,7 @@ levels=N (percent of operations with a consistency level) \
 names=N (percent of operations with named accounts and shared names; 0 for no names at all) \
 payments=N (microseconds between two customers of a shop that pays, captures, sweeps and reverses by name; 0 for none) \
 flurries=N (percent of operations that are several payments or holds at once) \
+hostile=N (percent of operations that aim at derived ids and at the extremes of every field) \
 handed-tokens=N (percent of a session's reads of a guest after which a client that knows no guests takes over) \
 members=N (microseconds between two orders to change members or groups; 0 for none) \
 witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \

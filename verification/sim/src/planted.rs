@@ -187,6 +187,13 @@ fn overrides(bug: Bug) -> Overrides {
         }
         // A replica must lag behind a change of a key while the keys are scanned.
         Bug::StaleScan => "stream=10000,loss=50".parse().expect("it is a valid list"),
+        Bug::DerivedIdTaken | Bug::DateUnbounded => {
+            "hostile=50,format=2,safety=5s".parse().expect("it is a valid list")
+        }
+        // Only nodes of the old version let twins in, and they are upgraded too late.
+        Bug::TwinRowsUnpaired => {
+            "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s".parse().expect("it is a valid list")
+        }
         Bug::OutcomesUnfiltered => "stream=10000,names=50".parse().expect("it is a valid list"),
         Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
             "stream=40000,restore=1,safety=10s".parse().expect("it is a valid list")

@@ -11,6 +11,7 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId, TxnId};
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::Sides;
 
+use super::hostile::identity;
 use super::{Applied, Checker, End, ReplicaView, Verdict};
 use crate::shape::Shape;
 
@@ -101,7 +102,7 @@ fn under_way(end: &End<'_>, sums: &mut Flows) {
     let mut halves: BTreeMap<(TxnId, bool), (u32, u128)> = BTreeMap::new();
     for (_, replica) in end.furthest() {
         for row in replica.posted.iter().filter(|row| row.sides != Sides::Both) {
-            let key = (TxnId::from(&row.transfer), row.sides == Sides::Debit);
+            let key = (identity(row), row.sides == Sides::Debit);
             halves.insert(key, (row.transfer.ledger, row.transfer.amount));
         }
     }

@@ -13,6 +13,7 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::PendingTransfer;
 use drachma_protocol::time::{Date, Span};
 
+use super::hostile::identity;
 use super::{Checker, End, Sent, Verdict};
 use crate::clock::EPOCH;
 use crate::faults::Swarm;
@@ -66,7 +67,7 @@ impl Checker for Dates {
         let mut posted: BTreeMap<TxnId, (GroupId, Date)> = BTreeMap::new();
         for (group, replica) in end.furthest() {
             for row in &replica.posted {
-                let txn = TxnId::from(&row.transfer);
+                let txn = identity(row);
                 let (first, date) = *posted.entry(txn).or_insert((group, row.posted_at));
                 if date != row.posted_at {
                     return Err(format!(

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{Operation, Outcome, Posted, Transfer};
 
+use super::hostile::{identity, may_be_twin};
 use super::pending::is_pending_account;
 use super::{Answered, Applied, Checker, End, PostedById, Verdict, sides_of};
 use crate::history::TransferRecord;
@@ -25,7 +26,7 @@ impl Checker for ExactlyOnce {
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
         let group = applied.group;
         let ids = self.groups.entry(group).or_default();
-        match applied.posted.iter().find(|row| !ids.insert(TxnId::from(&row.transfer))) {
+        match applied.posted.iter().find(|row| !ids.insert(identity(row)) && !may_be_twin(row)) {
             Some(row) => Err(format!("{group} on {} posts twice: {:?}", applied.node, row.transfer)),
             None => Ok(()),
         }
@@ -81,7 +82,8 @@ fn content(transfer: &Transfer) -> (AccountId, AccountId, u128) {
 fn no_doubles(group: GroupId, posted: &[Posted]) -> Verdict {
     let mut seen = BTreeSet::new();
     // A move may have brought the two sides of a transfer together.
-    match posted.iter().find(|row| !sides_of(row).all(|side| seen.insert((TxnId::from(&row.transfer), side.1)))) {
+    let mut is_new = |row: &Posted| sides_of(row).all(|side| seen.insert((identity(row), side.1)));
+    match posted.iter().find(|row| !is_new(row) && !may_be_twin(row)) {
         Some(row) => Err(format!("{group} posted twice: {:?}", row.transfer)),
         None => Ok(()),
     }

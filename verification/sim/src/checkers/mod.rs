@@ -42,6 +42,7 @@
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
 //! | 17 | the history replays to the state; names have their records; lists and statements agree with both | [`rows`] |
 //! | 18 | a payment has one receipt, which the ledger bears out; reversals are capped; a hold has one end | [`payments`] |
+//! | 19 | a stolen id changes no payment; the ledger refuses twin postings, and dates beyond the calendar | [`hostile`] |
 //!
 //! [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
 //! accounts; [`graph`] finds cycles.
@@ -64,6 +65,7 @@ pub mod freshness;
 pub mod grants;
 pub mod graph;
 pub mod guests;
+pub mod hostile;
 pub mod keys;
 pub mod levels;
 pub mod limits;
@@ -414,7 +416,7 @@ impl<'a> End<'a> {
             let by_id = |replica: &'a ReplicaView| {
                 let mut rows: BTreeMap<TxnId, Posted> = BTreeMap::new();
                 for row in &replica.posted {
-                    let known = rows.entry(TxnId::from(&row.transfer)).or_insert(*row);
+                    let known = rows.entry(hostile::identity(row)).or_insert(*row);
                     known.sides = if known.sides == row.sides { row.sides } else { Sides::Both };
                 }
                 rows
@@ -585,6 +587,7 @@ impl Checkers {
             Box::new(names::Names::default()),
             Box::new(rows::Rows::default()),
             Box::new(payments::Payments),
+            Box::new(hostile::Hostile::default()),
             Box::new(lookups::Lookups),
             Box::new(contests::Contests),
             Box::new(sessions::Sessions),

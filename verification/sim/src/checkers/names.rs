@@ -16,10 +16,13 @@ use drachma_protocol::model::{
     Account, Blame, Condition, Decision, Flags, NewAccount, Operation, Outcome, Posted, Reason, Record, RecordReply,
     Reply as Shown, Sides, Subject, Transaction, Transfer, TransferResult,
 };
+use drachma_protocol::placement::map::ShardMap;
+use drachma_workload::hostile;
 
 use super::grants::items_of;
 use super::{Checker, End, Reply, Sample, Verdict};
 use crate::client::names::{GUARDED, accounts};
+use crate::faults::Swarm;
 use crate::shop;
 use crate::users::Rights;
 
@@ -37,6 +40,7 @@ pub struct Names {
     names: BTreeMap<TransferId, Name>,
     /// The named accounts that clients create.
     accounts: Vec<NewAccount>,
+    map: Option<ShardMap>,
 }
 
 enum Asked {
@@ -53,6 +57,8 @@ struct Name {
     /// Its contents, each with when it was first sent.
     contents: Vec<(Transaction, u64)>,
     is_cancel_sent: bool,
+    /// Its only content has an [excess](hostile::excess). It may then get a conflict with itself, and at level 1 a node cancels it.
+    is_excessive: bool,
     /// Its outcome, with when that was first told.
     outcome: Option<(Outcome, u64)>,
     decision: Option<Decision>,
@@ -71,7 +77,8 @@ impl Name {
         if self.outcome.get_or_insert((outcome, now)).0 != outcome {
             return Err(format!("its outcome is now {outcome:?}"));
         }
-        if outcome == CANCELLED && !self.is_cancel_sent { Err("nobody has cancelled it".to_owned()) } else { Ok(()) }
+        let may_be_cancelled = self.is_cancel_sent || self.is_excessive;
+        if outcome == CANCELLED && !may_be_cancelled { Err("nobody has cancelled it".to_owned()) } else { Ok(()) }
     }
 
     fn decide(&mut self, decision: Decision, now: u64) -> Verdict {
@@ -83,7 +90,9 @@ impl Name {
     fn answer(&mut self, transaction: &Transaction, done: &TransactionDone, now: u64) -> Verdict {
         let index = self.contents.iter().position(|(it, _)| it == transaction).expect("it was sent");
         match (done.result, done.decision) {
-            (TransferResult::Done(Outcome::Rejected(Reason::IdConflict)), None) => drop(self.losers.insert(index)),
+            (TransferResult::Done(Outcome::Rejected(Reason::IdConflict)), None) if !self.is_excessive => {
+                self.losers.insert(index);
+            }
             (result, None) if !result.is_outcome() => {}
             (result, Some(decision)) if result == TransferResult::Done(decision.outcome) => {
                 self.decide(decision, now)?;
@@ -194,6 +203,10 @@ impl Checker for Names {
         "names"
     }
 
+    fn on_begin(&mut self, swarm: &Swarm) {
+        self.map = Some(swarm.shape.map.clone());
+    }
+
     fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         self.clock += 1;
         let asked = match &request.call {
@@ -202,9 +215,11 @@ impl Checker for Names {
             {
                 let all = items_of(command);
                 for transaction in all.iter().filter(|it| it.naming.is_some()) {
-                    let contents = &mut self.names.entry(transaction.id).or_default().contents;
-                    if contents.iter().all(|(known, _)| known != transaction) {
-                        contents.push((transaction.clone(), self.clock));
+                    let name = self.names.entry(transaction.id).or_default();
+                    if name.contents.iter().all(|(known, _)| known != transaction) {
+                        name.contents.push((transaction.clone(), self.clock));
+                        let excess = |map| hostile::excess(transaction.txn(map), &transaction.operations);
+                        name.is_excessive = self.map.as_ref().and_then(excess).is_some();
                     }
                 }
                 all.iter().any(|it| it.naming.is_some()).then_some(Asked::Transactions(all))
@@ -273,7 +288,8 @@ impl Checker for Names {
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
         if self.accounts.is_empty() {
-            self.accounts = accounts().into_iter().chain(shop::accounts()).collect();
+            let hostile = hostile::accounts().map(|(new, _)| new);
+            self.accounts = accounts().into_iter().chain(shop::accounts()).chain(hostile).collect();
         }
         for account in sample.accounts.iter().filter(|account| account.id.is_named()) {
             match self.accounts.iter().position(|new| new.is(account)) {

@@ -8,6 +8,7 @@ use drachma_protocol::model::Posted;
 use drachma_protocol::placement::guests::Hosts;
 use drachma_protocol::placement::map::ShardMap;
 
+use super::hostile::identity;
 use super::owners::Owners;
 use super::{Applied, Checker, End, Sample, Shards, Verdict, sides_of};
 use crate::faults::Swarm;
@@ -22,7 +23,7 @@ pub struct Ownership {
 
 impl Ownership {
     fn post(&mut self, group: GroupId, row: &Posted) -> Verdict {
-        let (Some(owners), txn) = (&self.owners, TxnId::from(&row.transfer)) else { return Ok(()) };
+        let (Some(owners), txn) = (&self.owners, identity(row)) else { return Ok(()) };
         for (account, is_debit) in [(row.transfer.debit, true), (row.transfer.credit, false)] {
             let elsewhere = self.sides.get(&(txn, is_debit)).filter(|other| **other != group);
             let is_due = owners.has(group, account) && elsewhere.is_none();

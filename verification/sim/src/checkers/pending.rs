@@ -12,6 +12,7 @@ use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{
     Account, Operation, Outcome, Pend, PendingState, PendingTransfer, Posted, Reason, Sides, Transfer,
 };
+use drachma_workload::hostile;
 
 use super::{Checker, End, Verdict};
 use crate::client::names;
@@ -22,9 +23,9 @@ use crate::shop;
 /// See the module.
 pub struct Pending;
 
-/// Whether a transfer involves these accounts or the named ones, according to its code.
+/// Whether a transfer involves these accounts or the named ones, according to its code or ledger.
 pub fn is_pending_account(transfer: &Transfer) -> bool {
-    [CHAINED, CODE, names::CODE, shop::CODE].contains(&transfer.code)
+    [CHAINED, CODE, names::CODE, shop::CODE].contains(&transfer.code) || transfer.ledger == hostile::LEDGER
 }
 
 /// The data of all groups, by id.
@@ -142,7 +143,7 @@ impl Found<'_> {
         if first.posted > first.transfer.amount || (first.state != PendingState::Posted && first.posted > 0) {
             return Err(format!("more is posted than was reserved: {first:?}"));
         }
-        let timed = first.timeout.is_some();
+        let timed = first.timeout.is_some_and(|timeout| timeout < hostile::CENTURY);
         match first.state {
             PendingState::Open if timed => Err(format!("its time is over: {first:?}")),
             PendingState::Expired if !timed => Err(format!("it has no timeout: {first:?}")),

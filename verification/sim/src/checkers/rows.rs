@@ -265,10 +265,16 @@ fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
 
 /// Checks that a record is that of its name and outcome, and lists exactly the transfers that were posted under it.
 fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, posted: BTreeSet<TxnId>) -> Verdict {
+    // A recovery cannot derive the posting of a capture whose hold is lost, and reports that. Only restored clusters lack one.
+    let is_lost = |hold: TxnId| {
+        let mut all = end.furthest().flat_map(|(_, replica)| &replica.pending);
+        !end.shape.ancestors.is_empty()
+            && !all.any(|it| TxnId::from(&it.transfer) == hold && it.state == PendingState::Posted)
+    };
     let posting = |(index, operation): &(u32, Operation)| {
         let (id, first) = match operation {
             Operation::Transfer(transfer) => (transfer.id, transfer.debit),
-            Operation::Post(post) => (post.id, post.debit),
+            Operation::Post(post) if !is_lost(post.named().txn) => (post.id, post.debit),
             _ => return None,
         };
         Some(TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first })

@@ -17,7 +17,7 @@ use super::jobs::PartEnd;
 use super::key_ranges::{COUNTERS, KeyRange, LISTS, ODDS, RING, SEATS, TOKEN};
 use super::names::maybe_named;
 use super::owners::{DRAWS, by_key};
-use super::{Client, together};
+use super::{Client, hostile, together};
 use crate::draw::{between, pick};
 use crate::history::{BadRecord, History, QueryRecord, TransactionAnswer};
 
@@ -403,6 +403,9 @@ impl Client {
         // A conflict does not tell the outcome of a name, whose own content may have been abandoned.
         if done.result.is_outcome() || !txn.first.is_name_home() {
             self.orphans.remove(&txn);
+        }
+        if history.answer_hostile(txn, operations, outcome) && outcome == Outcome::Committed {
+            hostile::sequel(self, now, operations, done.decision.map(|decision| decision.at), history);
         }
         self.job_ended(txn.id, outcome, done.replies.as_deref());
         Some(outcome)

@@ -1,8 +1,10 @@
 //! A simulated client. It follows the rules of the client library, and sometimes does the worst that they allow.
 //!
 //! Its operations come from the workloads (transfers, bank, ledger) and from its own adversarial ones: conflicts,
-//! rejections, lookups, cancels, lost sessions, malformed requests. An operation is split into requests to single
-//! groups, whose results are combined (`jobs`). A request goes to the probable leader; a refusal redirects it, and
+//! rejections, lookups, cancels, lost sessions, malformed requests, and in some runs `hostile` ones. An operation is
+//! split into requests to single groups, whose results are combined (`jobs`).
+//!
+//! A request goes to the probable leader; a refusal redirects it, and
 //! without a response it goes to the next node. Every retry has the same id and body. Sometimes a second copy is sent
 //! to another node at once, or arrives long after. Sometimes the client abandons a request, or restarts and only knows
 //! its ids. It then retries, looks up or cancels them, and at the end of the run it settles all of them. If
@@ -12,6 +14,7 @@ mod adversarial;
 pub mod client_accounts;
 mod exchange;
 pub(crate) mod groups;
+mod hostile;
 mod jobs;
 pub mod key_ranges;
 mod keys;
@@ -244,6 +247,10 @@ impl Client {
             self.begun += 1;
             if self.rng.chance(self.options.adversarial) {
                 self.adversarial(now, history);
+                continue;
+            }
+            if self.options.hostile > 0 && self.rng.chance(self.options.hostile) {
+                hostile::operation(self, now, history);
                 continue;
             }
             if self.options.has_flurries() && self.rng.chance(self.options.flurries) {
@@ -731,6 +738,7 @@ impl Client {
                 settled.push((txn, outcome));
             } else {
                 history.answer_rival(now, transfer, outcome);
+                history.answer_hostile(txn, &[drachma_protocol::model::Operation::Transfer(*transfer)], outcome);
             }
         }
         let exchange = &mut self.exchanges[(correlation / COPIES) as usize];

@@ -81,6 +81,8 @@ pub struct ClientOptions {
     pub names: u64,
     /// Percentage of operations that are several of those two kinds at once.
     pub flurries: u64,
+    /// Percentage of operations that aim at derived ids and at the extremes of every field.
+    pub hostile: u64,
     /// Percentage of operations with a consistency level.
     pub levels: u64,
     /// Percentage of a session's reads of a guest after which a client that knows no guests continues with the token. Only on request.
@@ -143,7 +145,8 @@ impl ClientOptions {
             keys: pick(rng, &[0, 10, 30, 60, 100]),
             keys_across: pick(rng, &[0, 50, 100]),
             lists: between(rng, 1, 3),
-            levels: 0, // Drawn from a separate stream.
+            levels: 0,  // Drawn from a separate stream.
+            hostile: 0, // Likewise.
             handed_tokens: 0,
             hearsay: pick(&mut own, &[0, 1000, 1000]),
             moving: false,

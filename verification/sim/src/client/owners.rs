@@ -18,7 +18,7 @@ use drachma_protocol::time::Span;
 use super::exchange::{Ask, Exchange, Part};
 use super::jobs::PartEnd;
 use super::sessions::Pending;
-use super::{COPIES, Client, ClientAction, names};
+use super::{COPIES, Client, ClientAction, hostile, names};
 use crate::draw::pick;
 use crate::history::History;
 
@@ -144,6 +144,9 @@ impl Client {
         }
         if self.options.names > 0 {
             names::operation(self, now, history);
+        }
+        if self.options.hostile > 0 && self.rng.chance(self.options.hostile) {
+            hostile::operation(self, now, history);
         }
         if self.options.pending_accounts > 0 {
             self.pend_in(now, shard, history);

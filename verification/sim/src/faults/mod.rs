@@ -545,7 +545,7 @@ impl Swarm {
         // Pending transfers end by themselves once they have expired and their coordinator was notified again. A date
         // that was ahead runs at half speed.
         let slowness = if self.wrong_majority { 2 } else { 1 };
-        let has_holds = self.clients.pending_accounts > 0 || self.payments.is_some();
+        let has_holds = self.clients.pending_accounts + self.clients.hostile > 0 || self.payments.is_some();
         let expiry = if has_holds { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
         let moves = if self.clients.moving { MOVE + 8 * self.late_moves } else { 0 };
         // Each step of a change may need an election, and clients must then find nodes that they have never heard of.

@@ -19,6 +19,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::chain::{BackupFounding, Part};
 use drachma_protocol::wal::record::Recovered;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
+use drachma_workload::hostile;
 
 use super::World;
 use super::census::Group;
@@ -34,8 +35,8 @@ use crate::node::PARTS;
 const LOOK_EVERY: u64 = 250_000;
 /// How often a disaster is put off until groups have something in doubt.
 const TRIES: u32 = 400;
-/// The number of the suspense accounts among the fresh accounts of a group, less their ledger. No client uses them.
-const SUSPENSE: u64 = 7_990;
+/// The number of the first suspense account among the fresh accounts of a group. No client uses them.
+const SUSPENSE: u64 = 7_991;
 const CLUSTER: ClusterId = ClusterId(1);
 
 type Failure = Box<dyn Error>;
@@ -334,8 +335,8 @@ fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
     if salvages.iter().all(|it| it.contents.is_none()) {
         return Ok(());
     }
-    let account = |ledger: u32| (ledger, shape.fresh_account(shape.groups[0].0, SUSPENSE + u64::from(ledger)));
-    let suspense = BTreeMap::from([1, 2].map(account));
+    let accounts = (SUSPENSE..).map(|number| shape.fresh_account(shape.groups[0].0, number));
+    let suspense = BTreeMap::from_iter([1, 2, hostile::LEDGER].into_iter().zip(accounts));
     let merge = Merge::new(&salvages, suspense.clone())?;
     let (plan, origin) = (merge.plan().clone(), merge.origin());
     let Some(used) = remains.used(world, &plan)? else { return Ok(()) };

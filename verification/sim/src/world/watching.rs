@@ -10,6 +10,7 @@ use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
 use drachma_protocol::model::{Account, Grant, Key, Operation, Reply, Scan, Value};
 use drachma_protocol::time::{Date, Time};
+use drachma_workload::hostile;
 use drachma_workload::play::{Play, Rest};
 
 use super::census::Group;
@@ -322,7 +323,8 @@ pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger, may_wait
     if !departures.is_empty() || !arrivals.is_empty() {
         return Some(format!("{group} on {node} still has moves: {departures:?} {arrivals:?}"));
     }
-    if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some() {
+    let is_near = |due: Date| due.since(ledger.date()).0 < hostile::CENTURY.0 / 2;
+    if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some_and(is_near) {
         return Some(format!("{group} on {node} holds what is to expire"));
     }
     None

@@ -25,6 +25,18 @@ fn bugs_of_replication_commits_and_payments_are_found() {
 }
 
 #[test]
+fn a_hostile_client_finds_the_derived_id_and_the_date() {
+    for (bug, part) in [
+        (Bug::DerivedIdTaken, "two operations with one derived id"),
+        (Bug::DateUnbounded, "beyond the calendar"),
+        (Bug::TwinRowsUnpaired, "one side of a transfer is missing"),
+    ] {
+        let found = look(&REAL, bug, seeds(0, FEW));
+        assert!(found.as_ref().is_some_and(|(_, it)| it.text.contains(part)), "{}: {found:?}", bug.name());
+    }
+}
+
+#[test]
 fn a_plan_that_is_judged_on_its_own_sample_is_found() {
     assert_eq!(hunt(&REAL, Bug::JudgedOnOwnSample, seeds(0, FEW)).seeds, 1);
 }

@@ -19,7 +19,7 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{
-    Change, Changed, Key, Outcome, Posting, PostingKind, Sides, Transfer, Transition, Value,
+    Change, Changed, Key, Label, Outcome, Posting, PostingKind, Sides, Transfer, Transition, Value,
 };
 use drachma_protocol::recover::{Finding, Plan, Repair};
 use drachma_protocol::stream::chain::Part;
@@ -159,6 +159,12 @@ fn with_whole_timeout(row: &Change) -> Change {
     row
 }
 
+/// The suspense account that a row creates for the huge shortfalls of one account.
+fn own_suspense(row: &Change) -> Option<AccountId> {
+    let Transition::Created((new, Some(Label::Account { name, .. }))) = transition(&row.what)? else { return None };
+    name.as_str().starts_with("suspense:").then_some(new.id)
+}
+
 fn posted(row: &Changed) -> Option<&Transfer> {
     if let Changed::Posted(posting) = row { Some(&posting.transfer) } else { None }
 }
@@ -234,7 +240,7 @@ impl Cut {
             plan: plan.clone(),
             applied: recoveries.facts.len(),
             healthy,
-            suspense: disaster.suspense.values().copied().collect(),
+            suspense: disaster.suspense.values().copied().chain(backup::rows(parts).filter_map(own_suspense)).collect(),
             stream: Stream::of(backup::rows(parts)),
             keys: pages.flat_map(|page| page.rows.iter().cloned()).collect(),
             findings: disaster.findings.clone(),

@@ -160,7 +160,8 @@ fn is_whole(
         let Changed::Posted(posted) = row else { continue };
         for id in [txn, TxnId::from(&posted.transfer)] {
             let found = outcomes.get(&id).filter(|_| !commits(txn, rows, id));
-            if let Some(found) = found.filter(|(at, _)| id == txn || *at == timestamp) {
+            // A derived id has no outcome of its own, so one under that id belongs to another request.
+            if let Some(found) = found.filter(|(at, _)| id == txn || (*at == timestamp && !txn.derives(id.id))) {
                 return Err(format!("the outcome of {id} is apart from {row:?}: {found:?}"));
             }
         }

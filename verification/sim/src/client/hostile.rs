@@ -1,0 +1,50 @@
+//! Sends the requests of the [hostile workload](drachma_workload::hostile), with the retries and faults of all others. The checker
+//! [`hostile`](crate::checkers::hostile) judges their outcomes, and `cut` what the readers make of their rows.
+
+use drachma_protocol::ids::TxnId;
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::model::{Operation, Outcome};
+use drachma_protocol::time::Date;
+use drachma_workload::hostile::{Hostile, Request};
+
+use super::{Client, together};
+use crate::history::{History, HostileRecord};
+
+/// A few requests, or the opening of the accounts until that has committed.
+pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
+    let is_open = history.hostile.values().flatten().any(|record| record.answers.contains(&Outcome::Committed));
+    send(client, now, history, |hostile| if is_open { hostile.draw() } else { vec![hostile.opening()] });
+}
+
+/// Continues after the commit of a hostile transaction, whose date is only known if it has a name.
+pub(super) fn sequel(client: &mut Client, now: u64, operations: &[Operation], at: Option<Date>, history: &mut History) {
+    if !client.stopped {
+        send(client, now, history, |hostile| hostile.sequel(operations, at));
+    }
+}
+
+fn send(client: &mut Client, now: u64, history: &mut History, draw: impl FnOnce(&mut Hostile<'_>) -> Vec<Request>) {
+    let last_id = client.rng.next_u128();
+    let requests = draw(&mut Hostile::new(&client.shape.map, last_id, &mut |bound| client.rng.below(bound)));
+    for request in requests {
+        let is_honest = matches!(request, Request::Honest(_));
+        let mut note = |txn: TxnId, operations: Vec<Operation>| {
+            history.hostile.entry(txn).or_default().push(HostileRecord { operations, is_honest, answers: Vec::new() });
+        };
+        match request {
+            Request::Honest(transaction) | Request::Transaction(transaction) => {
+                note(transaction.txn(&client.shape.map), transaction.operations.clone());
+                let across = client.map.participants(&transaction).are_several();
+                let kind = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
+                together::send(client, now, kind, transaction);
+            }
+            Request::Transfer(transfer) => {
+                note(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);
+                let (group, across) = client.route_of(&transfer);
+                let ask = client.transfers_ask(group, across, vec![transfer]);
+                client.lone(now, group, ask);
+            }
+            Request::Cancel(txn) => client.cancel(now, txn),
+        }
+    }
+}
