@@ -3,12 +3,13 @@
 //!
 //! Two rules are tested. External input (from a client, a peer, a file) leads to a typed error: it never causes a panic
 //! or disproportionate memory use. And accepted input is correct: each value has one encoding, a recovered log is one
-//! that was written, and replicas that apply the same entries agree.
+//! that was written, replicas that apply the same entries agree, and whatever they commit can be read.
 
 #![forbid(unsafe_code)]
 
 mod draw;
 mod files;
+mod history;
 mod ledger;
 mod log;
 mod moves;
@@ -22,6 +23,7 @@ mod wire;
 mod world;
 
 pub use files::{cluster_toml, plan_file, run_file};
+pub use history::history;
 pub use ledger::ledger_entry;
 pub use log::log_recovery;
 pub use roles::{coordinator, leader, participant, replica};

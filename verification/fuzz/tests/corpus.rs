@@ -2,17 +2,20 @@
 //! fuzzer.
 
 use std::fs;
+use std::panic::catch_unwind;
 use std::path::Path;
 
-use drachma_protocol::rng::Rng;
+use drachma_protocol::planted::{AVAILABLE, Bug, plant};
+use drachma_protocol::rng::{Rng, rounds};
 
 /// A fuzz target with the name of its corpus.
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 15] = [
+const TARGETS: [Target; 16] = [
     ("cluster_toml", drachma_fuzz::cluster_toml),
     ("coordinator", drachma_fuzz::coordinator),
     ("frame", drachma_fuzz::frame),
+    ("history", drachma_fuzz::history),
     ("leader", drachma_fuzz::leader),
     ("ledger_entry", drachma_fuzz::ledger_entry),
     ("ledger_snapshot", drachma_fuzz::ledger_snapshot),
@@ -26,6 +29,9 @@ const TARGETS: [Target; 15] = [
     ("records", drachma_fuzz::records),
     ("tls_files", drachma_fuzz::tls_files),
 ];
+
+/// Enough for the choices of the longest history.
+const HISTORY_BYTES: usize = 2048;
 
 /// Inserts, removes or changes up to four bytes.
 fn change(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
@@ -42,7 +48,35 @@ fn change(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-// One test for all, because memory is measured for the whole process.
+/// Random bytes make a whole history, so that target needs no coverage to get far.
+fn random_history(seed: u64) -> Vec<u8> {
+    let mut rng = Rng::new(seed);
+    (0..HISTORY_BYTES).map(|_| rng.next_u64() as u8).collect()
+}
+
+/// Random histories pass, but not with a bug about derived ids or dates. `DRACHMA_HISTORIES` sets their number.
+fn play_histories() {
+    let count = std::env::var("DRACHMA_HISTORIES").map_or(rounds(400), |text| text.parse().expect("a number"));
+    for seed in 0..count {
+        println!("history {seed}");
+        drachma_fuzz::history(&random_history(seed));
+    }
+    for (bug, part) in [
+        (Bug::DerivedIdTaken, "two operations with one derived id"),
+        (Bug::DateUnbounded, "beyond the calendar"),
+        (Bug::TwinRowsUnpaired, "Unpaired"),
+    ] {
+        if AVAILABLE {
+            plant(Some(bug));
+            let panic = (0..50).find_map(|seed| catch_unwind(|| drachma_fuzz::history(&random_history(seed))).err());
+            plant(None);
+            let text = panic.and_then(|it| it.downcast::<String>().ok());
+            assert!(text.as_ref().is_some_and(|text| text.contains(part)), "{}: {text:?}", bug.name());
+        }
+    }
+}
+
+// One test for all, because memory is measured, and bugs are planted, for the whole process.
 #[test]
 fn the_corpus_passes_as_it_is_and_changed() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
@@ -59,4 +93,5 @@ fn the_corpus_passes_as_it_is_and_changed() {
             target(&change(&bytes, &mut Rng::new(number as u64)));
         }
     }
+    play_histories();
 }

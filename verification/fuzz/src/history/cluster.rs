@@ -1,0 +1,191 @@
+//! Real ledgers without the roles around them. Each request runs to its end before the next begins.
+
+use bytes::Bytes;
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{
+    Age, Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Term, TxnId,
+};
+use drachma_protocol::ledger::{Genesis, Ledger, Limits};
+use drachma_protocol::message::command::{
+    Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Content, Decide, Entry, Forget, LeaderStart, Prepare,
+    Resolve, Verdict,
+};
+use drachma_protocol::message::output::{CommandResult, Output, TxnOutput};
+use drachma_protocol::message::txn::VoteKind;
+use drachma_protocol::model::{Action, Expire, Grant, Member, Members, Outcome, TransferResult};
+use drachma_protocol::placement::Participants;
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::time::{Date, LogTime, Moment, Span, Timestamp};
+use drachma_protocol::wire::codec::to_vec;
+
+use crate::ledger::apply;
+
+/// The ballot of every group's only leader.
+pub(super) const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(1) };
+/// A day in 2027.
+const FOUNDED: Date = Date(1_800_000_000_000_000);
+const DEADLINE: Span = Span::from_millis(1_000);
+
+pub(super) struct Group {
+    pub(super) genesis: Genesis,
+    pub(super) ledger: Ledger,
+    pub(super) log: Vec<Bytes>,
+}
+
+pub(super) struct Cluster {
+    pub(super) map: ShardMap,
+    /// g1, g2 and so on.
+    pub(super) groups: Vec<Group>,
+    /// The index of the group of each entry, in the order of time.
+    pub(super) order: Vec<usize>,
+    pub(super) level: u8,
+    pub(super) date: Date,
+    /// The holds between groups that have expired.
+    due: Vec<Expire>,
+}
+
+/// The three voters of every group.
+pub(super) fn voters() -> Vec<Member> {
+    let member = |number: u16| Member {
+        replica: ReplicaId(number.into()),
+        node: NodeId(number),
+        incarnation: Incarnation::new(u128::from(number) << 8, false),
+    };
+    (1..=3).map(member).collect()
+}
+
+/// A ledger before its first entry.
+pub(super) fn empty(genesis: &Genesis) -> Ledger {
+    Ledger::with_parts(1, genesis, 16)
+}
+
+impl Cluster {
+    pub(super) fn found(map: &ShardMap, level: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
+        let ids = Vec::from_iter((1..).map(GroupId).take_while(|group| map.owners.contains(group)));
+        let group = |group: &GroupId| {
+            let (map, limits, ancestors) = (map.clone(), Limits::default(), ancestors.clone());
+            let genesis = Genesis { group: *group, map, accounts: 2, initial_balance: 10, limits, ancestors };
+            Group { ledger: empty(&genesis), genesis, log: Vec::new() }
+        };
+        let (groups, order, due) = (ids.iter().map(group).collect(), Vec::new(), Vec::new());
+        let mut cluster = Cluster { map: map.clone(), groups, order, level, date: FOUNDED, due };
+        let start = LeaderStart { ballot: BALLOT, members: Some(voters()), capacity: Capacity::default() };
+        cluster.everywhere(&Content::LeaderStart(start));
+        cluster
+    }
+
+    pub(super) fn ids(&self) -> Vec<GroupId> {
+        self.groups.iter().map(|it| it.genesis.group).collect()
+    }
+
+    pub(super) fn group(&self, group: GroupId) -> &Group {
+        &self.groups[usize::from(group.0) - 1]
+    }
+
+    fn append(&mut self, group: GroupId, content: Content) -> Vec<Output> {
+        let (index, time) = (usize::from(group.0) - 1, LogTime(self.date.since(FOUNDED).0));
+        let entry = Bytes::from(to_vec(&Entry { format: self.level, time, date: self.date, content }));
+        let outputs = apply(&mut self.groups[index].ledger, &entry, usize::MAX);
+        self.groups[index].log.push(entry);
+        self.order.push(index);
+        self.due.extend(outputs.iter().filter_map(|output| match output {
+            Output::Txn(TxnOutput::Due(expire)) => Some(*expire),
+            _ => None,
+        }));
+        outputs
+    }
+
+    fn everywhere(&mut self, content: &Content) {
+        self.ids().into_iter().for_each(|group| drop(self.append(group, content.clone())));
+    }
+
+    pub(super) fn run(&mut self, group: GroupId, command: Command) -> Vec<Output> {
+        self.append(group, Content::Commands(vec![command]))
+    }
+
+    pub(super) fn raise(&mut self) {
+        self.level = FORMAT;
+        self.everywhere(&Content::Members(Members { level: FORMAT, ..Members::first(voters()) }));
+    }
+
+    /// Lets time pass, and ends the holds that expire.
+    pub(super) fn wait(&mut self, span: Span) {
+        self.date = self.date + span;
+        for group in self.ids() {
+            if self.group(group).ledger.view().next_due().is_some_and(|due| due <= self.date) {
+                self.append(group, Content::Commands(Vec::new()));
+            }
+        }
+        while let Some(expire) = self.due.pop() {
+            self.execute(&expire.into(), false);
+        }
+    }
+
+    fn home(&self, txn: TxnId) -> GroupId {
+        self.map.owner_of(txn.first).expect("with hashing, every account has a group")
+    }
+
+    pub(super) fn cancel(&mut self, txn: TxnId) {
+        self.run(self.home(txn), Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None }));
+    }
+
+    /// Unless it `forgets`, a coordinator keeps its record, as if the acknowledgements were still on their way.
+    pub(super) fn execute(&mut self, action: &Action, forgets: bool) -> Outcome {
+        let (txn, participants) = (action.txn(&self.map), action.participants(&self.map));
+        let (kind, body) = match action {
+            // No coordinator begins an attempt with the id 0.
+            _ if participants.are_several() && txn.id.0 != 0 => return self.coordinate(action, &participants, forgets),
+            Action::Transfer(transfer) => (CommandKind::Transfers, to_vec(&vec![**transfer])),
+            Action::Transaction(transaction) => (CommandKind::Transaction, to_vec(&**transaction)),
+            Action::Expire(_) => unreachable!("a group ends its own holds"),
+        };
+        let (deadline, epoch, body) = (DEADLINE, Epoch(1), body.into());
+        let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
+        let outputs = self.run(self.home(txn), Command::client(command, Grant::UNRESTRICTED));
+        let result = outputs.iter().find_map(|output| match output {
+            Output::Client(output) => match &output.result {
+                CommandResult::Transaction(done) => Some(done.result),
+                CommandResult::Transfers { items, .. } => {
+                    Some(items.first().map_or(TransferResult::Done(Outcome::Committed), |item| item.result))
+                }
+                _ => None,
+            },
+            _ => None,
+        });
+        let Some(TransferResult::Done(outcome)) = result else { panic!("{action:?} has no outcome: {outputs:?}") };
+        outcome
+    }
+
+    fn coordinate(&mut self, action: &Action, participants: &Participants, forgets: bool) -> Outcome {
+        let (txn, number) = (action.txn(&self.map), self.order.len() as u64);
+        let (home, deadline) = (self.home(txn), DEADLINE);
+        let (attempt, age) =
+            (Attempt { term: Term(1), home, ballot: BALLOT, number }, Age { counter: number, id: txn.id });
+        let (mut verdict, mut at) = (Verdict::Commit, Moment::default());
+        for group in [home].into_iter().chain(participants.others()) {
+            let (participants, action, by) = (participants.clone(), action.clone().into(), Grant::UNRESTRICTED);
+            let command = match group == home {
+                true => Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by }),
+                false => Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }),
+            };
+            let outputs = self.run(group, command);
+            match outputs.last() {
+                Some(Output::Txn(TxnOutput::Known { outcome, .. })) => return *outcome,
+                Some(Output::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at: voted, .. })) => at = at.latest(*voted),
+                Some(Output::Txn(TxnOutput::Voted { vote: VoteKind::No(rejection), .. })) => {
+                    verdict = Verdict::Reject(verdict.rejection().unwrap_or(*rejection));
+                }
+                _ => panic!("{group} has no vote on {txn}: {outputs:?}"),
+            }
+        }
+        let outputs = self.run(home, Command::Decide(Decide { txn, attempt, verdict, at, replies: Vec::new() }));
+        let Some(&Output::Txn(TxnOutput::Decided { at, .. })) = outputs.last() else { panic!("{outputs:?}") };
+        for group in participants.others() {
+            self.run(group, Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+        }
+        if forgets {
+            self.run(home, Command::Forget(Forget { ended: vec![(txn, attempt)], bundles: Vec::new() }));
+        }
+        verdict.outcome().expect("it is no abort")
+    }
+}

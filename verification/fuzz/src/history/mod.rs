@@ -1,0 +1,114 @@
+//! No committed row stops a reader.
+
+mod cluster;
+mod readers;
+
+use std::collections::VecDeque;
+
+use drachma_protocol::format::{FIRST, FORMAT};
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::model::{Action, Operation, Outcome, Reason};
+use drachma_protocol::placement::layout::{HashLayout, Layout};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::time::Span;
+use drachma_workload::hostile::{self, Hostile, Request};
+
+use crate::draw::Draw;
+use cluster::Cluster;
+use readers::{Backup, Remains};
+
+const SHARDS: u16 = 6;
+/// Maximum number of turns of the client per input, so that a run takes milliseconds.
+const TURNS: usize = 40;
+/// The number of recoveries after a loss.
+const LOSSES: usize = 3;
+
+fn map_of(groups: u16) -> ShardMap {
+    let owners = (0..SHARDS).map(|shard| GroupId(shard % groups + 1)).collect();
+    ShardMap::new(Layout::Hash(HashLayout { shards: SHARDS, locality_bits: 0 }), owners)
+}
+
+/// A [hostile client](hostile) writes a history into the ledgers of up to three groups, at either format level. Whatever they accept,
+/// the real readers cope: the change stream and statements have every posting, the backup is verified and restored into other
+/// groups, and a recovery from any loss gives such a backup, too. The ledger rejects no honest payment for its ids, and from level 2
+/// on it accepts no [excess](hostile::excess).
+pub fn history(data: &[u8]) {
+    let mut draw = Draw::new(data);
+    let (map, other) = (map_of(draw.pick(&[2, 3, 1])), map_of(draw.pick(&[1, 2, 3])));
+    let mut cluster = Cluster::found(&map, draw.pick(&[FIRST, FIRST, FORMAT]), Vec::new());
+    let turns = usize::from(draw.byte()) % TURNS;
+    let mut below = |bound| u64::from(draw.byte()) % bound;
+    let mut hostile = Hostile::new(&map, 1, &mut below);
+    play(&mut cluster, &mut hostile, turns);
+
+    let backup = Backup::take(&mut cluster);
+    backup.restore(&other);
+    let all = Vec::from_iter(cluster.groups.iter().map(|it| Remains::Majority(it.log.len())));
+    let recovered = backup.recover(&cluster, &all);
+    assert_eq!(readers::sorted(recovered.rows()), readers::sorted(backup.rows()), "without a loss, nothing changes");
+    for loss in 0..LOSSES {
+        let remains = lose(&cluster, &mut hostile);
+        let recovered = backup.recover(&cluster, &remains);
+        if loss == 0 {
+            recovered.restore(&other);
+        }
+    }
+}
+
+fn play(cluster: &mut Cluster, hostile: &mut Hostile<'_>, turns: usize) {
+    let mut requests = VecDeque::from([hostile.opening()]);
+    for _ in 0..turns {
+        requests.extend(hostile.draw());
+        // The others come between a request and its sequel.
+        for _ in 0..requests.len() {
+            let Some(request) = requests.pop_front() else { break };
+            let operations = send(cluster, request, hostile.below(2) == 0);
+            requests.extend(hostile.sequel(&operations, Some(cluster.date)));
+            cluster.wait(Span::from_millis([1, 1, 1, 1, 0, 400][hostile.below(6)]));
+        }
+        if hostile.below(64) == 63 {
+            cluster.raise();
+        }
+    }
+}
+
+/// Returns the operations of the request, if it is a transaction that commits.
+fn send(cluster: &mut Cluster, request: Request, forgets: bool) -> Vec<Operation> {
+    let is_honest = matches!(request, Request::Honest(_));
+    let (operations, action) = match request {
+        Request::Honest(it) | Request::Transaction(it) => (it.operations.clone(), Action::from(it)),
+        Request::Transfer(transfer) => (vec![Operation::Transfer(transfer)], transfer.into()),
+        Request::Cancel(txn) => {
+            cluster.cancel(txn);
+            return Vec::new();
+        }
+    };
+    let outcome = cluster.execute(&action, forgets);
+    assert!(!is_honest || outcome != Outcome::Rejected(Reason::IdConflict), "an honest payment fails: {action:?}");
+    if outcome != Outcome::Committed {
+        return Vec::new();
+    }
+    let excess = hostile::excess(action.txn(&cluster.map), &operations).filter(|_| cluster.level > FIRST);
+    assert_eq!(excess, None, "the ledger has accepted {action:?}");
+    operations
+}
+
+/// Stops the cluster after any of its entries, and leaves some groups with one replica that lags, or with none.
+fn lose(cluster: &Cluster, hostile: &mut Hostile<'_>) -> Vec<Remains> {
+    let mut part = |all: usize| all - (all - 1) * hostile.below(256) / 255;
+    let (past, spared) = (&cluster.order[..part(cluster.order.len())], part(cluster.groups.len()) - 1);
+    let remains = (0..cluster.groups.len()).map(|group| {
+        let length = past.iter().filter(|it| **it == group).count().max(1);
+        match part(8) {
+            1..=4 if group == spared => Remains::Majority(length),
+            1 => Remains::Nothing,
+            2 => Remains::One { chosen: part(length), length },
+            3 => Remains::Majority(length),
+            _ => {
+                let length = part(length);
+                Remains::One { chosen: part(length).max(part(length)), length }
+            }
+        }
+    });
+    remains.collect()
+}

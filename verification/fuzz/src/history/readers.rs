@@ -1,0 +1,302 @@
+//! Drives the real readers of a history. Each function panics if its reader fails, or differs from the ledgers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_formats::date;
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, ShardId, Slot, TxnId};
+use drachma_protocol::ledger::{Ledger, QueryState, Restore};
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::client::Response;
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::cut::{CutAnswer, CutQuestion};
+use drachma_protocol::message::moves::MoveCommand;
+use drachma_protocol::message::operator::AccountsCall;
+use drachma_protocol::model::{
+    Account, Change, ChangeFilter, Changed, Entry, Grant, List, ListOf, ListedRows, Operation, Reply, Transfer,
+    Transition,
+};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::recover::{Block, Collector, Merge, MergeError, Merged, Repair, ReplicaLog, Salvage};
+use drachma_protocol::stream::chain::{FIRST, Part, Tip};
+use drachma_protocol::stream::{Question, Reader, Replay, Step, Verifier};
+use drachma_protocol::time::{Date, Dated, Timestamp};
+use drachma_protocol::wire::codec::to_vec;
+use drachma_workload::hostile;
+
+use super::cluster::{BALLOT, Cluster, Group, empty, voters};
+
+const CLUSTER: ClusterId = ClusterId(1);
+/// Windows, and pages of the stream and of statements, are so small that twins meet their borders.
+const WINDOW_BYTES: usize = 8 << 10;
+const PAGE_ROWS: u32 = 7;
+
+/// A backup that `backup verify` accepts.
+pub(super) struct Backup {
+    origin: StreamOrigin,
+    /// Each with the tip after it.
+    parts: Vec<(Part, Tip)>,
+}
+
+/// What is left of a group's log.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Remains {
+    /// Two replicas, with this number of entries.
+    Majority(usize),
+    /// One replica, which knows only the first of its entries to be chosen.
+    One {
+        chosen: usize,
+        length: usize,
+    },
+    Nothing,
+}
+
+/// Rows in an order that depends only on their contents.
+pub(super) fn sorted<'a>(rows: impl Iterator<Item = &'a Change>) -> Vec<&'a Change> {
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by_cached_key(|row| (row.at.timestamp, to_vec(*row)));
+    rows
+}
+
+/// Reads the change stream to its end, or to a cut.
+fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
+    let (groups, mut parts) = (cluster.ids(), Vec::new());
+    let mut reader = Reader::new(&cluster.map.layout, FIRST, ChangeFilter::ALL, WINDOW_BYTES);
+    reader.stop_at(cut);
+    let mut answer = |(group, question): (GroupId, Question)| match question {
+        Question::Replica(call) => {
+            let Group { ledger, genesis, .. } = cluster.group(group);
+            let answer = ledger.changes(&call, &Grant::UNRESTRICTED, genesis, PAGE_ROWS as usize);
+            Some(Response::Changes(answer.expect("a replica answers")))
+        }
+        Question::Leader(CutQuestion::Reach(wanted)) => {
+            cluster.run(group, Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
+            Some(Response::Cut(CutAnswer::Now(cluster.group(group).ledger.timeline().now())))
+        }
+        Question::Leader(other) => unreachable!("a reader does not ask {other:?}"),
+    };
+    let mut step = reader.begin(&groups);
+    loop {
+        step = match step {
+            Step::Ask(questions) => {
+                reader.on_answers(questions.into_iter().map(&mut answer).collect()).expect("the stream continues")
+            }
+            Step::Deliver(window) => {
+                parts.push(window.into());
+                reader.begin(&groups)
+            }
+            Step::Wait => return parts,
+            Step::Remap => panic!("a shard has no group"),
+        };
+    }
+}
+
+/// All entries of an account.
+fn statement(ledger: &Ledger, account: &Account, dated: Dated) -> Vec<Entry> {
+    let (of, mut entries) = (ListOf::Entries((account.id, dated)), Vec::new());
+    let mut list = List { of, newest: false, since: None, until: None, from: None, limit: PAGE_ROWS };
+    loop {
+        let QueryState::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED) else {
+            panic!("{list:?} has no answer")
+        };
+        let Some(Reply::Listed(page)) = found.pop().map(|it| it.reply) else { panic!("{list:?} has no page") };
+        let ListedRows::Entries(rows) = page.rows else { panic!("{list:?} has other rows") };
+        entries.extend(rows);
+        list.from = page.next;
+        if list.from.is_none() {
+            return entries;
+        }
+    }
+}
+
+/// JSON documents promise RFC 3339 for every date.
+fn assert_printable(row: &Change) {
+    let expiry = match &row.what {
+        Changed::Transition(it) => match **it {
+            Transition::Hold(hold) => hold.expires_at,
+            _ => None,
+        },
+        _ => None,
+    };
+    for Date(micros) in expiry.into_iter().chain(row.what.sided().map(|(it, _)| it.effective_at)) {
+        let text = date::show(micros);
+        let shape = text.replace(|letter: char| letter.is_ascii_digit(), "0");
+        assert_eq!(shape, "0000-00-00T00:00:00.000000Z", "a date is printed as {text}");
+    }
+}
+
+/// The salvages of a group, each with its blocks.
+fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salvage, Vec<Block>)> {
+    let (replicas, chosen, length) = match remains {
+        Remains::Majority(length) => (2, length, length),
+        Remains::One { chosen, length } => (1, chosen, length),
+        Remains::Nothing => return Vec::new(),
+    };
+    let (mut collector, mut blocks) = (Collector::new(empty(&group.genesis), Slot(chosen as u64), None), Vec::new());
+    group.log[..length].iter().for_each(|entry| collector.apply(entry.clone()));
+    let Ok(contents) = collector.finish(|block| {
+        blocks.push(block.clone());
+        Ok::<(), std::convert::Infallible>(())
+    });
+    let salvages = voters().into_iter().take(replicas).map(|voter| {
+        let replica = Some(ReplicaLog {
+            group: group.genesis.group,
+            node: voter.node,
+            incarnation: voter.incarnation,
+            accepted: BALLOT,
+            chosen: Slot(chosen as u64),
+            length: Slot(length as u64),
+            maybe_truncated: false,
+        });
+        (
+            Salvage { cluster: CLUSTER, origin: origin.clone(), replica, contents: Some(contents.clone()) },
+            blocks.clone(),
+        )
+    });
+    salvages.collect()
+}
+
+impl Backup {
+    /// Stores and verifies some parts.
+    fn verified(origin: StreamOrigin, parts: Vec<Part>) -> Backup {
+        let (mut verifier, mut tip, mut decided) = (Verifier::new(&origin), Tip::EMPTY, Vec::new());
+        let verify = |part: Part| {
+            let part = part.pack().and_then(|bytes| Part::unpack(&bytes)).expect("a part is stored");
+            tip.pass(&part, origin.layout.shards()).expect("it continues the backup");
+            verifier.apply(&part, &tip, &mut decided).expect("the backup is verified");
+            (part, tip.clone())
+        };
+        let parts = parts.into_iter().map(verify).collect();
+        verifier.sums().expect("every ledger balances");
+        let mut seen = BTreeSet::new();
+        assert_eq!(decided.into_iter().find(|id| !seen.insert(*id)), None, "no id has two outcomes");
+        Backup { origin, parts }
+    }
+
+    /// Backs a cluster up, and compares the result with its accounts and statements.
+    pub(super) fn take(cluster: &mut Cluster) -> Backup {
+        let genesis = &cluster.groups[0].genesis;
+        let (layout, accounts, initial_balance) =
+            (genesis.map.layout.clone(), genesis.accounts, genesis.initial_balance);
+        let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
+        let backup = Backup::verified(origin, stream(cluster, None));
+        backup.rows().for_each(assert_printable);
+        backup.assert_books(cluster);
+        backup
+    }
+
+    /// All rows but those of keys, which neither a restore nor a recovery keeps.
+    pub(super) fn rows(&self) -> impl Iterator<Item = &Change> {
+        self.parts.iter().flat_map(|(part, _)| rows(part))
+    }
+
+    /// How often each transaction has posted each transfer, by the encoding of the latter.
+    fn postings(&self) -> BTreeMap<(TxnId, Vec<u8>), (Transfer, usize)> {
+        let mut postings = BTreeMap::new();
+        for row in self.rows() {
+            let Changed::Posted(it) = row.what else { continue };
+            postings.entry((row.txn, to_vec(&it.transfer))).or_insert((it.transfer, 0)).1 += 1;
+        }
+        postings
+    }
+
+    /// Replays it; `each` sees every transaction with the books after it.
+    fn replay(&self, mut each: impl FnMut(&[Change], &Replay)) -> Replay {
+        let mut books = Replay::new(&self.origin);
+        for (part, tip) in &self.parts {
+            for rows in part.below(FIRST, tip.end.next()).unwrap_or_default() {
+                books.apply(rows).expect("it was verified");
+                each(rows, &books);
+            }
+            part.settle(tip, &mut books).expect("it was verified");
+        }
+        books
+    }
+
+    /// The cluster has the posted totals of this backup, and the statements of its postings.
+    fn assert_books(&self, cluster: &Cluster) {
+        let (books, postings) = (self.replay(|_, _| {}), self.postings());
+        for Group { ledger, .. } in &cluster.groups {
+            let call = AccountsCall { from: 0, limit: 1000, changed: false, reserved: false };
+            for account in ledger.view().accounts_page(&call).accounts.iter().filter(|it| it.ledger == hostile::LEDGER)
+            {
+                let totals = |it: &Account| (it.debits_posted, it.credits_posted);
+                assert_eq!(
+                    books.account(account.id).map(totals),
+                    Some(totals(account)),
+                    "the rows lead to {account:?}"
+                );
+                let own = postings.values().filter(|(it, _)| [it.debit, it.credit].contains(&account.id));
+                let count: usize = own.map(|(_, count)| count).sum();
+                for dated in [Dated::Posted, Dated::Effective].into_iter().filter(|_| count > 0) {
+                    let entries = statement(ledger, account, dated);
+                    let last = entries.last().map(|it| (it.debits_posted, it.credits_posted));
+                    assert_eq!((entries.len(), last), (count, Some(totals(account))), "the statement of {account:?}");
+                }
+            }
+        }
+    }
+
+    /// Restores it into a new cluster, which must then have the same rows and books.
+    pub(super) fn restore(&self, map: &ShardMap) {
+        let cut = self.parts.last().map_or(FIRST, |(_, tip)| tip.end);
+        let mut restore = Restore::new(&self.origin.layout, cut);
+        let books = self.replay(|rows, books| restore.add(rows, books));
+        restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).expect("a shard takes its tables"));
+        let mut cluster = Cluster::found(map, FORMAT, vec![(CLUSTER, cut)]);
+        cluster.date = self.rows().map(|row| row.at.date).fold(cluster.date, Date::max);
+        let shards = (0..map.owners.len() as u16).map(ShardId);
+        let offers = shards.clone().map(|shard| (shard, MoveCommand::Expect(Restore::offer(shard))));
+        let pieces = restore.pieces().into_iter().map(|piece| (piece.stream.id.shard, MoveCommand::Import(piece)));
+        let ends = shards.map(|shard| (shard, MoveCommand::End(restore.end(shard))));
+        for (shard, command) in offers.chain(pieces).chain(ends) {
+            cluster.run(map.owner(shard), Command::Move(command));
+        }
+        let parts = stream(&mut cluster, Some(cut));
+        assert_eq!(sorted(parts.iter().flat_map(rows)), sorted(self.rows()), "a restore keeps all rows");
+        self.assert_books(&cluster);
+    }
+
+    /// Recovers the cluster of which this is the whole backup. The result invents no posting, and has all that the survivors are
+    /// sure of.
+    pub(super) fn recover(&self, cluster: &Cluster, remains: &[Remains]) -> Backup {
+        let disks = cluster.groups.iter().zip(remains).flat_map(|(group, it)| collect(group, &self.origin, *it));
+        let (salvages, blocks): (Vec<_>, Vec<_>) = disks.unzip();
+        let suspense = BTreeMap::from([(hostile::LEDGER, AccountId(99))]);
+        let merge = Merge::new(&salvages, suspense).expect("a replica has survived");
+        let (origin, mut parts, mut repairs) = (merge.origin(), Vec::new(), Vec::new());
+        let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
+        let merged = merge.run(read, |merged| {
+            match merged {
+                Merged::Part(part) => parts.push(part),
+                Merged::Finding(finding) => repairs.push(finding.what),
+            }
+            Ok(())
+        });
+        assert_eq!(merged, Ok(()), "a recovery from {remains:?}");
+        let recovered = Backup::verified(origin, parts);
+        let (real, found) = (self.postings(), recovered.postings());
+        for (key, (transfer, count)) in &found {
+            let is_real = real.get(key).is_some_and(|(_, real)| count <= real);
+            assert!(
+                is_real || repairs.contains(&Repair::Suspense(*transfer)),
+                "{remains:?} gives {count} of {transfer:?}"
+            );
+        }
+        for (salvage, blocks) in salvages.iter().zip(&blocks) {
+            let is_sure = salvage.replica.is_some_and(|it| it.chosen == it.length);
+            let rows = blocks.iter().flat_map(|block| if let Block::Rows(rows) = block { &rows[..] } else { &[] });
+            for row in rows.filter(|_| is_sure) {
+                let Changed::Posted(it) = row.what else { continue };
+                let key = (row.txn, to_vec(&it.transfer));
+                assert_eq!(found.get(&key), real.get(&key), "{remains:?} keeps what a survivor has applied");
+            }
+        }
+        recovered
+    }
+}
+
+fn rows(part: &Part) -> impl Iterator<Item = &Change> {
+    let rows = if let Part::Changes(stretch) = part { &stretch.rows[..] } else { &[] };
+    rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)))
+}
