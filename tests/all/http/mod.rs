@@ -9,6 +9,7 @@ mod changes;
 mod failures;
 mod payments;
 mod resources;
+pub(crate) mod schema;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
