@@ -3,6 +3,7 @@
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use actix::Recipient;
 use actix_rt::Arbiter;
@@ -22,7 +23,8 @@ use crate::web::{Kind, Router, Server};
 pub type Tokens = Arc<dyn Fn(&Token) -> Option<Grant> + Send + Sync>;
 
 /// Makes the routes of the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
-pub type Api = Box<dyn FnOnce(Tokens) -> Router + Send>;
+/// The flag is set while the node reaches no group's majority.
+pub type Api = Box<dyn FnOnce(Tokens, Arc<AtomicBool>) -> Router + Send>;
 
 /// The listening sockets of a node, and where their connections go.
 pub(crate) struct Doors {
@@ -84,12 +86,13 @@ pub(crate) fn open_api(
     api: Api,
     node: &ServerState,
     security: Arc<Security>,
+    is_cut_off: Arc<AtomicBool>,
 ) -> io::Result<Arbiter> {
     let (socket, limit, counters, tasks) =
         (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
     let (thread, users) = (Arbiter::new(), security.clone());
     thread.spawn_fn(move || {
-        let router = api(Arc::new(move |token| users.bearer(token.digest())));
+        let router = api(Arc::new(move |token| users.bearer(token.digest())), is_cut_off);
         let server =
             Server { kind: Kind::Api, router, limit, security: Some(security), counters, tasks: tasks.clone() };
         tasks.spawn(server.run(adopt(socket)));

@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler};
@@ -19,6 +20,7 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::activity::Activity;
 use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, Request, Response, Why};
 use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::health::ProblemsPage;
@@ -32,7 +34,7 @@ use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResu
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{Span, Timestamp};
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -225,6 +227,8 @@ pub(crate) struct About {
     pub(crate) view: View,
     pub(crate) keeper: Rc<MapKeeper>,
     pub(crate) disk: Rc<DiskWatch>,
+    /// Set while the node reaches no group's majority.
+    pub(crate) is_cut_off: Arc<AtomicBool>,
     /// The links of the main thread.
     pub(crate) links: Rc<Links>,
     /// What was decided when the cluster was founded.
@@ -266,6 +270,8 @@ pub(crate) struct GatewayActor {
     oversized: Recent,
     lost_lines: Recent,
     kept: Recent,
+    // The first row of the change stream that a reader has reported as unreadable.
+    unreadable: Option<Timestamp>,
     outcomes: Outcomes,
     activity: Activity,
     log: Arc<dyn Log>,
@@ -305,6 +311,7 @@ impl GatewayActor {
             oversized: Recent::default(),
             lost_lines: Recent::default(),
             kept: Recent::default(),
+            unreadable: None,
             outcomes: Outcomes::default(),
             activity: Activity::default(),
             log,
@@ -398,6 +405,20 @@ impl GatewayActor {
         // Its connection may be older than the end of its time to join.
         let is_late = |client: Rc<Client>| admission::has_missed_joining(&self.about.view, &client.place, node);
         !call.is_open_to(node) || self.clients.get(origin.connection).is_none_or(is_late)
+    }
+
+    /// Takes a reader's report of a row that it cannot get past. A tenant must not be able to raise an alert, so it only counts from a
+    /// reader of everything, or from the HTTP API of a node.
+    fn note_unreadable(&mut self, origin: Origin, call: &Call, by: &Grant) {
+        let Call::Changes(ChangesCall::Rows(question)) = call else { return };
+        let Some(timestamp) = question.reported() else { return };
+        let is_node = |client: Rc<Client>| {
+            let caller = self.about.security.as_ref().zip(client.place.proof.as_ref());
+            caller.is_some_and(|(security, proof)| security.node_of(proof).is_some())
+        };
+        if by.reads_everything() || self.clients.get(origin.connection).is_some_and(is_node) {
+            self.unreadable.get_or_insert(timestamp);
+        }
     }
 
     fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
@@ -585,6 +606,7 @@ impl GatewayActor {
             reload_fails: security.as_ref().is_some_and(|security| security.reload_fails()),
             has_duplicates: self.duplicates.has_grown(duplicates, now),
             has_oversized: self.oversized.has_grown(oversized, now),
+            unreadable: self.unreadable,
             unverified: self.about.keeper.unverified(),
             has_kept_replica: self.kept.has_grown(counters.replicas_kept_aside.get(), now),
         }
@@ -602,14 +624,18 @@ impl GatewayActor {
         }
         self.problems.update(self.about.clock.now(), (node, &map), &vitals, &poll_status.views);
         let problems = self.problems.current();
+        let is_cut_off = metrics::is_cut_off(node, &map, &vitals.links, &self.problems.lasting());
+        self.about.is_cut_off.store(is_cut_off, Ordering::Relaxed);
         for origin in std::mem::take(&mut self.operators) {
             let page = ProblemsPage { problems: problems.clone() };
             self.answer(origin, &Response::Operator(OperatorAnswer::Problems(page)));
         }
         let (metrics, ready): (Vec<_>, Vec<_>) = self.scrapes.drain(..).partition(|asked| asked.0 == Page::Metrics);
         if !ready.is_empty() {
-            let readiness =
-                metrics::readiness(node, &map, &poll_status.views, &problems).map(|()| "ready\n".to_owned());
+            let readiness = match metrics::readiness(node, &map, &poll_status.views, &problems) {
+                Ok(()) if is_cut_off => Err("not ready: no group's majority is reachable\n".to_owned()),
+                readiness => readiness.map(|()| "ready\n".to_owned()),
+            };
             // The caller may be gone.
             ready.into_iter().for_each(|Scrape(_, told)| drop(told.send(readiness.clone())));
         }
@@ -708,6 +734,7 @@ impl Handler<Requests> for GatewayActor {
                 self.answer(origin, &Response::refused(Why::Denied));
             } else {
                 Audit::admitted(&by, &request);
+                self.note_unreadable(origin, &request.call, &by);
                 self.route(origin, request, &by);
             }
         }

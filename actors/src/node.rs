@@ -16,6 +16,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context};
@@ -223,7 +224,10 @@ pub(crate) fn serve(
             None => doors.open_plain(),
         }
         if let (Some(listen), Some(api), Some(security)) = (web, api, node.server.security.clone()) {
-            arbiters.push(doors::open_api(listen()?, api, &node.server, security).map_err(cannot_listen)?);
+            arbiters.push(
+                doors::open_api(listen()?, api, &node.server, security, node.is_cut_off.clone())
+                    .map_err(cannot_listen)?,
+            );
         }
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
         ready(address);
@@ -260,6 +264,7 @@ struct Node {
     // The number of data groups at the start.
     groups: usize,
     gateway: Addr<GatewayActor>,
+    is_cut_off: Arc<AtomicBool>,
     host: JoinHandle<Vec<Arbiter>>,
     log: Arc<dyn Log>,
 }
@@ -311,6 +316,7 @@ async fn assemble(
         keeper.with(|keeper, _| keeper.on_start(address, config.zone.as_deref(), clock.date()));
     }
     let (about, clients) = (about(config, &environment, keeper.clone(), links.clone()), Clients::default());
+    let is_cut_off = about.is_cut_off.clone();
     tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
     context.run(GatewayActor::new(
         about,
@@ -337,7 +343,7 @@ async fn assemble(
     let server = ServerState::new(identity, limits, counters, clock, Box::new(ingress), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
     tasks.spawn(admission::dismiss_removed(server.clone()));
-    Node { server, groups, gateway, host: actix_rt::spawn(host.run()), log }
+    Node { server, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
 }
 
 fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, links: Rc<Links>) -> About {
@@ -354,6 +360,7 @@ fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, 
         view: identity.view,
         keeper,
         disk: Rc::default(),
+        is_cut_off: Arc::default(),
         links,
         founding: Founding { configuration, settings, access: String::new() },
         clock,

@@ -212,6 +212,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seen two nodes or groups with one id"
           runbook: docs/guides/runbook.md#duplicate_id
+      - alert: DrachmaUnreadableChange
+        expr: drachma_problem{kind="unreadable_change"}
+        labels: { severity: critical }
+        annotations:
+          summary: "Readers of the change stream and backups stop at a damaged transaction"
+          runbook: docs/guides/runbook.md#unreadable_change
       - alert: DrachmaOversizedMessage
         expr: drachma_problem{kind="oversized_message"}
         labels: { severity: warning }

@@ -97,7 +97,7 @@ impl ChangesArgs {
 /// While a group is down it waits.
 ///
 /// # Errors
-/// Exit status 2 for a cursor of another cluster; 1 if changes of keys are missing, or the user may not read.
+/// Exit status 2 for a cursor of another cluster or of lost changes; 1 if changes of keys are missing, a row is unreadable, or the user may not read.
 pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     if let Some(url) = &args.backup {
         return of_backup(url, args, context.format).await;
@@ -113,7 +113,10 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
         Place::Before(timestamp) => ChangeCursor::before(client.cluster(), timestamp),
         Place::Now => loop {
             if let Some(cut) = waits.cut(context).await? {
-                break ChangeCursor::before(client.cluster(), cut);
+                match client.cursor_at(cut, deadline).await {
+                    Ok(cursor) => break cursor,
+                    Err(error) => waits.bear(error)?,
+                }
             }
         },
     };
@@ -188,13 +191,20 @@ impl Waits {
             .hint(
                 "continue without --keys, read them with --backup, or begin with `--from now` and scan the keys again",
             )),
-            ChangesError::Denied | ChangesError::Stream(_) => Err(Failure::failed(error)),
+            ChangesError::Denied | ChangesError::Unreadable { .. } | ChangesError::Stream(_) => {
+                Err(Failure::failed(error))
+            }
         }
     }
 }
 
 fn refused(error: CursorError) -> Failure {
-    Failure::usage(format!("--from: {error}"))
+    // A reader that is running can lose its place, too.
+    Failure::usage(if error == CursorError::Lost {
+        format!("cursor_diverged: {error}")
+    } else {
+        format!("--from: {error}")
+    })
 }
 
 /// The same from a backup, up to its end. It needs no cluster.
@@ -214,6 +224,9 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
     if (from.timestamp, from.txn) > (end.timestamp, end.txn) {
         return Err(Failure::usage(format!("--from is beyond the end of the backup, {end}")));
     }
+    if !backup.proves(&from).await? {
+        return Err(refused(CursorError::Lost));
+    }
     let ledger = match args.ledger.name() {
         Some(name) => Some(defined(&backup, name).await?),
         None => args.ledger.number(),
@@ -225,7 +238,7 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
             Some(window) => Some(window),
             None => windows.next().await?,
         };
-        let Some(mut window) = window else { return Ok(ended(end, format)) };
+        let Some(mut window) = window else { return Ok(ended(backup.cursor(), format)) };
         if filter.keys.is_some() && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
             let after = ChangeCursor::before(cluster, window.until);
             return Err(Failure::failed(format!("keys_trimmed: the backup lacks changes of keys before {after}"))

@@ -47,7 +47,12 @@ pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -
         identity: client.identity().map_or(Identity::None, |file| Identity::File(file.to_owned())),
         ..Options::from(globals.endpoints.iter().cloned().chain(known).collect::<Vec<_>>())
     };
-    let router = drachma_http::router(Front { options, access: Access::Console { code }, is_loopback: true });
+    let router = drachma_http::router(Front {
+        options,
+        access: Access::Console { code },
+        is_loopback: true,
+        is_cut_off: Default::default(),
+    });
     match context.format {
         Format::Json => output::print(context.format, &["url"], &[vec![Cell::text(&url)]])?,
         Format::Table => {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::time::Instant;
 
 use clap::Args;
 use drachma_client::Status;
@@ -187,7 +186,6 @@ async fn show(context: &Context, of: ListOf, filter: Filter, page: &ListPage, na
 /// One page from one group.
 async fn page(context: &Context, group: GroupId, list: &List) -> Result<Listed, Failure> {
     let asked = List { limit: list.limit.min(LIST_LIMIT), ..list.clone() };
-    let began = Instant::now();
     let found = context.client.list(group, asked, Some(context.timeout)).await;
     found.map_err(|status| match (status, list.of.account()) {
         (Status::Denied, Some(account)) => super::rights::denied(format!("read account {account}")),
@@ -197,8 +195,7 @@ async fn page(context: &Context, group: GroupId, list: &List) -> Result<Listed, 
             Failure::failed(format!("account {account} was created without --history"))
                 .hint("`transfer list --account` shows its transfers; only `account create --history` records balances")
         }
-        // A node refuses a cursor of another kind of list at once; the client library has no word for that.
-        (Status::Unknown, _) if list.from.is_some() && began.elapsed() < context.timeout / 2 => paging::wrong_cursor(),
+        (drachma_client::Client::BAD_CURSOR, _) => paging::wrong_cursor(),
         (_, account) => {
             let group = account.and_then(|account| context.client.group_of(account)).unwrap_or(group);
             Failure::unavailable(format!("timed out reading from {group}: {status:?}"))

@@ -131,7 +131,9 @@ fn api(config: &NodeConfig) -> Api {
         ..Options::from(on_this_machine(&config.listen))
     };
     let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
-    Box::new(move |tokens| drachma_http::router(Front { options, access: Access::Tokens(tokens), is_loopback }))
+    Box::new(move |tokens, is_cut_off| {
+        drachma_http::router(Front { options, access: Access::Tokens(tokens), is_loopback, is_cut_off })
+    })
 }
 
 /// The identity file that the node was given. A user's file in `DRACHMA_IDENTITY` is meant for the other commands of that shell.

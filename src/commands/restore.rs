@@ -16,7 +16,7 @@ use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
 use drachma_protocol::model::{Change, TxnName};
-use drachma_protocol::stream::{ChangeCursor, Replay};
+use drachma_protocol::stream::{ChangeCursor, CursorError, Replay};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
 
@@ -127,7 +127,10 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
     if let Some(cursor) = args.cursor {
         let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
         let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()).max(1));
-        return if cut <= backup.end() { Ok(Some(cut)) } else { Err(beyond("cursor")) };
+        if cut > backup.end() {
+            return Err(beyond("cursor"));
+        }
+        return if backup.proves(&cursor).await? { Ok(Some(cut)) } else { Err(Failure::usage(CursorError::Lost)) };
     }
     if let Some(date) = args.at.map(Date) {
         return match first(backup, |row| row.at.date >= date).await? {

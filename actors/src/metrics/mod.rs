@@ -32,7 +32,7 @@ use crate::performance::KindTotals;
 use crate::problems::Vitals;
 use crate::storage::SnapshotState;
 
-pub(crate) use ready::judge as readiness;
+pub(crate) use ready::{is_cut_off, judge as readiness};
 
 /// The bounds of the histogram of request latencies.
 pub(crate) const BOUNDS: [Span; 15] = [

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::operator::LeaderPhase;
-use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::keeper::neighbours;
+use drachma_protocol::quorum::Quorum;
 
 use crate::group_view::{GroupView, LAG};
 
@@ -37,6 +38,24 @@ pub(crate) fn judge(
     let of_node = failure(None).or_else(|| is_cut_off.then(|| "no other node is reachable".to_owned()));
     let reasons: String = of_node.into_iter().chain(of_groups).map(|reason| format!("not ready: {reason}\n")).collect();
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+}
+
+/// Whether the node reaches no data group's majority, so that it can serve no request. `problems` are those that have lasted. In a large
+/// cluster, it has no `links` to most groups, and judges by the others.
+pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, links: &[(NodeId, bool)], problems: &[Problem]) -> bool {
+    let is_lost = |peer: NodeId| problems.iter().any(|it| it.kind == "link_down" && it.peer == Some(peer));
+    let is_reached = |peer: NodeId| peer == node || !is_lost(peer) && links.iter().any(|(to, _)| *to == peer);
+    let has_majority = |fact: &GroupFact, counts: &dyn Fn(NodeId) -> bool| {
+        Quorum::new(fact.voters.len()).is_quorum(fact.voters.iter().filter(|voter| counts(**voter)).count())
+    };
+    let is_out = |fact: &GroupFact| {
+        let lacks_leader =
+            |it: &Problem| it.group == Some(fact.group) && matches!(&*it.kind, "no_leader" | "no_quorum");
+        problems.iter().any(lacks_leader) || !has_majority(fact, &|voter| !is_lost(voter))
+    };
+    let is_alone = !links.is_empty() && links.iter().all(|(peer, _)| is_lost(*peer));
+    (is_alone || map.data_groups().any(is_out))
+        && !map.data_groups().any(|fact| !is_out(fact) && has_majority(fact, &is_reached))
 }
 
 /// The reason why this node's part of a group is not ready; `None` if it is.
@@ -132,6 +151,25 @@ mod tests {
         let links = [1, 2].map(|peer| problem(Impact::Warning, None, Some(NodeId(peer))));
         assert_eq!(judged(3, &links[..1]), Ok(()));
         assert_eq!(judged(3, &links), Err("not ready: no other node is reachable\n".to_owned()));
+    }
+
+    #[test]
+    fn b31_a_node_is_cut_off_once_it_reaches_no_group() {
+        let problem = |kind: &str, group, peer| {
+            let (kind, text, advice) = (kind.to_owned(), String::new(), String::new());
+            Problem { kind, impact: Impact::Warning, group, peer, text, advice }
+        };
+        let lost = |peer| problem("link_down", None, Some(NodeId(peer)));
+        let mut map = map();
+        map.groups[0].voters = [1, 2, 3].map(NodeId).to_vec();
+        let links = [1, 2, 3, 4, 5].map(|peer| (NodeId(peer), true));
+        let judged = |map: &ClusterMap, node, problems: &[Problem]| is_cut_off(NodeId(node), map, &links, problems);
+        assert!(!judged(&map, 1, &[lost(2), lost(4)]) && judged(&map, 1, &[lost(2), lost(3)]));
+        assert!(judged(&map, 1, &[problem("no_quorum", Some(GroupId(1)), None)]), "the links may look intact");
+        assert!(judged(&map, 5, &[lost(2), lost(3)]), "a node without groups, in a minority");
+        assert!(is_cut_off(NodeId(5), &map, &links[3..4], &[lost(4)]) && !is_cut_off(NodeId(5), &map, &[], &[]));
+        map.groups.push(GroupFact { group: GroupId(2), voters: vec![NodeId(4)], ..map.groups[0].clone() });
+        assert!(!judged(&map, 1, &[lost(2), lost(3)]), "it can still serve g2 (hazard H17)");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{Span, Timestamp};
 
 use super::kinds::{self, Kind};
 use crate::disk;
@@ -45,6 +45,8 @@ pub(crate) struct Vitals {
     pub(crate) unverified: Vec<(GroupId, NodeId)>,
     /// Whether a replica was stopped recently, and its files kept.
     pub(crate) has_kept_replica: bool,
+    /// The timestamp of a row that a reader of the change stream could not get past.
+    pub(crate) unreadable: Option<Timestamp>,
 }
 
 /// A problem that exists at this moment.
@@ -121,6 +123,10 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
     found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
     found.add_if(vitals.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");
+    if let Some(Timestamp(at)) = vitals.unreadable {
+        let text = format!("readers of the change stream and backups stop at the transaction with timestamp {at}");
+        found.add(&kinds::UNREADABLE_CHANGE, text);
+    }
     if let Some((group, peer)) = vitals.unverified.first() {
         let text = format!("{peer} says that {group} has changed, but no member known to this node confirms it");
         found.add_for(*peer, &kinds::MAP_UNVERIFIED, text);

@@ -1,36 +1,34 @@
-//! The change stream: drives a [`Reader`] over the network.
+//! The change stream: proves a reader's cursor, and has the leaders confirm that it has caught up.
 
-use std::collections::BTreeSet;
+mod fetch;
+
 use std::time::Duration;
 
 use drachma_types::ids::GroupId;
 use drachma_types::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, ShardKeys, StreamOrigin};
-use drachma_types::message::client::{Call, Response, Why};
-use drachma_types::model::ChangeFilter;
-use drachma_types::stream::{ChangeCursor, CursorError, Opening, Question, Reader, Step, StreamError, Window};
+use drachma_types::model::{Change, ChangeFilter};
+use drachma_types::stream::{ChangeCursor, CursorError, Opening, Reader, StreamError, Window};
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::Nothing;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 
-use crate::backoff::{Backoff, random};
-use crate::batch::join_all;
-use crate::moves::Miss;
-use crate::race::{race, within};
-use crate::{Client, Inner, Status, cut, replicas, single};
+use crate::backoff::random;
+use crate::race::within;
+use crate::{Client, Inner};
+pub(crate) use fetch::Sighting;
+use fetch::{Fetcher, Reading, data_groups, insist};
 
 /// The memory that a window takes at most, unless the consumer chooses.
 const WINDOW_BYTES: usize = 16 << 20;
-/// The minimum interval between two windows at the end of the stream, and between two polls of an idle cluster.
-const POLL_EVERY: Duration = Duration::from_millis(10);
-/// The time that followers get to apply an `Advance`.
-const FOLLOWER_DELAY: Duration = Duration::from_millis(1);
-/// After this long without an answer of a group, the shard map is fetched again.
-const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the leaders' word that a reader has caught up lasts.
+const CONFIRMED_FOR: Duration = Duration::from_secs(1);
+/// How long a new window waits for that word. Without it, the window is not current.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why there is no next window.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ChangesError {
-    /// The cursor is not one of this cluster.
+    /// The cursor is not one of this cluster, or the cluster has lost changes before it.
     #[error(transparent)]
     Cursor(#[from] CursorError),
     /// Changes of keys up to this timestamp are no longer kept. Changes of the ledger always are.
@@ -45,6 +43,17 @@ pub enum ChangesError {
     /// The deadline has passed while the stream waited for these groups, or for a move. Nothing is lost: call again.
     #[error("the change stream is waiting for {}", names(.0))]
     Waiting(Vec<GroupId>),
+    /// A transfer or a hold has only one side. All transactions before it have been delivered, and a node has been told.
+    #[error(
+        "unreadable_change: one side of a transfer is missing from the history; run `drachma audit`. To skip its transaction, \
+         continue from {after}. The transaction is {}, and the side that exists is {:?}", row.txn, row.what
+    )]
+    Unreadable {
+        /// The side that exists.
+        row: Box<Change>,
+        /// The place after its transaction.
+        after: ChangeCursor,
+    },
     /// The stream cannot continue.
     #[error(transparent)]
     Stream(#[from] StreamError),
@@ -68,19 +77,21 @@ fn names(groups: &[GroupId]) -> String {
 /// # Ok(()) }
 /// ```
 pub struct Changes {
-    client: Client,
+    fetcher: Fetcher,
+    reading: Reading,
     cursor: ChangeCursor,
+    /// The first place that the consumer wants.
+    from: ChangeCursor,
+    is_proved: bool,
+    /// When the reader began, or last lost a connection. What the leaders said before that does not count.
+    begun: Instant,
     filter: ChangeFilter,
     opening: Opening,
-    reader: Reader,
+    /// A window that has been read, but not yet checked.
+    held: Option<Window>,
     allows_gaps: bool,
     /// The gap at which it has stopped.
     trimmed: Option<Timestamp>,
-    /// The groups whose answers are missing.
-    awaited: Vec<GroupId>,
-    /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any deadline.
-    unanswered: Option<Vec<(GroupId, Question)>>,
-    poll_at: Instant,
 }
 
 impl Client {
@@ -112,18 +123,43 @@ impl Client {
     ) -> Result<Changes, ChangesError> {
         let origin = self.origin(deadline).await?;
         let cursor = from.in_stream(self.cluster(), &origin)?;
+        let mut reader = Reader::new(&origin.layout, cursor.timestamp, filter.clone(), WINDOW_BYTES);
+        reader.skip(&cursor);
         Ok(Changes {
-            client: self.clone(),
-            cursor,
+            reading: Reading::new(reader, Some(self.inner.router.disconnections())),
             opening: Opening::new(&origin, &cursor),
-            reader: Reader::new(&origin.layout, cursor.timestamp, filter.clone(), WINDOW_BYTES),
+            fetcher: Fetcher::new(self),
+            cursor,
+            from: cursor,
+            is_proved: !cursor.needs_proof(),
+            begun: Instant::now(),
             filter,
+            held: None,
             allows_gaps: false,
             trimmed: None,
-            awaited: Vec::new(),
-            unanswered: None,
-            poll_at: Instant::now(),
         })
+    }
+
+    /// The cursor after all changes below a [cut](Client::cut). Unlike [`ChangeCursor::before`], it proves the last of them.
+    ///
+    /// # Errors
+    /// As [`Client::origin`].
+    pub async fn cursor_at(&self, cut: Timestamp, deadline: Option<Duration>) -> Result<ChangeCursor, ChangesError> {
+        let mut fetcher = Fetcher::new(self);
+        let newest = within(self.until(deadline), fetcher.newest_before(cut)).await;
+        Ok(match newest.unwrap_or_else(|| Err(fetcher.waiting()))? {
+            Timestamp(0) => ChangeCursor::before(self.cluster(), cut),
+            newest => ChangeCursor::through(self.cluster(), newest),
+        })
+    }
+
+    /// Checks that the cluster has the transaction before a cursor. A stream does that by itself.
+    ///
+    /// # Errors
+    /// [`CursorError::Lost`] if it has not; those of [`Client::origin`].
+    pub async fn prove(&self, cursor: ChangeCursor, deadline: Option<Duration>) -> Result<(), ChangesError> {
+        let mut fetcher = Fetcher::new(self);
+        within(self.until(deadline), fetcher.prove(cursor)).await.unwrap_or_else(|| Err(fetcher.waiting()))
     }
 
     /// A page of a shard's present keys, from any replica. It needs a reader of everything.
@@ -148,7 +184,7 @@ impl Changes {
     /// Limits the memory that a window takes, unless all its rows have one timestamp. The default is 16 MiB.
     #[must_use]
     pub fn window_bytes(mut self, bytes: usize) -> Changes {
-        self.reader.set_window_bytes(bytes);
+        self.reading.reader.set_window_bytes(bytes);
         self.opening.set_window_bytes(bytes);
         self
     }
@@ -156,7 +192,7 @@ impl Changes {
     /// Fails with `Denied` as soon as the user may not read everything, instead of leaving out rows.
     #[must_use]
     pub fn with_all_rights(mut self) -> Changes {
-        self.reader.require_all_rights();
+        self.reading.reader.require_all_rights();
         self
     }
 
@@ -166,171 +202,88 @@ impl Changes {
         Changes { allows_gaps: true, ..self }
     }
 
-    /// Ends the stream with the changes below a timestamp, such as that of [`Client::cut`]. It continues if the end is raised.
-    pub fn stop_at(&mut self, end: Option<Timestamp>) {
-        self.reader.stop_at(end);
-        self.unanswered = None; // Their window may reach beyond the end.
+    /// Gives the timestamp of the last transaction before a cursor that proves nothing by itself. The stream fails if the cluster ever
+    /// lacks it.
+    #[must_use]
+    pub fn after(self, newest: Option<Timestamp>) -> Changes {
+        let Some(newest) = newest else { return self };
+        Changes { cursor: ChangeCursor::through(self.cursor.cluster, newest), is_proved: false, ..self }
     }
 
-    /// The place after the last window.
+    /// Ends the stream with the changes below a timestamp, such as that of [`Client::cut`]. It continues if the end is raised.
+    pub fn stop_at(&mut self, end: Option<Timestamp>) {
+        self.reading.stop_at(end);
+    }
+
+    /// The place after the last window: that of its last transaction, selected or not.
     pub fn cursor(&self) -> ChangeCursor {
         self.cursor
     }
 
-    /// The next window, which may have no rows; `None` at the end. An idle cluster gives an empty one every 10 ms. Nothing is lost if
-    /// the future is dropped.
+    /// The next window, which may have no rows; `None` at the end. An idle cluster gives an empty one every 10 ms, but only while the
+    /// leaders of all groups respond: a replica that is cut off looks idle, too. Nothing is lost if the future is dropped.
     ///
     /// # Errors
     /// After `Waiting`, call again. The others are final.
     pub async fn next(&mut self, deadline: Option<Duration>) -> Result<Option<Window>, ChangesError> {
         if let Some(mut window) = self.opening.next() {
-            self.cursor = window.rows.last().map_or(self.cursor, |row| ChangeCursor::after(self.cursor.cluster, row));
+            self.cursor = self.cursor.past(&window, false);
             window.retain(&self.filter);
             return Ok(Some(window));
         }
         if let Some(trimmed) = self.trimmed {
             return Err(ChangesError::KeysTrimmed(trimmed));
         }
-        if self.reader.has_ended() {
-            return Ok(None);
-        }
-        let read = within(self.client.until(deadline), self.read()).await;
-        let mut window = read.unwrap_or_else(|| Err(ChangesError::Waiting(self.awaited.clone())))?;
+        let read = within(self.fetcher.client.until(deadline), self.read()).await;
+        let Some(mut window) = read.unwrap_or_else(|| Err(self.fetcher.waiting()))? else { return Ok(None) };
         if let Some(trimmed) = window.trimmed.filter(|_| !self.allows_gaps) {
             self.trimmed = Some(trimmed);
             return Err(ChangesError::KeysTrimmed(trimmed));
         }
-        window.rows.drain(..window.rows.partition_point(|row| self.cursor.has_passed(row)));
-        if window.until > self.cursor.timestamp {
-            self.cursor = ChangeCursor::before(self.cursor.cluster, window.until);
-        }
+        self.cursor = self.cursor.past(&window, self.filter.keys.is_some());
+        window.rows.drain(..window.rows.partition_point(|row| self.from.has_passed(row)));
         Ok(Some(window))
     }
 
-    async fn read(&mut self) -> Result<Window, ChangesError> {
-        let (inner, mut backoff) = (&*self.client.inner, Backoff::of_moves());
-        sleep_until(self.poll_at).await;
-        let poll_at = Instant::now() + POLL_EVERY;
-        let groups = data_groups(inner);
-        let mut step = match self.unanswered.take() {
-            Some(questions) if questions.iter().all(|(group, _)| groups.contains(group)) => Step::Ask(questions),
-            _ => self.reader.begin(&groups),
-        };
-        loop {
-            step = match step {
-                Step::Ask(questions) => {
-                    self.unanswered = Some(questions.clone());
-                    let awaited = std::sync::Mutex::new(&mut self.awaited);
-                    let note = |change: &dyn Fn(&mut Vec<GroupId>)| awaited.lock().map(|mut it| change(&mut it)).ok();
-                    note(&|awaited| *awaited = questions.iter().map(|(group, _)| *group).collect());
-                    let asked = questions.iter().map(|(group, question)| async {
-                        let answer = ask(inner, *group, question).await;
-                        if matches!(answer, Ok(Some(_))) {
-                            note(&|awaited| awaited.retain(|other| *other != *group));
-                        }
-                        answer
-                    });
-                    let answers = join_all(asked).await.into_iter().collect::<Result<_, _>>()?;
-                    self.unanswered = None;
-                    self.reader.on_answers(answers)?
-                }
-                Step::Deliver(window) => {
-                    // Only a reader that is behind continues at once.
-                    let is_behind = window.until.0 - window.since.0 > 2 * POLL_EVERY.as_nanos() as u64;
-                    self.poll_at = if is_behind || window.rows.len() > 1000 { self.poll_at } else { poll_at };
-                    return Ok(window);
-                }
-                Step::Wait => {
-                    self.poll_at = poll_at;
-                    return Ok(self.reader.idle());
-                }
-                Step::Remap => {
-                    single::pause(&mut backoff, None).await;
-                    inner.router.learn_from_all().await;
-                    self.reader.begin(&data_groups(inner))
-                }
-            };
+    /// Reads a window and checks it. Each step may be interrupted, and repeated.
+    async fn read(&mut self) -> Result<Option<Window>, ChangesError> {
+        while self.held.is_none() {
+            // The cluster may have restarted on older disks (hazard B30).
+            if self.reading.restart_if_disconnected(&self.fetcher.client) {
+                (self.is_proved, self.begun) = (false, Instant::now());
+            }
+            let has_ended = self.reading.reader.has_ended();
+            // A new reader's first window mostly has the proof.
+            if !self.is_proved && (has_ended || !self.reading.is_new) {
+                self.fetcher.prove(self.cursor).await?;
+                self.is_proved = true;
+            }
+            if has_ended {
+                return Ok(None);
+            }
+            self.held = self.fetcher.read(&mut self.reading).await?;
         }
-    }
-}
-
-/// The groups that own shards. If the map is outdated, their marks do not cover all shards.
-fn data_groups(inner: &Inner) -> Vec<GroupId> {
-    Vec::from_iter(BTreeSet::from_iter(inner.router.map().0.map.owners.iter().copied()))
-}
-
-/// Asks one group; `None` if something has moved, or it does not respond.
-async fn ask(inner: &Inner, group: GroupId, question: &Question) -> Result<Option<Response>, ChangesError> {
-    let until = Some(Instant::now() + GROUP_TIMEOUT);
-    match question {
-        Question::Replica(call) => Ok(any_replica(inner, group, call, until).await?.map(Response::Changes)),
-        Question::Leader(question) => {
-            match cut::ask(inner, &inner.router.route([]), group, question.clone(), Some, until).await {
-                Ok(answer) => {
-                    sleep(FOLLOWER_DELAY).await;
-                    Ok(Some(Response::Cut(answer)))
-                }
-                Err(Miss::Over(Status::Denied)) => Err(ChangesError::Denied),
-                Err(_) => Ok(None),
+        let Some(window) = &mut self.held else { return Ok(None) };
+        if !self.is_proved && !self.cursor.is_proved_by(window) {
+            self.fetcher.prove(self.cursor).await?;
+        }
+        self.is_proved = true;
+        // Every change of a key has a permanent row beside it. Without one after the cursor, the gap has nothing for this reader.
+        if let Some(trimmed) = window.trimmed.filter(|_| !self.allows_gaps && self.cursor.is_through()) {
+            let newest = self.cursor.timestamp;
+            if trimmed <= newest || self.fetcher.newest_before(trimmed.next()).await? <= newest {
+                window.trimmed = None;
             }
         }
-    }
-}
-
-/// Asks the replicas of a group in turn, followers first.
-async fn any_replica(
-    inner: &Inner,
-    group: GroupId,
-    call: &ChangesCall,
-    until: Option<Instant>,
-) -> Result<Option<ChangesAnswer>, ChangesError> {
-    let mut backoff = Backoff::of_requests();
-    while until.is_none_or(|until| Instant::now() < until) {
-        let mut nodes = replicas::in_turn(inner, group);
-        // Not always, because the only follower may be cut off from its leader.
-        let leader = inner.router.next(group, |_| false).filter(|_| !random().is_multiple_of(8));
-        nodes.sort_by_key(|node| Some(*node) == leader);
-        inner.router.by_silence(&mut nodes);
-        if nodes.is_empty() {
-            break;
+        window.is_current &= !self.reading.reader.has_ended();
+        if window.is_current {
+            let now = Instant::now();
+            let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.begun, |it| it.max(self.begun));
+            let is_idle = window.until == window.since;
+            let cut = within((!is_idle).then(|| now + CONFIRM_TIMEOUT), self.fetcher.cut(oldest)).await.transpose()?;
+            cut.into_iter().for_each(|cut| self.reading.reader.expect(cut));
+            window.is_current = cut.is_some_and(|cut| cut <= window.until);
         }
-        let asked = nodes.into_iter().map(|node| async move {
-            match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
-                Response::Changes(answer) => Some(Ok(Some(answer))),
-                Response::Refused(refused) => match refused.why {
-                    Why::Moved => Some(Ok(None)),
-                    Why::Denied => Some(Err(ChangesError::Denied)),
-                    Why::Malformed => Some(Err(StreamError::Protocol.into())),
-                    _ => None,
-                },
-                _ => Some(Err(StreamError::Protocol.into())),
-            }
-        });
-        if let Some(answer) = race(asked.collect(), inner.router.hedge_delay()).await {
-            return answer;
-        }
-        single::pause(&mut backoff, until).await;
-    }
-    Ok(None)
-}
-
-/// Asks until the deadline, each time the group that `group` chooses by the newest map.
-async fn insist(
-    inner: &Inner,
-    group: impl Fn(&Inner) -> GroupId,
-    call: &ChangesCall,
-    until: Option<Instant>,
-) -> Result<ChangesAnswer, ChangesError> {
-    let mut backoff = Backoff::of_moves();
-    loop {
-        let (group, soon) = (group(inner), Instant::now() + GROUP_TIMEOUT);
-        if let Some(answer) = any_replica(inner, group, call, Some(until.map_or(soon, |it| it.min(soon)))).await? {
-            return Ok(answer);
-        }
-        if until.is_some_and(|until| until <= Instant::now()) {
-            return Err(ChangesError::Waiting(vec![group]));
-        }
-        single::pause(&mut backoff, until).await;
-        within(until, inner.router.learn_from_all()).await;
+        Ok(self.held.take())
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -52,11 +52,13 @@ pub(crate) struct Dialer {
     /// The identity file; `None` for plain connections.
     pub(crate) identity: Option<PathBuf>,
     pub(crate) entries: Arc<Entries>,
+    /// The number of connections that have ended.
+    pub(crate) ended: Arc<AtomicU64>,
 }
 
 impl Dialer {
     pub(crate) fn new(hello: Hello, identity: Option<PathBuf>, endpoints: &[String]) -> Dialer {
-        Dialer { hello, identity, entries: Arc::new(Entries::new(endpoints)) }
+        Dialer { hello, identity, entries: Arc::new(Entries::new(endpoints)), ended: Arc::default() }
     }
 
     /// Connects to `address`, where `node` must respond, or any node if that is `None`. Sets `accepted` when the TCP

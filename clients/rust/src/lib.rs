@@ -302,6 +302,7 @@ struct Inner {
     deadline: Option<Duration>,
     // The nodes that a session prefers.
     near: BTreeSet<NodeId>,
+    sighting: changes::Sighting,
 }
 
 /// The answer to a write.
@@ -373,6 +374,7 @@ impl Client {
             transfers: Batcher::default(),
             transactions: Batcher::default(),
             windows: Windows::default(),
+            sighting: changes::Sighting::default(),
             sequence: AtomicU64::new(1),
             deadline: options.deadline,
             near,
@@ -538,10 +540,13 @@ impl Client {
     ///
     /// # Errors
     /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances of an
-    /// account that does not store them.
+    /// account that does not store them; [`Client::BAD_CURSOR`].
     pub async fn list(&self, group: GroupId, list: List, deadline: Option<Duration>) -> Result<Listed, Status> {
         transaction::list(&self.inner, group, list, self.until(deadline)).await
     }
+
+    /// The error of [`Client::list`] for a cursor that no node has issued for this kind of list.
+    pub const BAD_CURSOR: Status = Status::Rejected(Reason::Other);
 
     /// Reads an account, linearizably.
     pub async fn read(&self, account: AccountId, deadline: Option<Duration>) -> ReadAnswer {

@@ -158,7 +158,11 @@ async fn run(shared: Arc<Shared>) {
     let (pipe, running) = Running::new(greeted);
     shared.state.send_replace(State::Up(pipe, welcome));
     // Waiting requests immediately look for another node, so the state must change before they are informed.
-    let (trouble, heard) = running.until_the_end(|trouble| shared.note(trouble)).await;
+    let on_end = |trouble: &ConnectionError| {
+        shared.dialer.ended.fetch_add(1, Ordering::Relaxed);
+        shared.note(trouble);
+    };
+    let (trouble, heard) = running.until_the_end(on_end).await;
     if way == Way::Direct {
         shared.tunnels().0 = Instant::now() + FAILOVER;
     }

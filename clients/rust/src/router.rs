@@ -232,6 +232,11 @@ impl Router {
         in_turn.filter(|node| !excluded(*node)).min_by_key(|node| state.is_last(*node))
     }
 
+    /// The number of connections that have ended. While it stays the same, no node that this client talks to has restarted.
+    pub(crate) fn disconnections(&self) -> u64 {
+        self.dialer.ended.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Moves silent and unreachable nodes to the end, and keeps the order otherwise.
     pub(crate) fn by_silence(&self, nodes: &mut [NodeId]) {
         let state = self.state();

@@ -399,6 +399,11 @@ pub(crate) async fn settled(
             }
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
             AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
+            AttemptResult::Refused(Why::Malformed)
+                if matches!(reads, [Operation::List(List { from: Some(_), .. })]) =>
+            {
+                return Err(crate::Client::BAD_CURSOR.into());
+            }
             AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
             AttemptResult::Refused(_) => retries.again(false),
             AttemptResult::Over => return Err(retries.status().into()),

@@ -31,7 +31,7 @@ impl Trace {
 }
 
 /// Whether the cluster keeps a row permanently.
-pub(crate) fn is_kept(row: &Change) -> bool {
+fn is_kept(row: &Change) -> bool {
     !matches!(row.what, Changed::Key(_))
 }
 
@@ -55,10 +55,23 @@ impl Backup {
         Ok(own.last.map(|(timestamp, _)| timestamp))
     }
 
-    /// Checks that the cluster still has a transaction with this timestamp.
-    pub(crate) async fn confirm(&self, client: &Client, timestamp: Timestamp) -> Result<(), Error> {
-        let found = self.trace(client, timestamp..timestamp.next()).await?.last;
-        found.map(drop).ok_or_else(|| Error::Diverged(self.store.url.clone()))
+    /// The cursor at its end, which proves its last transaction.
+    pub fn cursor(&self) -> ChangeCursor {
+        match self.last.tip.newest {
+            Timestamp(0) => ChangeCursor::before(self.cluster(), self.end()),
+            newest => ChangeCursor::through(self.cluster(), newest),
+        }
+    }
+
+    /// Whether it has the transaction before a cursor. It lacks it if one of the two is from disks that were later set back.
+    ///
+    /// # Errors
+    /// If an object is missing or damaged, or the store fails.
+    pub async fn proves(&self, cursor: &ChangeCursor) -> Result<bool, Error> {
+        if !cursor.needs_proof() {
+            return Ok(true);
+        }
+        Ok(self.windows(cursor.timestamp).next().await?.is_some_and(|window| cursor.is_proved_by(&window)))
     }
 
     /// Reads a part of the cluster's stream. Waits while a group is down.

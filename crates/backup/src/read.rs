@@ -292,7 +292,8 @@ impl Windows<'_> {
                 rows.retain(|row| row.at.timestamp >= since);
                 let (trimmed, is_current) = (trimmed.filter(|it| *it >= since), until == backup.end());
                 let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
-                return Ok(Some(Window { since, until, rows, complete, trimmed, is_current }));
+                let newest = rows.last().map(|row| row.at.timestamp).unwrap_or_default();
+                return Ok(Some(Window { since, until, rows, complete, trimmed, newest, is_current }));
             }
         }
         Ok(None)

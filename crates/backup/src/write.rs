@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, Status};
+use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Status};
 use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
@@ -15,7 +15,6 @@ use drachma_types::model::Change;
 use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, Tip, hash_of};
 use drachma_types::time::{Date, Timestamp};
 
-use crate::fork::is_kept;
 use crate::patrol::Patrol;
 use crate::read::After;
 use crate::store::{PAUSE, Store, random};
@@ -37,8 +36,6 @@ pub(crate) const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
 const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 /// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
 const BREAK: Duration = Duration::from_millis(200);
-/// After this long without a window, the cluster may have been restarted on older disks.
-const OUTAGE: Duration = Duration::from_millis(500);
 /// How long a writer that is stopped may take. Docker kills it after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// The part of that time in which it reads the last changes.
@@ -230,8 +227,6 @@ struct Run<'a> {
     /// The number of timeouts since the last window.
     timeouts: u32,
     scans: u32,
-    /// The timestamp of the last transaction, and when the last window came.
-    newest: (Option<Timestamp>, Instant),
 }
 
 impl<'a> Run<'a> {
@@ -245,23 +240,9 @@ impl<'a> Run<'a> {
         if goal <= tip.newest && tip.newest > Timestamp(0) {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
-        let newest = (backup.compare_end(client).await?, Instant::now());
-        let changes = backup.stream(client, tip.end).await?;
+        let changes = backup.stream(client).await?;
         let (draft, sighting) = (Draft::default(), (began, goal));
-        Ok(Run {
-            backup,
-            client,
-            changes,
-            follows,
-            tip,
-            draft,
-            goal,
-            first: None,
-            sighting,
-            timeouts: 0,
-            scans: 0,
-            newest,
-        })
+        Ok(Run { backup, client, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
     }
 
     async fn run(&mut self) -> Result<Ending, Error> {
@@ -317,7 +298,7 @@ impl<'a> Run<'a> {
     async fn catch_up(&mut self) -> Result<(), Error> {
         let Ok(cut) = self.client.cut(None, TIMEOUT).await else { return Ok(()) };
         // The interruption may have dropped a window that the old stream has passed.
-        self.changes = self.backup.stream(self.client, self.tip.end).await?;
+        self.changes = self.backup.stream(self.client).await?;
         while self.tip.end < cut && self.draft.parts.bytes < OBJECT_BYTES {
             self.read().await?;
         }
@@ -331,11 +312,6 @@ impl<'a> Run<'a> {
         self.timeouts = self.timeouts.saturating_add(1);
         let Some(window) = self.backup.streamed(self.changes.next(timeout).await)?.flatten() else { return Ok(false) };
         self.timeouts = 0;
-        if let Some(newest) = self.newest.0.filter(|_| self.newest.1.elapsed() >= OUTAGE) {
-            self.backup.confirm(self.client, newest).await?;
-        }
-        let last = window.rows.iter().rfind(|row| is_kept(row)).map(|row| row.at.timestamp);
-        self.newest = (last.or(self.newest.0), Instant::now());
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
@@ -408,11 +384,12 @@ impl<'a> Run<'a> {
 
 impl Backup {
     /// Opens the cluster's whole stream at a timestamp. Waits while a group is down.
-    async fn stream(&self, client: &Client, from: Timestamp) -> Result<Changes, Error> {
+    async fn stream(&self, client: &Client) -> Result<Changes, Error> {
+        let newest = self.compare_end(client).await?;
         loop {
-            let asked = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
+            let asked = client.changes(ChangeCursor::before(client.cluster(), self.end()), ChangeFilter::ALL, TIMEOUT);
             if let Some(changes) = self.streamed(asked.await)? {
-                return Ok(changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights());
+                return Ok(changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights().after(newest));
             }
         }
     }
@@ -422,6 +399,7 @@ impl Backup {
         self.store.wait_for(answer.as_ref().err().map(ToString::to_string));
         match answer {
             Err(ChangesError::Waiting(_)) => Ok(None),
+            Err(ChangesError::Cursor(CursorError::Lost)) => Err(Error::Diverged(self.store.url.clone())),
             answer => Ok(Some(answer?)),
         }
     }

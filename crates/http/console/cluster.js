@@ -84,6 +84,15 @@ export function movesText({ moves }) {
   return `${verb} ${shards ? plural(shards, 'shard') : 'accounts'} from ${from} to ${to}`;
 }
 
+/** Whether the report may only show that its own node is cut off, while the cluster serves. */
+export const mayBeCutOff = report => dataGroups(report).every(group => group.outage) && report.nodes.some(node => node.state !== 'up');
+
+const CUT_OFF = {
+  status: 0,
+  title: 'No group serves, as seen from here',
+  detail: 'This node may be cut off from the others. Shards, moves and transactions in doubt may then be outdated: compare with another node.',
+};
+
 /** Everything that is worth a sentence, the worst first, as pairs of tone and sentence. */
 export function verdicts(report) {
   const groups = dataGroups(report);
@@ -117,7 +126,7 @@ export function clusterPage(title, view, tools) {
     if (!report) return problem ? failure(problem, ' Trying again.') : card({ title: 'Cluster' }, loading());
     const why = problem ?? { status: 0, title: isPaused ? 'Updates are paused' : 'Waiting for the cluster' };
     const age = h('span', { 'aria-live': 'off' }, ` This page shows the state of ${ago(at).replace('just now', 'a moment ago')}.`);
-    return [isStale() && failure(why, age), h('.stack', { class: isStale() && 'stale', 'data-key': 'report' }, view(report))];
+    return [isStale() ? failure(why, age) : mayBeCutOff(report) && failure(CUT_OFF), h('.stack', { class: isStale() && 'stale', 'data-key': 'report' }, view(report))];
   };
   return { title, isLive: true, draw: () => [heading({ title, tools: cluster.report && tools?.() }), body()] };
 }

@@ -1,6 +1,6 @@
 // The transactions across groups that are not decided everywhere, and what they wait for.
 
-import { ageOf, clusterPage, stuck, stuckText } from './cluster.js';
+import { ageOf, clusterPage, mayBeCutOff, stuck, stuckText } from './cluster.js';
 import { h } from './dom.js';
 import { count, duration, list, plural, unique } from './format.js';
 import { accountLink, badge, banner, card, empty, fromTo, money, table, transactionLink } from './ui.js';
@@ -13,6 +13,7 @@ function summary(report) {
     const advice = `The money is safe, but these amounts stay reserved, and reads of these accounts wait. Each ends by itself as soon as ${list(waitedFor)} can be reached.`;
     return banner('warn', `${stuckText(report)}, waiting for ${list(waitedFor)}`, [advice, unknown], 'clock');
   }
+  if (mayBeCutOff(report)) return banner('warn', 'Unknown', 'The replicas that respond have no leader, so they may lack recent transactions.');
   if (unknown) return banner('warn', 'Nothing is stuck in the groups that respond', unknown);
   return banner('good', 'Nothing is stuck', total ? `${plural(total, 'transaction is', 'transactions are')} being committed right now.` : 'Every transaction across groups is decided.');
 }

@@ -27,6 +27,7 @@ mod strict;
 mod users;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -46,6 +47,8 @@ pub struct Front {
     pub access: Access,
     /// Whether it listens on a loopback address. It then refuses every other `Host` (hazard H14).
     pub is_loopback: bool,
+    /// Set while its node reaches no group's majority. `GET /v1/health` then fails.
+    pub is_cut_off: Arc<AtomicBool>,
 }
 
 /// Looks up the rights of a token's user; `None` if the token is unknown or revoked.
@@ -67,6 +70,7 @@ pub enum Access {
 struct Shared {
     users: Users,
     cluster: String,
+    is_cut_off: Arc<AtomicBool>,
     /// A trial balance reads every account of a ledger, so they take turns.
     trial_balances: Arc<Semaphore>,
 }
@@ -76,10 +80,11 @@ struct Shared {
 /// # Panics
 /// If `front.options.cluster` is not set.
 pub fn router(front: Front) -> Router {
-    let Front { options, access, is_loopback } = front;
+    let Front { options, access, is_loopback, is_cut_off } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access);
-    let shared = Shared { users, cluster: cluster.to_string(), trial_balances: Arc::new(Semaphore::new(1)) };
+    let shared =
+        Shared { users, cluster: cluster.to_string(), is_cut_off, trial_balances: Arc::new(Semaphore::new(1)) };
     api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

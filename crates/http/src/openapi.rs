@@ -152,7 +152,7 @@ fn complete(path: &str, operation: &mut Value) {
 
     let responses = object(&mut operation["responses"]);
     for (status, response) in responses.iter_mut() {
-        if status.starts_with('4') {
+        if status.starts_with(['4', '5']) {
             *response = problem_response(status.parse().unwrap(), response["description"].as_str().unwrap());
             continue;
         }

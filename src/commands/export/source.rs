@@ -9,7 +9,7 @@ use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::model::{Change, ChangeFilter};
-use drachma_protocol::stream::{ChangeCursor, Opening, Window};
+use drachma_protocol::stream::{ChangeCursor, CursorError, Opening, Window};
 use drachma_protocol::time::{Date, Timestamp};
 
 use super::tally::{Event, Tally};
@@ -69,6 +69,24 @@ enum Place<'a> {
     Backup(Box<Backup>),
 }
 
+impl Place<'_> {
+    /// The cursor after all its changes, which are below `cut`.
+    async fn cursor_at(&self, cut: Timestamp) -> Result<ChangeCursor, Failure> {
+        match self {
+            Place::Cluster(context) => context.client.cursor_at(cut, Some(context.timeout)).await.map_err(failure),
+            Place::Backup(backup) => Ok(backup.cursor()),
+        }
+    }
+
+    async fn prove(&self, cursor: ChangeCursor) -> Result<(), Failure> {
+        match self {
+            Place::Cluster(context) => context.client.prove(cursor, Some(context.timeout)).await.map_err(failure),
+            Place::Backup(backup) if backup.proves(&cursor).await? => Ok(()),
+            Place::Backup(_) => Err(Failure::usage(CursorError::Lost)),
+        }
+    }
+}
+
 /// A cluster or a backup that has all changes of a report.
 pub(super) struct Source<'a> {
     place: Place<'a>,
@@ -114,7 +132,7 @@ impl<'a> Source<'a> {
         };
         let (end, limit) = match (at, args.cursor) {
             (Some(date), _) => (End::Date(date), cut),
-            (None, None) => (End::Cursor(ChangeCursor::before(cluster, cut)), cut),
+            (None, None) => (End::Cursor(place.cursor_at(cut).await?), cut),
             (None, Some(cursor)) => {
                 let cursor = cursor.in_stream(cluster, &origin).map_err(Failure::usage)?;
                 (End::Cursor(cursor), Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into())))
@@ -124,6 +142,9 @@ impl<'a> Source<'a> {
             let end = ChangeCursor::before(cluster, cut);
             return Err(Failure::usage(format!("the cursor is outside the backup, which ends at {end}"))
                 .hint("name an earlier cursor, or continue the backup with `drachma backup`"));
+        }
+        if let (End::Cursor(cursor), Some(_)) = (end, args.cursor) {
+            place.prove(cursor).await?;
         }
         if let Place::Backup(backup) = &place {
             // Only the checks after the moment prove that nothing before it is missing.
@@ -206,6 +227,7 @@ fn failure(error: ChangesError) -> Failure {
     match error {
         ChangesError::Denied => rights::denied("read these changes"),
         ChangesError::Waiting(_) => Failure::unavailable(error).hint("`drachma status` shows why"),
+        ChangesError::Cursor(_) => Failure::usage(error),
         _ => Failure::failed(error),
     }
 }

@@ -1,13 +1,15 @@
-//! `drachma changes` over a killed leader, a shard move, and a group that is down.
+//! `drachma changes` over a killed leader, a shard move, a group that is down, and a replica that is cut off.
 
 use std::io::{BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, channel};
 
 use drachma_client::{ChangeCursor, ClusterId, GroupId, Status};
+use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
+use drachma_protocol::message::operator::OperatorCall;
 use serde_json::Value;
 
 use crate::rig::load::{assert_no_errors, patient};
-use crate::rig::{PATIENCE, Rig, text};
+use crate::rig::{PATIENCE, Rig, Running, configuration, text, transfer};
 
 /// The lines of a pipe, as they come.
 fn lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
@@ -81,6 +83,33 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 
     a_closed_pipe_ends_it_quietly(&rig);
     it_waits_for_a_group_that_is_down(&mut rig, &whole[opening..]);
+}
+
+#[test]
+fn b31_a_reader_leaves_a_replica_that_is_cut_off() {
+    let mut rig =
+        Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[chaos]\nallowed = true\n"));
+    let leaders = [rig.leader(1), rig.leader(2)];
+    let (others, alone): (Vec<_>, Vec<_>) = rig.nodes().into_iter().partition(|node| leaders.contains(node));
+    let (alone, others) = (alone[0], [&others[..], &alone[1..]].concat());
+    // A reader prefers the nodes that it was given.
+    let address = rig.address(alone);
+    let mut follower = Running(rig.spawn(&format!("changes --from 2001-01-01 --follow --endpoints {address}")));
+    let followed = lines(follower.0.stdout.take().unwrap());
+    let pay = |id: u128| {
+        let paid = rig.block_on(rig.client.transfer(transfer(id, 1, 1001, 1), None));
+        assert_eq!(paid.status, Status::Committed);
+        assert_eq!(postings(&[parse(&followed.recv_timeout(PATIENCE).unwrap())]).count(), 1);
+    };
+    pay(1);
+    for (from, to) in others.iter().map(|other| (*other, vec![alone])).chain([(alone, others.clone())]) {
+        let links = to.into_iter().map(|to| LinkFaults { to, cut: true, ..LinkFaults::default() }).collect();
+        rig.ask(from, 0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
+    }
+    pay(2);
+    // Now that replica also has the shards of an earlier epoch.
+    rig.says(0, &format!("shard move s0 g2 --endpoints {}", rig.address(others[0])));
+    pay(3);
 }
 
 fn a_closed_pipe_ends_it_quietly(rig: &Rig) {

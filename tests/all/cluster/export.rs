@@ -163,7 +163,7 @@ fn saves_moved_accounts(rig: &Rig) {
 }
 
 fn refuses_bad_input(rig: &Rig, cursor: &str) {
-    let unreached = format!("{}-7fffffffffffffff", cursor.rsplit_once('-').unwrap().0);
+    let unreached = format!("{}-7fffffffffffffff", &cursor[.."--cursor ".len() + 32]);
     for (status, words, part) in [
         (2, "then".to_owned(), "then exists"),
         (2, "missing/bad".to_owned(), "cannot write missing/bad"),

@@ -8,7 +8,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use crate::rig::load::{Load, Plan, outcomes};
 use crate::rig::{Rig, text};
 
-pub(super) fn copy_all(from: &Path, to: &Path) {
+pub(crate) fn copy_all(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let (path, place) = entry.map(|entry| (entry.path(), to.join(entry.file_name()))).unwrap();
@@ -27,7 +27,7 @@ fn keep_copy(rig: &mut Rig, node: NodeId) -> PathBuf {
 }
 
 /// Replaces the data directory of a node that is down by the copy.
-pub(super) fn put_back(rig: &Rig, node: NodeId, copy: &Path) {
+pub(crate) fn put_back(rig: &Rig, node: NodeId, copy: &Path) {
     let directory = data::directory(rig.cluster.data(), node);
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(copy, &directory).unwrap();

@@ -25,7 +25,7 @@ mod keys;
 mod leaders;
 mod levels;
 mod lists;
-mod members;
+pub(crate) mod members;
 mod metrics;
 mod mixtures;
 mod moves;

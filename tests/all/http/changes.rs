@@ -1,15 +1,19 @@
 //! `GET /v1/changes`. The hazards are those of the change stream.
 
-use drachma_client::{ChangeCursor, ClusterId, Timestamp};
+use std::io::{BufRead, BufReader};
+
+use drachma::local::data;
+use drachma_client::{ChangeCursor, ClusterId, NodeId, Timestamp};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, leg, one};
 use super::{checks, run, start_with};
-use crate::rig::{Rig, configuration, until};
+use crate::cluster::members::{copy_all, put_back};
+use crate::rig::{Rig, configuration, text, until};
 
 #[test]
 fn the_change_stream_is_read_in_pages() {
-    let (rig, api) = start_with("http-changes", &[1], "[limits]\nkey_change_bytes = 65536\n");
+    let (mut rig, api) = start_with("http-changes", &[1], "[limits]\nkey_change_bytes = 65536\n");
     api.open(&[("alice", "100.00")]);
     run(
         &rig,
@@ -23,6 +27,93 @@ fn the_change_stream_is_read_in_pages() {
             b10_the_polls_of_one_token_take_only_its_share,
         ],
     );
+    b30_cursors_of_lost_changes_are_refused(&mut rig, &api);
+}
+
+/// Copies the disk of a node, and returns a function that sets it back to the copy.
+fn copy_disk(rig: &mut Rig, node: NodeId) -> impl FnOnce(&mut Rig) + use<> {
+    let directory = data::directory(rig.cluster.data(), node);
+    let copy = directory.with_extension("copy");
+    rig.cluster.stop_all().unwrap();
+    copy_all(&directory, &copy);
+    rig.start_all();
+    move |rig| {
+        rig.cluster.stop_all().unwrap();
+        put_back(rig, node, &copy);
+        rig.start_all();
+    }
+}
+
+fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
+    let [tenant] = rig.tokens(["yen --role reader --ledgers 392"]).map(|token| api.as_user(&token));
+    let (before, body) = (now(api), one("bank", "alice", "5.00"));
+    api.pay("kept", &body).is(201);
+    let cursors = |name: &str| {
+        let page = get(api, &format!("from={before}")).is(200).json;
+        let own = page["transactions"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
+        let unselected = [(api, "code=999"), (&tenant, "keys=")];
+        let [filtered, hidden] =
+            unselected.map(|(api, query)| cursor(&get(api, &format!("from={before}&{query}")).json));
+        [cursor(&page), cursor(own), filtered, hidden, now(api)]
+    };
+    let kept = cursors("kept");
+    let set_back = copy_disk(rig, NodeId(1));
+    api.pay("lost", &body).is(201);
+    let lost = cursors("lost");
+    let mut follower = rig.spawn(&format!("changes --from {} --follow", kept[0]));
+    let mut followed = BufReader::new(follower.stdout.take().unwrap()).lines();
+    assert!(followed.next().unwrap().unwrap().contains("\"lost\""));
+
+    set_back(rig);
+    // First the cluster is behind the cursors, and then beyond them, with the same payment.
+    for _ in 0..2 {
+        for (from, api) in lost.iter().flat_map(|from| [(from, api), (from, &tenant)]) {
+            api.get(&format!("/v1/changes?from={from}")).fails(409, "cursor_diverged");
+            get(api, &format!("from={from}")).fails(409, "cursor_diverged");
+        }
+        api.pay("lost", &body).is(201);
+    }
+    assert!(followed.next().is_none(), "a reader that kept running must not get the payment twice");
+    let output = follower.wait_with_output().unwrap();
+    assert!(output.status.code() == Some(2) && text(&output.stderr).contains("old disks"), "{output:?}");
+    for line in [format!("changes --from {}", lost[0]), format!("trial-balance --ledger EUR --cursor {}", lost[0])] {
+        rig.expect(2, &line, "old disks");
+    }
+    rig.says(0, "backup again");
+    for command in ["changes --backup again --from", "restore again --prepare new.toml --cursor"] {
+        rig.expect(2, &format!("{command} {}", lost[0]), "old disks");
+    }
+
+    rig.says(0, "shard move s0 g2");
+    for from in kept {
+        assert_eq!(names(&read(api, &from, "limit=10")), ["lost"]);
+        assert!(read(&tenant, &from, "limit=10").is_empty());
+    }
+}
+
+#[test]
+fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
+    let mut rig = Rig::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
+    let api = Api::new(&rig);
+    let [tenant] = rig.tokens(["one --role reader --ledgers 1"]).map(|token| api.as_user(&token));
+    let from = now(&api);
+    let set_back = copy_disk(&mut rig, NodeId(2));
+    for (id, credit) in [(1, 2), (2, 1001), (3, 3)] {
+        rig.says(0, &format!("transfer 1 {credit} 1 --id {id}"));
+    }
+    // The second transfer loses its credit side.
+    set_back(&mut rig);
+    let credits = |all: &[Value]| json!(Vec::from_iter(all.iter().map(|it| &it["changes"][0]["credit"])));
+    let page = get(&tenant, &format!("from={from}")).is(200).has(json!({"has_more": true})).json;
+    assert_eq!(credits(page["transactions"].as_array().unwrap()), json!(["2"]));
+    let problem = get(&tenant, &format!("from={}", cursor(&page))).fails(409, "unreadable_change").json;
+    assert!(text(&rig.cli(&["health"]).stdout).contains("unreadable_change"));
+
+    let after = problem["detail"].as_str().unwrap().split_once("continue from ").unwrap().1.split('.').next().unwrap();
+    rig.expect(1, &format!("changes --from {from}"), after);
+    for api in [&api, &tenant] {
+        assert_eq!(credits(&read(api, after, "limit=10")), json!(["3"]));
+    }
 }
 
 #[test]
@@ -147,6 +238,13 @@ fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
     for (name, value) in [("from", &own[..own.len() - 1]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
         get(api, &format!("{name}={value}")).fails(400, "invalid_request").has(json!({"parameter": name}));
     }
+    // Forged ones: a transaction that never was, and a time that has not come.
+    let forged = |timestamp| ChangeCursor { timestamp: Timestamp(timestamp), ..own.parse().unwrap() };
+    for timestamp in [7, 1 << 62, u64::MAX] {
+        api.get(&format!("/v1/changes?from={}", forged(timestamp))).fails(409, "cursor_diverged");
+    }
+    api.get(&format!("/v1/changes?from={}", ChangeCursor { txn: None, ..forged(u64::MAX) }))
+        .fails(400, "invalid_request");
     get(api, "ledger=GBP").fails(404, "no_such_ledger");
 }
 

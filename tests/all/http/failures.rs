@@ -14,7 +14,11 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     let [unused] = rig.tokens(["watcher --role operator"]);
     let first = api.pay("before", &one("alice", "bank", "1.00")).is(201);
     h1_copies_of_a_running_request_wait(&mut rig, &api);
+    let now = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
+    let poll = api.send("GET", &format!("/v1/changes?from={now}"), "");
     rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
+    b31_a_node_that_is_cut_off_shows_nothing_as_current(&api, &now);
+    Reply::read(poll).fails(503, "unavailable");
     h17_the_console_needs_no_quorum(&api.as_user(&unused));
     a_request_is_charged_for_what_it_will_read(&api);
     h2_only_outcomes_are_stored_and_for_good(&mut rig, &api, &first);
@@ -36,6 +40,29 @@ fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
     let replies = copies.map(|copy| Reply::read(copy).is(201));
     assert!(replies.iter().all(|reply| reply.text == replies[0].text));
     assert_eq!(api.balance("bob"), "1.00");
+}
+
+/// The node cannot tell whether the others are down, or commit without it.
+fn b31_a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
+    let (hasty, changes) = (api.with("Prefer", "wait=1"), format!("changes?from={cursor}"));
+    let account =
+        ["", "?at=2020-01-01T00:00:00Z", "/entries", "/holds"].map(|it| format!("ledgers/EUR/accounts/alice{it}"));
+    let others = [
+        "ledgers",
+        "ledgers/GBP",
+        "ledgers/EUR/accounts",
+        "ledgers/EUR/accounts/nobody",
+        "transactions/before",
+        "transactions/none",
+        "transactions?reference=a&limit=1",
+        "changes?from=now",
+        &changes,
+    ];
+    let paths = account.iter().map(String::as_str).chain(others);
+    let mut sent = Vec::from_iter(paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")));
+    sent.push(hasty.send("POST", "/v1/reads", json!({"keys": [{"key": "k"}]}).to_string()));
+    sent.into_iter().for_each(|stream| drop(Reply::read(stream).fails(503, "unavailable")));
+    until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
 }
 
 fn h17_the_console_needs_no_quorum(api: &Api) {
@@ -76,4 +103,5 @@ fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &R
     api.pay("during", &body).is(201);
     api.pay("before", &one("alice", "bank", "1.00")).replays(before);
     assert_eq!(api.balance("alice"), "89.00");
+    api.get("/v1/health").is(200);
 }

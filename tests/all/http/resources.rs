@@ -2,6 +2,9 @@
 
 use std::process::Command;
 
+use drachma_client::{AccountId, books};
+use drachma_payments::Of;
+use drachma_protocol::model::Cursor;
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
@@ -71,7 +74,7 @@ fn ledgers_and_accounts_are_created_once(_: &Rig, api: &Api) {
     pay("gold:3", "b", "c").is(201);
 }
 
-fn a_statement_has_opening_running_and_closing_balances(_: &Rig, api: &Api) {
+fn a_statement_has_opening_running_and_closing_balances(rig: &Rig, api: &Api) {
     api.open(&[("s:a", "10.00"), ("s:b", "0.00")]);
     let at = |reply: super::api::Reply| reply.is(201).json["at"].as_str().unwrap().to_owned();
     let legs = [leg("s:a", "s:b", "14.00"), leg("bank", "s:a", "5.00")];
@@ -103,6 +106,19 @@ fn a_statement_has_opening_running_and_closing_balances(_: &Rig, api: &Api) {
     api.get(&format!("/v1/ledgers/EUR/accounts/s:b/entries?cursor={next}")).fails(400, "invalid_request");
     let newest = api.get(&format!("{path}?limit=1&order=desc")).json["next"].as_str().unwrap().to_owned();
     api.get(&format!("{path}?order=asc&cursor={newest}")).fails(400, "invalid_request");
+
+    // Forged cursors have the right checksum, but a position that no node has issued.
+    let (id, bad) =
+        (AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap()), Cursor::new(&[1]).unwrap());
+    let (dates, walk) = ((None::<u64>, None::<u64>), (rig.client.map().map.epoch, (1u16, 0u8), Some(bad.clone())));
+    for (path, forged) in [
+        (path, books::Cursor::new(Of::Statement, &(id, dates, (false, false, false)), &bad)),
+        ("/v1/ledgers/EUR/accounts/s:a/holds", books::Cursor::new(Of::Holds, &id, &bad)),
+        ("/v1/ledgers/EUR/accounts", books::Cursor::new(Of::Accounts, &(978u32, None::<u16>), &walk)),
+        ("/v1/transactions", books::Cursor::new(Of::Search, &"inv-1".to_owned(), &walk)),
+    ] {
+        api.get(&format!("{path}?cursor={forged}")).fails(400, "invalid_request");
+    }
 }
 
 fn a_search_finds_each_transaction_once(_: &Rig, api: &Api) {

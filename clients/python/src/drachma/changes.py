@@ -117,7 +117,7 @@ class KeysTrimmed(StreamRefused):
 
 
 class CursorDiverged(StreamRefused):
-    """The cluster was restored to a moment before the cursor. Undo the later changes, or read from the start."""
+    """The cluster was restored or set back to before the cursor. Undo the later changes, or read from the start."""
 
 
 class AsyncChangeStream:

@@ -14,7 +14,7 @@ use super::{
     Account, AccountRef, Amount, Books, Code, Cursor, Effect, Entry, Error, Ledger, LedgerRef, Line, OpenHold,
     PAGE_LIMIT, Page, Paging, Period, Receipt, Statement, Until,
 };
-use crate::Status;
+use crate::{Client, Status};
 
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
 const REQUESTS: usize = 64;
@@ -26,6 +26,10 @@ type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool))
 
 fn other_list() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
+}
+
+fn unlisted(status: Status) -> Error {
+    if status == Client::BAD_CURSOR { other_list() } else { status.into() }
 }
 
 fn unexpected() -> Error {
@@ -85,7 +89,7 @@ impl Books {
             }
             Ok::<_, Status>(Some((pages, places.first().map(|place| (epoch, *place, cursor)))))
         };
-        let found = crate::all_groups::between_moves(&self.client.inner, || until.0, once).await??;
+        let found = crate::all_groups::between_moves(&self.client.inner, || until.0, once).await?.map_err(unlisted)?;
         found
             .ok_or_else(|| Error::refused(Code::CursorExpired, "a shard or an account has moved; begin the list again"))
     }
@@ -94,7 +98,7 @@ impl Books {
     async fn fill(&self, mut list: List, until: Until) -> Result<(Vec<ListedRows>, Option<model::Cursor>), Error> {
         let mut pages = Vec::new();
         loop {
-            let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await?;
+            let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(unlisted)?;
             (list.limit, list.from) = (list.limit.saturating_sub(listed.rows.len() as u32), listed.next);
             pages.push(listed.rows);
             if list.from.is_none() || list.limit == 0 || pages.len() == REQUESTS {

@@ -1,5 +1,8 @@
 //! The change stream. Each request runs a reader of its own, so a node keeps nothing for a consumer.
 
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
+
 use drachma_client::books::{AccountRef, Books, LedgerRef};
 use drachma_client::{AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, CursorError};
 use drachma_types::message::changes::PAGE_BYTES;
@@ -18,6 +21,12 @@ const SMALLEST_WINDOW: usize = 64 << 10;
 const LARGEST_WINDOW: usize = 4 << 20;
 /// An estimate of a request's memory for each byte of its window: as rows, rendered, and as JSON.
 const MEMORY_PER_BYTE: usize = 6;
+/// A long poll that had caught up this recently when its time ends has still caught up.
+const CURRENT_FOR: Duration = Duration::from_secs(2);
+/// A request that had caught up, or whose node is cut off, fails after this long without a window. Its client then tries another node.
+const STALL: Duration = Duration::from_secs(4);
+/// A cursor that is further ahead of this node's clock must be confirmed by the cluster.
+const CLOCK_ERROR: Duration = Duration::from_secs(3600);
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
@@ -41,13 +50,13 @@ pub(crate) struct Listing {
 /// Returns the changes that the user may read, as whole transactions, in the same order for every reader. Pass `cursor` as the
 /// next `from`, with the same filter. Cursors never expire, and work on every node.
 ///
-/// Without `Prefer: wait=SECONDS`, `has_more` is only false once everything that was acknowledged before the request has been
-/// returned. With it, the request is a long poll: it waits up to that long for the first transaction.
+/// `has_more` is only false once everything that was acknowledged before the request has been returned. A node that cannot tell
+/// answers 503. With `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the first transaction.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/changes", tag = "changes", params(Listing),
     responses(
         (status = 200, description = "The next transactions.", body = ChangePage),
-        (status = 409, description = "The cursor is beyond the moment to which this cluster was restored."),
+        (status = 409, description = "The cluster has lost changes before the cursor, or the next transaction is unreadable."),
         (status = 410, description = "Changes of keys after the cursor are no longer kept."),
     ),
 ))]
@@ -65,9 +74,14 @@ pub(crate) async fn list_changes(With(mut call, listing): With<Listing>) -> Answ
     };
     let from = match listing.from.as_deref() {
         None | Some("start") => ChangeCursor::start(client.cluster()),
-        Some("now") => ChangeCursor::before(client.cluster(), now().await?),
+        Some("now") => client.cursor_at(now().await?, Some(call.time_left())).await?,
         Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
     };
+    // Such a cursor claims no transaction, and would silently skip all changes until its time.
+    let latest = (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_ERROR).as_nanos();
+    if from.txn.is_none() && u128::from(from.timestamp.0) > latest && from.timestamp > now().await? {
+        return Err(ChangesError::Cursor(CursorError::Malformed).into());
+    }
     let mut changes = client.changes(from, filter, Some(call.time_left())).await?.window_bytes(bytes);
     if !call.prefers_to_wait() {
         changes.stop_at(Some(now().await?));
@@ -105,16 +119,21 @@ impl Listing {
 /// Reads until the page has `limit` transactions or `bytes` of rows, the stream stops, or the time is over. A long poll ends with
 /// its first transactions.
 async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> Result<ChangePage, Problem> {
-    let (mut transactions, mut cursor, mut used) = (Vec::new(), changes.cursor(), 0);
-    let mut has_more = None;
+    let (from, is_poll) = (changes.cursor(), call.prefers_to_wait());
+    let (mut transactions, mut cursor, mut used) = (Vec::new(), from, 0);
+    let mut current_at = None::<Instant>;
+    let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < CURRENT_FOR);
+    let may_wait = || !call.time_left().is_zero() && !call.shared.is_cut_off.load(Ordering::Relaxed);
     let has_more = 'windows: loop {
-        let window = match (changes.next(Some(call.time_left())).await, has_more) {
-            (Ok(Some(window)), _) => window,
-            (Ok(None), _) => break false,
-            // The caller gets what was read. If the obstacle lasts, the next request reports it.
-            (Err(ChangesError::Waiting(_)), Some(has_more)) => break has_more,
-            (Err(_), _) if !transactions.is_empty() => break true,
-            (Err(error), _) => return Err(error.into()),
+        let window = match changes.next(Some(call.time_left().min(STALL))).await {
+            Ok(Some(window)) => window,
+            Ok(None) => break false,
+            Err(ChangesError::Waiting(_)) if current_at.is_none() && may_wait() => continue,
+            Err(ChangesError::Waiting(_)) if is_recent(current_at) => break false,
+            // The caller gets what was read. If the obstacle lasts, the next request reports it (hazard B31).
+            Err(ChangesError::Waiting(_)) if cursor != from => break true,
+            Err(_) if !transactions.is_empty() => break true,
+            Err(error) => return Err(error.into()),
         };
         for rows in window.transactions() {
             if transactions.len() >= limit || used >= bytes {
@@ -125,10 +144,12 @@ async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> 
             cursor = rows.first().map_or(cursor, |row| ChangeCursor::after(cursor.cluster, row));
         }
         cursor = changes.cursor();
-        let is_poll = call.prefers_to_wait();
-        let is_behind = *has_more.insert(!(is_poll && window.is_current));
-        if is_poll && !transactions.is_empty() || call.time_left().is_zero() {
-            break is_behind;
+        if is_poll && !transactions.is_empty() {
+            break !window.is_current;
+        }
+        current_at = (is_poll && window.is_current).then(Instant::now).or(current_at);
+        if call.time_left().is_zero() && cursor != from {
+            break !is_recent(current_at);
         }
         // The windows of the opening accounts need no I/O, and a narrow filter may pass over millions of them.
         tokio::task::yield_now().await;
@@ -140,12 +161,13 @@ impl From<ChangesError> for Problem {
     fn from(error: ChangesError) -> Problem {
         let cause = error.to_string();
         match error {
-            ChangesError::Cursor(CursorError::Diverged(_)) => {
+            ChangesError::Cursor(CursorError::Diverged(_) | CursorError::Lost) => {
                 kinds::CURSOR_DIVERGED.because(cause).in_parameter("from")
             }
             ChangesError::Cursor(_) => kinds::INVALID_REQUEST.because(cause).in_parameter("from"),
             ChangesError::KeysTrimmed(_) => kinds::KEYS_TRIMMED.problem().in_parameter("keys"),
             ChangesError::Denied => kinds::DENIED.because(cause),
+            ChangesError::Unreadable { .. } => kinds::UNREADABLE_CHANGE.because(cause),
             ChangesError::Waiting(_) | ChangesError::Stream(_) => kinds::UNAVAILABLE.because(cause),
         }
     }

@@ -1,6 +1,7 @@
 //! The resources that describe the caller, the server and the cluster.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
@@ -81,13 +82,20 @@ pub(crate) async fn create_session(State(shared): State<Arc<Shared>>, headers: H
 
 /// Check this server
 ///
-/// For load balancers. Every server reaches all groups, so this does not depend on the state of the cluster.
+/// For load balancers. It fails once the node has reached no group's majority for a few seconds, because it can then serve nothing.
+/// It does not fail while only some groups are down.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/health", tag = "service", security(),
-    responses((status = 200, description = "It accepts requests.", body = Health)),
+    responses(
+        (status = 200, description = "It accepts requests.", body = Health),
+        (status = 503, description = "It is cut off from the cluster, or all groups are down."),
+    ),
 ))]
-pub(crate) async fn health() -> Response {
-    response(StatusCode::OK, JSON, to_json(&Health { status: "ok" }))
+pub(crate) async fn health(State(shared): State<Arc<Shared>>) -> Answer {
+    if shared.is_cut_off.load(Ordering::Relaxed) {
+        return Err(kinds::UNAVAILABLE.because("this node reaches no group's majority; use another node"));
+    }
+    Ok(response(StatusCode::OK, JSON, to_json(&Health { status: "ok" })))
 }
 
 /// Get this document

@@ -45,7 +45,9 @@ kinds! {
     ACCOUNTS_LIMIT 409 "accounts_limit" "Too many accounts"
         "A group has reached `[limits] accounts`. An operator must raise the limit, or add a group.";
     CURSOR_DIVERGED 409 "cursor_diverged" "Cursor diverged"
-        "This cluster was restored from a backup, and lacks changes that the reader has already seen.";
+        "This cluster was restored from a backup or set back to older disks, and lacks changes that the reader has already seen.";
+    UNREADABLE_CHANGE 409 "unreadable_change" "Unreadable change"
+        "The next transaction is damaged in the history. Tell an operator, who finds `unreadable_change` in the runbook.";
     KEYS_TRIMMED 410 "keys_trimmed" "Changes of keys dropped"
         "A group keeps only its recent changes of keys. Continue without `keys`, read the gap from a backup, or take a cursor with from=now and scan the keys again.";
     CURSOR_EXPIRED 410 "cursor_expired" "Cursor expired"

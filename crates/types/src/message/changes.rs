@@ -114,6 +114,19 @@ pub struct RowsQuestion {
 }
 wire_struct!(RowsQuestion { epoch, since, until, filter, position, needs_all_rights });
 
+impl RowsQuestion {
+    /// Tells a node that a reader cannot get past a row with this timestamp. It asks for nothing, so nodes of any version take it.
+    pub fn report(unreadable: Timestamp) -> RowsQuestion {
+        let (epoch, until, filter) = (Epoch(0), Timestamp(0), ChangeFilter::NONE);
+        RowsQuestion { epoch, since: unreadable, until, filter, position: None, needs_all_rights: false }
+    }
+
+    /// The timestamp of a [report](RowsQuestion::report).
+    pub fn reported(&self) -> Option<Timestamp> {
+        (self.since > self.until && *self == RowsQuestion::report(self.since)).then_some(self.since)
+    }
+}
+
 /// Some of the rows that a [`RowsQuestion`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RowsPage {
@@ -125,7 +138,8 @@ pub struct RowsPage {
     pub is_last: bool,
     /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then missing.
     pub trimmed: Option<Timestamp>,
-    /// The greatest timestamp in the window that was examined for this page, selected or not; 0 if there is none.
+    /// The greatest timestamp of a permanent row in the window that was examined for this page, whether the filter selects it and the
+    /// user may read it or not; 0 if there is none.
     pub examined: Timestamp,
 }
 wire_struct!(RowsPage { rows, position, is_last, trimmed, examined });

@@ -142,6 +142,10 @@ impl ChangeFilter {
     pub const LEDGER: ChangeFilter =
         ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: None };
 
+    /// No row.
+    pub const NONE: ChangeFilter =
+        ChangeFilter { of_ledger: false, ledger: None, account: None, code: None, keys: None };
+
     /// Whether it selects every row of the ledger.
     pub fn has_whole_ledger(&self) -> bool {
         self.of_ledger && self.ledger.is_none() && self.account.is_none() && self.code.is_none()

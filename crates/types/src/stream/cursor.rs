@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::Window;
 use crate::ids::{AccountId, ClusterId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::Change;
@@ -11,6 +12,9 @@ use crate::time::Timestamp;
 
 /// A place between two transactions of the change stream. It survives failovers and moves. Store it in the same transaction as the
 /// results of the changes before it, and each change takes effect exactly once.
+///
+/// A cursor with a `txn` is also a proof: the stream has a transaction at its timestamp. A cluster whose disks were set back lacks that
+/// transaction, and refuses the cursor (hazard B30). So a reader's cursor stays at the last transaction, however far it has read.
 ///
 /// Its text has hexadecimal digits and hyphens, and at most 115 characters.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -22,6 +26,9 @@ pub struct ChangeCursor {
     /// So are those with this very timestamp, up to and including this transaction.
     pub txn: Option<TxnId>,
 }
+
+/// Sorts after every other transaction of a timestamp.
+const LAST: TxnId = TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) };
 
 /// Why a cursor cannot be used.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -37,6 +44,12 @@ pub enum CursorError {
         "the cursor is beyond the cut to which this cluster was restored; undo what came after {0}, and continue from there"
     )]
     Diverged(ChangeCursor),
+    /// The transaction before it is not in the stream (hazard B30).
+    #[error(
+        "the transaction before this cursor is not in the history, as after a return to old disks; reconcile what you have processed, \
+         and read again from the start"
+    )]
+    Lost,
 }
 
 impl ChangeCursor {
@@ -53,6 +66,38 @@ impl ChangeCursor {
     /// The place after the transaction of a row.
     pub fn after(cluster: ClusterId, row: &Change) -> ChangeCursor {
         ChangeCursor { cluster, timestamp: row.at.timestamp, txn: Some(row.txn) }
+    }
+
+    /// The place after all transactions with a timestamp. There must be one.
+    pub fn through(cluster: ClusterId, timestamp: Timestamp) -> ChangeCursor {
+        ChangeCursor { cluster, timestamp, txn: Some(LAST) }
+    }
+
+    /// The place after a window that continues from this cursor. It names its transaction if it can, which proves more. A reader of keys
+    /// must pass the whole timestamp instead, or a dropped change of that timestamp would look like a gap.
+    #[must_use]
+    pub fn past(self, window: &Window, has_keys: bool) -> ChangeCursor {
+        let last = window.rows.last().map(|row| ChangeCursor::after(self.cluster, row));
+        let is_beyond = window.newest > Timestamp(0) && last.is_none_or(|it| has_keys || it.timestamp < window.newest);
+        let whole = is_beyond.then(|| ChangeCursor::through(self.cluster, window.newest));
+        [last, whole].into_iter().flatten().chain([self]).max_by_key(|it| (it.timestamp, it.txn)).unwrap_or(self)
+    }
+
+    /// Whether it claims a transaction. Those of the opening accounts are the same on any disks.
+    pub fn needs_proof(&self) -> bool {
+        self.txn.is_some() && self.timestamp > Timestamp(0)
+    }
+
+    /// Whether it is after all transactions of its timestamp.
+    pub fn is_through(&self) -> bool {
+        self.txn == Some(LAST)
+    }
+
+    /// Whether a window shows the transaction that it claims. Only one of all rows of that timestamp can show the opposite.
+    pub fn is_proved_by(&self, window: &Window) -> bool {
+        let is_own =
+            |row: &Change| row.at.timestamp == self.timestamp && (self.is_through() || self.txn == Some(row.txn));
+        !self.needs_proof() || self.is_through() && window.newest == self.timestamp || window.rows.iter().any(is_own)
     }
 
     /// Whether a row is before it.

@@ -7,15 +7,16 @@
 //! A mark stays true, so the reader keeps the best one of each group, and a stale replica does no harm. If a quiet group holds
 //! the others back, its leader is asked to advance (hazard B8).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::ChangeCursor;
 use super::window::{self, Window};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, TxnId};
 use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaMark, RowsQuestion, all_holdings};
 use crate::message::client::Response;
 use crate::message::command::FORMAT;
 use crate::message::cut::CutQuestion;
-use crate::model::{Change, ChangeFilter, Cursor};
+use crate::model::{Change, ChangeFilter, Cursor, Sides};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
@@ -71,6 +72,10 @@ pub struct Reader {
     needs_all_rights: bool,
     window_bytes: usize,
     since: Timestamp,
+    /// The last transaction that the consumer does not want, so that its rows need no partners.
+    skipped: Option<(Timestamp, TxnId)>,
+    /// The greatest timestamp that a leader is known to have applied.
+    expected: Timestamp,
     end: Option<Timestamp>,
     /// The timestamps that the next window may span.
     width: u64,
@@ -104,6 +109,8 @@ struct Fetching {
     pages: usize,
     /// The greatest timestamp that each group has examined.
     examined: BTreeMap<GroupId, Timestamp>,
+    /// The same for each page, because the window may yet lose its end.
+    seen: BTreeSet<Timestamp>,
 }
 
 impl Reader {
@@ -115,6 +122,8 @@ impl Reader {
             needs_all_rights: false,
             window_bytes,
             since,
+            skipped: None,
+            expected: Timestamp(0),
             end: None,
             width: u64::MAX,
             groups: BTreeMap::new(),
@@ -137,6 +146,21 @@ impl Reader {
     /// Lets a window end exactly at `end`, and none beyond.
     pub fn stop_at(&mut self, end: Option<Timestamp>) {
         self.end = end;
+    }
+
+    /// Lets the transactions before a cursor have sides without partners. Their rows are still delivered.
+    pub fn skip(&mut self, cursor: &ChangeCursor) {
+        self.skipped = cursor.txn.map(|txn| (cursor.timestamp, txn));
+    }
+
+    /// Notes a cut that the leaders have given. The reader does not wait, and no window is current, until it has got there.
+    pub fn expect(&mut self, cut: Timestamp) {
+        self.expected = self.expected.max(Timestamp(cut.0.saturating_sub(1)));
+    }
+
+    /// Forgets all marks and bookmarks, which do not hold for a cluster that has restarted on older disks. Call [`Reader::begin`] next.
+    pub fn forget(&mut self) {
+        (self.groups, self.expected) = (BTreeMap::new(), Timestamp(0));
     }
 
     /// The end of the last window.
@@ -185,7 +209,7 @@ impl Reader {
     }
 
     fn newest(&self) -> Timestamp {
-        self.marks().map(|(_, it)| it.last).max().unwrap_or_default()
+        self.marks().map(|(_, it)| it.last).fold(self.expected, Timestamp::max)
     }
 
     fn on_marks(&mut self, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
@@ -215,7 +239,8 @@ impl Reader {
         if until > self.since {
             let open = self.groups.iter().map(|(id, group)| (*id, group.position.clone())).collect();
             let window = Window { since: self.since, until, ..Window::default() };
-            return Ok(self.ask_rows(Fetching { window, bytes: 0, open, pages: 0, examined: BTreeMap::new() }));
+            let (examined, seen) = Default::default();
+            return Ok(self.ask_rows(Fetching { window, bytes: 0, open, pages: 0, examined, seen }));
         }
         if newest < self.since || self.has_ended() {
             return Ok(Step::Wait);
@@ -251,7 +276,7 @@ impl Reader {
     }
 
     fn on_pages(&mut self, mut fetching: Fetching, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
-        let Fetching { window, bytes, open, pages, examined } = &mut fetching;
+        let Fetching { window, bytes, open, pages, examined, seen } = &mut fetching;
         for ((group, _), answer) in std::mem::take(open).into_iter().zip(answers) {
             let page = match answer {
                 Some(Response::Changes(ChangesAnswer::Rows(page))) => page,
@@ -270,6 +295,7 @@ impl Reader {
             window.trimmed = window.trimmed.max(page.trimmed);
             let greatest = examined.entry(group).or_default();
             *greatest = page.examined.max(*greatest);
+            seen.insert(page.examined);
             match page.is_last {
                 true => self.groups.entry(group).or_default().position = Some(page.position),
                 false => open.push((group, Some(page.position))),
@@ -288,8 +314,13 @@ impl Reader {
         if open.is_empty() { self.deliver(fetching) } else { Ok(self.ask_rows(fetching)) }
     }
 
-    fn deliver(&mut self, Fetching { mut window, bytes, .. }: Fetching) -> Result<Step, StreamError> {
-        window::merge(&mut window.rows).map_err(StreamError::Unpaired)?;
+    fn deliver(&mut self, Fetching { mut window, bytes, seen, .. }: Fetching) -> Result<Step, StreamError> {
+        if !window::merge(&mut window.rows) {
+            self.end_before_unpaired(&mut window)?;
+        }
+        let last = window.rows.last().map(|row| &row.at.timestamp).filter(|it| **it < window.until);
+        let newest = seen.range(window.since..window.until).next_back().max(last);
+        window.newest = newest.copied().unwrap_or_default();
         window.retain(&self.filter);
         // Aim at half the limit, because the rows beyond it are fetched twice.
         let (span, aim) = (window.until.0 - window.since.0, (self.window_bytes / 2).max(size_of::<Change>()));
@@ -300,6 +331,27 @@ impl Reader {
         self.note_complete(None);
         (window.complete, window.is_current) = (self.complete, self.newest() < self.since);
         Ok(Step::Deliver(window))
+    }
+
+    /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the stream fails, and
+    /// loses only that one if it continues after it.
+    fn end_before_unpaired(&mut self, window: &mut Window) -> Result<(), StreamError> {
+        let (place, skipped) = (|row: &Change| Some((row.at.timestamp, row.txn)), self.skipped);
+        let is_alone = |row: &&Change| row.what.sided().is_some_and(|(_, sides)| sides != Sides::Both);
+        let mut wanted = window.rows.iter().filter(|row| place(row) > skipped);
+        let Some(alone) = wanted.clone().find(is_alone).cloned() else { return Ok(()) };
+        let is_first = wanted.next().is_some_and(|row| place(row) == place(&alone));
+        window.until = alone.at.timestamp;
+        if window.until > window.since {
+            window.rows.retain(|row| row.at.timestamp < alone.at.timestamp);
+        } else if is_first || self.needs_all_rights {
+            // A backup cannot store a part of a timestamp.
+            return Err(StreamError::Unpaired(Box::new(alone)));
+        } else {
+            window.rows.retain(|row| place(row) < place(&alone));
+            self.skipped = window.rows.last().and_then(place);
+        }
+        Ok(())
     }
 }
 

@@ -33,7 +33,11 @@ pub struct Window {
     pub complete: Date,
     /// If changes of keys are missing: the greatest timestamp that they may have.
     pub trimmed: Option<Timestamp>,
-    /// Whether it reaches everything that the replicas had applied when they were asked.
+    /// The timestamp of its last transaction, selected or not; 0 if it has none. After a window was shortened, it may be that of an
+    /// earlier one, but never below that of its last row.
+    pub newest: Timestamp,
+    /// Whether it reaches everything that the replicas had applied when they were asked. The client library only says so if the leaders
+    /// have confirmed that within the last second.
     pub is_current: bool,
 }
 
@@ -99,11 +103,8 @@ fn sides(row: &Change) -> Option<Sides> {
 }
 
 /// Makes the debit sides among rows of one place and content whole. There may be several, if a transaction has posted the same
-/// transfer under its derived id and as an operation with that id.
-///
-/// # Errors
-/// A side without its partner.
-fn join(rows: &mut [Change]) -> Result<(), Box<Change>> {
+/// transfer under its derived id and as an operation with that id. Returns whether every side has its partner.
+fn join(rows: &mut [Change]) -> bool {
     let of = |wanted| rows.iter().filter(move |row| sides(row) == Some(wanted));
     let (mut debits, mut credits) = (of(Sides::Debit), of(Sides::Credit));
     let is_single = planted!(Bug::TwinRowsUnpaired => rows.len() <= 2, else true);
@@ -111,7 +112,7 @@ fn join(rows: &mut [Change]) -> Result<(), Box<Change>> {
         match (debits.next(), credits.next()) {
             (None, None) => break,
             (Some(debit), Some(credit)) if debit.at == credit.at && is_single => {}
-            (Some(alone), _) | (_, Some(alone)) => return Err(Box::new(alone.clone())),
+            _ => return false,
         }
     }
     for row in rows.iter_mut().filter(|row| sides(row) == Some(Sides::Debit)) {
@@ -125,16 +126,15 @@ fn join(rows: &mut [Change]) -> Result<(), Box<Change>> {
             Changed::Outcome(_) | Changed::Key(_) => {}
         }
     }
-    Ok(())
+    true
 }
 
-/// Puts the rows of all groups into the order of the stream, and joins their sides.
-///
-/// # Errors
-/// A side without its partner.
-pub(super) fn merge(rows: &mut Vec<Change>) -> Result<(), Box<Change>> {
+/// Puts the rows of all groups into the order of the stream, and joins their sides. Returns whether every side has its partner; a
+/// transaction in which one has none keeps all its rows.
+pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
+    let (place, mut broken) = (|row: &Change| (row.at.timestamp, row.txn), Vec::new());
     // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account and open it again.
-    rows.sort_by_cached_key(|row| (row.at.timestamp, row.txn));
+    rows.sort_by_cached_key(place);
     for rows in rows.chunk_by_mut(is_one_transaction) {
         if rows.len() > 1 {
             rows.sort_by(order);
@@ -142,10 +142,12 @@ pub(super) fn merge(rows: &mut Vec<Change>) -> Result<(), Box<Change>> {
             let by = rows.iter().map(|row| &row.by).max().cloned().flatten();
             rows.iter_mut().filter(|row| row.by != by).for_each(|row| row.by.clone_from(&by));
         }
-        rows.chunk_by_mut(|one, other| order(one, other).is_eq()).try_for_each(join)?;
+        if !rows.chunk_by_mut(|one, other| order(one, other).is_eq()).all(join) {
+            broken.push(place(&rows[0]));
+        }
     }
-    rows.retain(|row| sides(row) != Some(Sides::Credit));
-    Ok(())
+    rows.retain(|row| sides(row) != Some(Sides::Credit) || broken.binary_search(&place(row)).is_ok());
+    broken.is_empty()
 }
 
 /// The opening accounts as transactions at timestamp 0, in windows. No group has rows for them, but a consumer needs them to get the

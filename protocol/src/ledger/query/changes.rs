@@ -28,7 +28,8 @@ use crate::message::changes::{
 use crate::message::client::Why;
 use crate::message::moves::HistoryCursor;
 use crate::model::{
-    Change, Changed, Grant, OPENING, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition, UserRole,
+    Change, ChangeFilter, Changed, Grant, OPENING, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition,
+    UserRole,
 };
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
@@ -52,13 +53,14 @@ pub(super) struct Reading {
 pub(super) struct Budget {
     steps: usize,
     bytes: usize,
-    examined: Timestamp,
+    /// The greatest timestamp of all examined rows, and of those that are in the stream.
+    examined: (Timestamp, Timestamp),
 }
 
 impl Budget {
     /// Enough to examine this many rows.
     pub(super) fn of(rows: usize) -> Budget {
-        Budget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Timestamp(0) }
+        Budget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Default::default() }
     }
 
     fn is_spent(&self) -> bool {
@@ -148,8 +150,9 @@ fn read<T: Clone + Decode + Encode + Indexed>(
             let is_passed = planted!(Bug::BookmarkSkips => true, else timestamp < Some(wanted.start));
             *bookmark += u64::from(*bookmark == *next && is_passed);
             let timestamp = timestamp.filter(|it| wanted.contains(it));
-            budget.examined = budget.examined.max(timestamp.unwrap_or_default());
             let found = row.filter(|_| timestamp.is_some()).and_then(|row| convert(*next, row));
+            let [any, counted] = [timestamp, timestamp.filter(|_| found.is_some())].map(Option::unwrap_or_default);
+            budget.examined = (budget.examined.0.max(any), budget.examined.1.max(counted));
             budget.spend(RUNS_PER_ROW, found.as_ref().map_or(0, Change::bytes));
             rows.extend(found);
             *next += 1;
@@ -257,7 +260,11 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     }
     let position = Position { bookmark: reading.bookmark, next: (!is_last).then_some((reading.next, shard, number)) };
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
-    Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed, examined: budget.examined })
+    // Cursors rest on this timestamp, so its row must survive moves and restores. But 0.2.0 reports any row, such as a rejection outside
+    // all ranges, and the proof of a cursor that rests on one must find it.
+    let is_proof = *filter == ChangeFilter::NONE && wanted.end == wanted.start.next();
+    let examined = if is_proof { budget.examined.0 } else { budget.examined.1 };
+    Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed, examined })
 }
 
 /// A user gets the rows that lists and lookups would show (hazard B26).

@@ -7,14 +7,16 @@ use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
 use super::phases::{pend, post};
 use super::*;
-use crate::ids::{ClusterId, ShardId};
+use crate::ids::{ClusterId, Epoch, ShardId};
 use crate::ledger::Checking;
-use crate::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
+use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaMark, RowsPage, StreamOrigin, all_holdings};
 use crate::message::client::{Response, Why};
 use crate::message::cut::{Check, CutAnswer, CutQuestion};
-use crate::model::{Change, ChangeFilter, Changed, Operation, Reply, Sides, Transition, UserRole};
+use crate::model::{
+    Change, ChangeFilter, Changed, Cursor, Operation, Posting, PostingKind, Reply, Sides, Transition, UserRole,
+};
 use crate::stream::{ChangeCursor, Opening, Question, Reader, Replay, ReplayError, Step, StreamError, Window};
-use crate::time::Timestamp;
+use crate::time::{Moment, Timestamp};
 use crate::wire::codec::Nothing;
 
 type Cluster = [World; 2];
@@ -235,6 +237,76 @@ fn b27_a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
         }
     });
     assert!(matches!(halved, Err(StreamError::Unpaired(_))), "{halved:?}");
+}
+
+#[test]
+fn b30_a_cursor_rests_on_the_last_transaction_whatever_the_filter_and_wherever_it_has_moved() {
+    let mut cluster = story();
+    let last = all_rows(&mut cluster).pop().unwrap();
+    // This rejection is in no stream and no backup, so no cursor may rest on it.
+    cluster[1].transfer(move_money(10, 1 << 40, 11, 1));
+    let stranger = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), Some(Vec::new())).unwrap();
+    let cursor = |cluster: &mut Cluster, filter, by| {
+        let windows = read_with(cluster, (filter, by), usize::MAX, |_| {}).unwrap();
+        windows.iter().fold(ChangeCursor::start(ClusterId(1)), |cursor, window| cursor.past(window, false))
+    };
+    let through = ChangeCursor::through(ClusterId(1), last.at.timestamp);
+    for _ in 0..2 {
+        let after = cursor(&mut cluster, ChangeFilter::LEDGER, &Grant::UNRESTRICTED);
+        assert_eq!(after, ChangeCursor::after(ClusterId(1), &last));
+        assert_eq!(cursor(&mut cluster, ChangeFilter::NONE, &Grant::UNRESTRICTED), through);
+        assert_eq!(cursor(&mut cluster, ChangeFilter::ALL, &stranger), through);
+        let [g1, g2] = &mut cluster;
+        if g1.ledger.view().map().owner(S0) == G1 {
+            move_shard(S0, g1, g2);
+        }
+    }
+    let window = Window { rows: vec![last.clone()], ..Window::default() };
+    let other = ChangeCursor { txn: Some(TxnId::default()), ..through };
+    assert!(through.is_proved_by(&window) && !other.is_proved_by(&window) && !through.is_proved_by(&Window::default()));
+}
+
+#[test]
+fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that() {
+    let row = |timestamp, id, sides| {
+        let (transfer, at) = (move_money(id, 1, 2, 1), Moment { timestamp: Timestamp(timestamp), ..Moment::default() });
+        let what = Changed::Posted(Posting { transfer, sides, kind: PostingKind::Alone });
+        Change { at, txn: TxnId::from(&transfer), by: None, what }
+    };
+    let (whole, half) = (Sides::Both, Sides::Debit);
+    let history = [row(1, 1, whole), row(2, 2, whole), row(2, 3, half), row(2, 4, whole), row(3, 5, whole)];
+    let layout = names::map().layout;
+    let (epoch, holdings, last) = (Epoch(1), all_holdings(&layout), Timestamp(3));
+    let mark =
+        ReplicaMark { level: 1, epoch, holdings, mark: Moment { timestamp: last.next(), ..Moment::default() }, last };
+    let answer = |(_, question)| match question {
+        Question::Replica(ChangesCall::Rows(it)) => {
+            let rows = history.iter().filter(|row| (it.since..it.until).contains(&row.at.timestamp)).cloned().collect();
+            let position = Cursor::new(&[0]).unwrap();
+            ChangesAnswer::Rows(RowsPage { rows, position, is_last: true, trimmed: None, examined: Timestamp(0) })
+        }
+        _ => ChangesAnswer::Mark(mark),
+    };
+    let read = |from: ChangeCursor| {
+        let (mut reader, mut ids) = (Reader::new(&layout, from.timestamp, ChangeFilter::ALL, usize::MAX), Vec::new());
+        reader.skip(&from);
+        let mut step = Ok(reader.begin(&[G1]));
+        loop {
+            step = match step {
+                Ok(Step::Ask(asked)) => {
+                    reader.on_answers(asked.into_iter().map(|it| Some(Response::Changes(answer(it)))).collect())
+                }
+                Ok(Step::Deliver(window)) => {
+                    ids.extend(window.rows.iter().filter(|row| !from.has_passed(row)).map(|row| row.txn.id.0));
+                    Ok(reader.begin(&[G1]))
+                }
+                end => return (ids, end),
+            }
+        }
+    };
+    let unpaired = Err(StreamError::Unpaired(Box::new(history[2].clone())));
+    assert_eq!(read(ChangeCursor::start(ClusterId(1))), (vec![1, 2], unpaired));
+    assert_eq!(read(ChangeCursor::after(ClusterId(1), &history[2])), (vec![4, 5], Ok(Step::Wait)));
 }
 
 #[test]

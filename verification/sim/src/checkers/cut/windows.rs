@@ -12,7 +12,23 @@ pub(super) fn judge(all: &[Change], end: &End<'_>) -> Verdict {
     for record @ WindowRecord { filter, window } in &end.history.windows {
         let Window { since, until, .. } = window;
         is_exact(all, record)
+            .and_then(|()| gives_proofs(all, window))
             .map_err(|text| format!("the window from {since:?} to {until:?} of {filter:?}: {text}"))?;
+    }
+    Ok(())
+}
+
+/// The cursors of a window rest on rows that the cluster keeps for good, and pass all its rows (hazard B30).
+fn gives_proofs(all: &[Change], window: &Window) -> Verdict {
+    let is_kept = |row: &&Change| !matches!(row.what, Changed::Key(_));
+    let kept = |at: Timestamp| from(all, at).iter().take_while(move |row| row.at.timestamp == at).filter(is_kept);
+    if let Some(row) = window.rows.iter().find(|row| kept(row.at.timestamp).all(|it| it.txn != row.txn)) {
+        return Err(format!("no permanent row proves a cursor after {row:?}"));
+    }
+    let (newest, last) = (window.newest, window.rows.last().map(|row| row.at.timestamp));
+    let is_real = (window.since..window.until).contains(&newest) && kept(newest).next().is_some();
+    if last > Some(newest) || newest > Timestamp(0) && !is_real {
+        return Err(format!("it has no last transaction at {newest:?}"));
     }
     Ok(())
 }

@@ -1,0 +1,337 @@
+//! Drives a [`Reader`] over the network, and looks for single timestamps with it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use drachma_types::ids::GroupId;
+use drachma_types::message::changes::{ChangesAnswer, ChangesCall, RowsQuestion};
+use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::message::cut::{CutAnswer, CutQuestion, cut_after};
+use drachma_types::model::ChangeFilter;
+use drachma_types::stream::{ChangeCursor, CursorError, Question, Reader, Step, StreamError, Window};
+use drachma_types::time::{Moment, Timestamp};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::ChangesError;
+use crate::backoff::Backoff;
+use crate::batch::join_all;
+use crate::moves::Miss;
+use crate::race::{race, within};
+use crate::{Client, Inner, Status, cut, replicas, single};
+
+/// The minimum interval between two windows at the end of the stream, and between two polls of an idle cluster.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+/// The time that followers get to apply an `Advance`.
+const FOLLOWER_DELAY: Duration = Duration::from_millis(1);
+/// After this long without an answer of a group, the shard map is fetched again.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a node gets to take the report of an unreadable row.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The memory that a window of a search takes at most.
+const SEARCH_BYTES: usize = 64 << 10;
+/// The nanoseconds that a search for the last transaction looks back at first, and the factor by which that grows.
+const FIRST_SEARCH: u64 = 1_000_000;
+const SEARCH_GROWTH: u64 = 16;
+
+/// The leaders' last cut, and when they were asked for it. The readers of a client share it, so a thousand cost as much as one.
+pub(crate) type Sighting = tokio::sync::Mutex<Option<(Instant, Timestamp)>>;
+
+/// A reader between two windows.
+pub(super) struct Reading {
+    pub(super) reader: Reader,
+    /// Whether it has never restarted.
+    pub(super) is_new: bool,
+    /// The client's number of ended connections for which the reader's marks hold; `None` if it does not matter.
+    disconnections: Option<u64>,
+    /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any deadline.
+    unanswered: Option<Vec<(GroupId, Question)>>,
+    poll_at: Instant,
+}
+
+impl Reading {
+    pub(super) fn new(reader: Reader, disconnections: Option<u64>) -> Reading {
+        Reading { reader, is_new: true, disconnections, unanswered: None, poll_at: Instant::now() }
+    }
+
+    pub(super) fn stop_at(&mut self, end: Option<Timestamp>) {
+        self.reader.stop_at(end);
+        self.unanswered = None; // Their window may reach beyond the end.
+    }
+
+    fn is_disconnected(&self, client: &Client) -> bool {
+        self.disconnections.is_some_and(|known| known != client.inner.router.disconnections())
+    }
+
+    /// Forgets what the replicas have said if a connection has ended since. Returns whether one has.
+    pub(super) fn restart_if_disconnected(&mut self, client: &Client) -> bool {
+        let is_disconnected = self.is_disconnected(client);
+        if is_disconnected {
+            self.reader.forget();
+            (self.disconnections, self.unanswered) = (Some(client.inner.router.disconnections()), None);
+            self.is_new = false;
+        }
+        is_disconnected
+    }
+}
+
+/// Asks the groups. Its calls do not end while one is down, and may be dropped at any point.
+pub(super) struct Fetcher {
+    pub(super) client: Client,
+    /// The groups whose answers are missing.
+    awaited: Vec<GroupId>,
+}
+
+impl Fetcher {
+    pub(super) fn new(client: &Client) -> Fetcher {
+        Fetcher { client: client.clone(), awaited: Vec::new() }
+    }
+
+    /// The error of a call that was dropped.
+    pub(super) fn waiting(&self) -> ChangesError {
+        ChangesError::Waiting(self.awaited.clone())
+    }
+
+    /// The next window; `None` if a connection has ended meanwhile.
+    pub(super) async fn read(&mut self, reading: &mut Reading) -> Result<Option<Window>, ChangesError> {
+        let (client, mut backoff, mut rounds) = (self.client.clone(), Backoff::of_moves(), 0);
+        sleep_until(reading.poll_at).await;
+        let poll_at = Instant::now() + POLL_EVERY;
+        let groups = data_groups(&client.inner);
+        let mut step = match reading.unanswered.take() {
+            Some(questions) if questions.iter().all(|(group, _)| groups.contains(group)) => Step::Ask(questions),
+            _ => reading.reader.begin(&groups),
+        };
+        loop {
+            step = match step {
+                Step::Ask(questions) => {
+                    reading.unanswered = Some(questions.clone());
+                    rounds += u32::from(matches!(questions.first(), Some((_, Question::Leader(_)))));
+                    // A follower that stays behind its leader, or behind a move, may be cut off.
+                    let answers = self.ask_all(&questions, rounds > 1).await?;
+                    reading.unanswered = None;
+                    if reading.is_disconnected(&client) {
+                        return Ok(None);
+                    }
+                    match reading.reader.on_answers(answers) {
+                        Ok(step) => step,
+                        Err(error) => return Err(report(&client, error).await),
+                    }
+                }
+                Step::Deliver(window) => {
+                    // Only a reader that is behind continues at once.
+                    let is_behind = window.until.0 - window.since.0 > 2 * POLL_EVERY.as_nanos() as u64;
+                    reading.poll_at = if is_behind || window.rows.len() > 1000 { reading.poll_at } else { poll_at };
+                    return Ok(Some(window));
+                }
+                Step::Wait => {
+                    reading.poll_at = poll_at;
+                    return Ok(Some(reading.reader.idle()));
+                }
+                Step::Remap => {
+                    rounds += 1;
+                    single::pause(&mut backoff, None).await;
+                    client.inner.router.learn_from_all().await;
+                    reading.reader.begin(&data_groups(&client.inner))
+                }
+            };
+        }
+    }
+
+    async fn ask_all(
+        &mut self,
+        questions: &[(GroupId, Question)],
+        prefers_leaders: bool,
+    ) -> Result<Vec<Option<Response>>, ChangesError> {
+        self.awaited = questions.iter().map(|(group, _)| *group).collect();
+        let (inner, awaited) = (&*self.client.inner, std::sync::Mutex::new(&mut self.awaited));
+        let asked = questions.iter().map(|(group, question)| async {
+            let answer = ask(inner, *group, question, prefers_leaders).await;
+            if let (Ok(Some(_)), Ok(mut awaited)) = (&answer, awaited.lock()) {
+                awaited.retain(|other| *other != *group);
+            }
+            answer
+        });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// A cut above everything that was acknowledged before `oldest`.
+    pub(super) async fn cut(&mut self, oldest: Instant) -> Result<Timestamp, ChangesError> {
+        let (client, mut backoff) = (self.client.clone(), Backoff::of_moves());
+        self.awaited = data_groups(&client.inner);
+        loop {
+            let mut sighting = client.inner.sighting.lock().await;
+            if let Some((_, cut)) = sighting.filter(|(asked, _)| *asked >= oldest) {
+                self.awaited.clear();
+                return Ok(cut);
+            }
+            let (asked, question) = (Instant::now(), Question::Leader(CutQuestion::Reach(Moment::default())));
+            let questions = Vec::from_iter(data_groups(&client.inner).into_iter().map(|it| (it, question.clone())));
+            let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
+            let nows = Vec::from_iter(self.ask_all(&questions, true).await?.into_iter().filter_map(now));
+            if let Some(cut) = cut_after(nows.iter(), client.inner.router.map().0.map.owners.len()) {
+                *sighting = Some((asked, cut));
+                return Ok(cut);
+            }
+            drop(sighting);
+            single::pause(&mut backoff, None).await;
+            client.inner.router.learn_from_all().await;
+        }
+    }
+
+    fn search(&self, part: Range<Timestamp>, filter: ChangeFilter) -> Reading {
+        let mut reader = Reader::new(&self.client.inner.router.map().0.map.layout, part.start, filter, SEARCH_BYTES);
+        reader.stop_at(Some(part.end));
+        Reading::new(reader, None)
+    }
+
+    /// Checks that the stream has the transaction before a cursor. A user who may not read everything can only check its timestamp.
+    pub(super) async fn prove(&mut self, cursor: ChangeCursor) -> Result<(), ChangesError> {
+        if !cursor.needs_proof() {
+            return Ok(());
+        }
+        let (at, begun, lost) = (cursor.timestamp, Instant::now(), ChangesError::Cursor(CursorError::Lost));
+        let through = ChangeCursor::through(cursor.cluster, at);
+        let is_exact =
+            cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|it| it.reads_everything());
+        let cursor = if is_exact { cursor } else { through };
+        let filter = if is_exact { ChangeFilter::LEDGER } else { ChangeFilter::NONE };
+        let mut reading = self.search(at..Timestamp(at.0.checked_add(1).ok_or(lost.clone())?), filter);
+        reading.reader.skip(&through);
+        if is_exact {
+            reading.reader.require_all_rights();
+        }
+        loop {
+            if let Some(window) = self.read(&mut reading).await?.filter(|window| window.until > at) {
+                return if cursor.is_proved_by(&window) { Ok(()) } else { Err(lost) };
+            }
+            // The replicas have not got that far. Only the leaders can tell whether they lag.
+            match self.cut(begun).await? {
+                cut if cut <= at => return Err(lost),
+                cut => reading.reader.expect(cut),
+            }
+        }
+    }
+
+    /// The timestamp of the last transaction below a cut; 0 if there is none. It looks further and further back, and bisects a part that
+    /// has too many rows.
+    pub(super) async fn newest_before(&mut self, cut: Timestamp) -> Result<Timestamp, ChangesError> {
+        let (mut newest, mut low, mut high, mut width) = (Timestamp(0), 1, cut.0, FIRST_SEARCH);
+        while low < high {
+            let since = if newest > Timestamp(0) { low.midpoint(high) } else { high.saturating_sub(width).max(low) };
+            let mut reading = self.search(Timestamp(since)..Timestamp(high), ChangeFilter::NONE);
+            reading.reader.expect(cut);
+            let mut found = Timestamp(0);
+            while found == Timestamp(0) && !reading.reader.has_ended() {
+                found = self.read(&mut reading).await?.map_or(found, |window| window.newest);
+            }
+            if found == Timestamp(0) {
+                (high, width) = (since, width.saturating_mul(SEARCH_GROWTH));
+            } else {
+                (newest, low) = (found, if reading.reader.has_ended() { high } else { found.0 + 1 });
+            }
+        }
+        Ok(newest)
+    }
+}
+
+/// Tells a node of a row that ends the stream, so that `health` and the alerts show it.
+async fn report(client: &Client, error: StreamError) -> ChangesError {
+    let StreamError::Unpaired(row) = error else { return error.into() };
+    let (inner, call) = (&*client.inner, ChangesCall::Rows(RowsQuestion::report(row.at.timestamp)));
+    if let Some(group) = data_groups(inner).first() {
+        // The consumer learns of the row whether a node does or not.
+        let _ = any_replica(inner, *group, (&call, false), Some(Instant::now() + REPORT_TIMEOUT)).await;
+    }
+    ChangesError::Unreadable { after: ChangeCursor::after(client.cluster(), &row), row }
+}
+
+/// The groups that own shards. If the map is outdated, their marks do not cover all shards.
+pub(super) fn data_groups(inner: &Inner) -> Vec<GroupId> {
+    Vec::from_iter(BTreeSet::from_iter(inner.router.map().0.map.owners.iter().copied()))
+}
+
+/// Asks one group; `None` if something has moved, or it does not respond.
+async fn ask(
+    inner: &Inner,
+    group: GroupId,
+    question: &Question,
+    prefers_leader: bool,
+) -> Result<Option<Response>, ChangesError> {
+    let until = Some(Instant::now() + GROUP_TIMEOUT);
+    match question {
+        Question::Replica(call) => {
+            let prefers_leader = prefers_leader && matches!(call, ChangesCall::Mark(_));
+            Ok(any_replica(inner, group, (call, prefers_leader), until).await?.map(Response::Changes))
+        }
+        Question::Leader(question) => {
+            match cut::ask(inner, &inner.router.route([]), group, question.clone(), Some, until).await {
+                Ok(answer) => {
+                    sleep(FOLLOWER_DELAY).await;
+                    Ok(Some(Response::Cut(answer)))
+                }
+                Err(Miss::Over(Status::Denied)) => Err(ChangesError::Denied),
+                Err(_) => Ok(None),
+            }
+        }
+    }
+}
+
+/// Asks the replicas of a group in turn: the followers first, or the leader.
+async fn any_replica(
+    inner: &Inner,
+    group: GroupId,
+    (call, prefers_leader): (&ChangesCall, bool),
+    until: Option<Instant>,
+) -> Result<Option<ChangesAnswer>, ChangesError> {
+    let mut backoff = Backoff::of_requests();
+    while until.is_none_or(|until| Instant::now() < until) {
+        let mut nodes = replicas::in_turn(inner, group);
+        let leader = inner.router.next(group, |_| false);
+        nodes.sort_by_key(|node| (Some(*node) == leader) != prefers_leader);
+        inner.router.by_silence(&mut nodes);
+        if nodes.is_empty() {
+            break;
+        }
+        let asked = nodes.into_iter().map(|node| async move {
+            match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
+                Response::Changes(answer) => Some(Ok(Some(answer))),
+                Response::Refused(refused) => match refused.why {
+                    Why::Moved => Some(Ok(None)),
+                    Why::Denied => Some(Err(ChangesError::Denied)),
+                    Why::Malformed => Some(Err(StreamError::Protocol.into())),
+                    _ => None,
+                },
+                _ => Some(Err(StreamError::Protocol.into())),
+            }
+        });
+        if let Some(answer) = race(asked.collect(), inner.router.hedge_delay()).await {
+            return answer;
+        }
+        single::pause(&mut backoff, until).await;
+    }
+    Ok(None)
+}
+
+/// Asks until the deadline, each time the group that `group` chooses by the newest map.
+pub(super) async fn insist(
+    inner: &Inner,
+    group: impl Fn(&Inner) -> GroupId,
+    call: &ChangesCall,
+    until: Option<Instant>,
+) -> Result<ChangesAnswer, ChangesError> {
+    let mut backoff = Backoff::of_moves();
+    loop {
+        let (group, soon) = (group(inner), Instant::now() + GROUP_TIMEOUT);
+        if let Some(answer) =
+            any_replica(inner, group, (call, false), Some(until.map_or(soon, |it| it.min(soon)))).await?
+        {
+            return Ok(answer);
+        }
+        if until.is_some_and(|until| until <= Instant::now()) {
+            return Err(ChangesError::Waiting(vec![group]));
+        }
+        single::pause(&mut backoff, until).await;
+        within(until, inner.router.learn_from_all()).await;
+    }
+}
