@@ -13,6 +13,7 @@ use crate::{Backup, Error};
 const PERIOD: Duration = Duration::from_secs(5);
 /// The objects that a round looks for, besides both ends of the chain. S3 lists this many with one request.
 pub(crate) const PAGE: u64 = 1000;
+const UNCHECKED: &str = "cannot check that the objects exist";
 
 /// Looks for the objects of a backup in rounds, whose cost does not depend on its size.
 pub(crate) struct Patrol {
@@ -41,9 +42,10 @@ impl Patrol {
             let alarm = match self.round(last).await {
                 Ok(()) => None,
                 Err(error @ Error::Missing(_)) => Some(format!("the backup cannot be restored: {error}")),
-                // The store's text has durations, so each round would be reported.
-                Err(Error::Store { .. }) => {
-                    Some("cannot check that the objects exist: the store does not respond, or refuses".to_owned())
+                Err(Error::Store { cause, .. }) => {
+                    // The cause has durations, so only the first one is reported.
+                    let earlier = self.store.activity.borrow().alarm.clone().filter(|it| it.starts_with(UNCHECKED));
+                    earlier.or(Some(format!("{UNCHECKED}: {cause}")))
                 }
                 Err(error) => return Err(error),
             };
