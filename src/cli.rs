@@ -412,7 +412,7 @@ mod tests {
             "backup s3://b/p --follow --key k --metrics 127.0.0.1:9200",
             "backup verify b --key k",
             "cert create --dir new",
-            "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
+            "cert user a --role poster,operator --ledgers 1,2 --names all --keys all --days 30",
             "token create shop --role poster --ledgers EUR,978 --names shop",
             "token revoke 0123456789ab",
             "console --port 8080 --no-open",

@@ -42,7 +42,7 @@ create_cluster() {
   install -o $node_user -g $node_user -m 600 /dev/null "$tls/owner.token"
   echo "$token" >"$tls/owner.token"
   # Every node must know this user before monitoring is switched on. It may read one ledger, which nothing uses.
-  quietly cert user prometheus --role reader --ledgers 4294967295 --days 3650
+  quietly cert user prometheus --role reader --ledgers 4294967295 --names prometheus --days 3650
   for volume in /volumes/*; do
     quietly node --id "${volume##*/}" --format --data "$volume" --timeout 10ms
   done

@@ -78,7 +78,8 @@ pub(super) struct RightsArgs {
     /// The user's ledgers, comma-separated, such as `EUR,840`; names need a running cluster [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = read::<LedgerWord>, requires = "role")]
     ledgers: Option<Vec<LedgerWord>>,
-    /// Prefixes of the user's transaction names, comma-separated: `shop` allows only `shop:...` [default: all names]
+    /// Prefixes of the user's transaction names, comma-separated: `shop` allows only `shop:...`; or `all`. Required
+    /// with --ledgers [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
     names: Option<Vec<String>>,
     /// The user's keys, by their part before the first `/`, comma-separated; or `all` [default: none]
@@ -95,6 +96,13 @@ impl RightsArgs {
         globals: &Globals,
     ) -> Result<Option<NewUser>, Failure> {
         let RightsArgs { role: roles, ledgers, names, keys } = self;
+        if ledgers.is_some() && names.is_none() {
+            let why = "transaction names are shared by all ledgers, so it could look up or use up those of others";
+            return Err(Failure::usage(format!("a user with --ledgers needs --names: {why}")).hint(format!(
+                "`--names {name}` allows only names such as `{name}:order-1`; `--names all` allows every name"
+            )));
+        }
+        let names = names.filter(|names| *names != ["all"]);
         let ledgers = ledgers.map(|ledgers| numbers(&ledgers, directory, globals)).transpose()?;
         let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
         Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names }))

@@ -155,7 +155,7 @@ impl Outside {
 fn a_client_with_one_forwarded_port_is_served() {
     let Some(outside) = Outside::here() else {
         let mut rig = Rig::start("forwarded", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
-        rig.add_users(&["payments --role poster --ledgers 1"]);
+        rig.add_users(&["payments --role poster --ledgers 1 --names all"]);
         // n4 has no replica, so every request takes a tunnel.
         if Outside::run(&rig, "a_client_with_one_forwarded_port_is_served", "payments", &[NodeId(4)]) {
             assert!(rig.count(NodeId(4), "tunnel_bytes") > 100_000);

@@ -123,7 +123,7 @@ impl Desk<'_> {
 
 #[test]
 fn payments_by_name() {
-    let users = ["shop --role poster --ledgers 978", "yen --role poster --ledgers 392"];
+    let users = ["shop --role poster --ledgers 978 --names all", "yen --role poster --ledgers 392 --names all"];
     let rig = Rig::secure("payments_by_name", &users);
     let desk = Desk { rig: &rig, books: Books::new(rig.client.clone()) };
     ledgers_and_accounts(&desk);

@@ -192,14 +192,17 @@ fn the_usual_mistakes_say_what_to_do() {
     desk.says("ledger define EUR --number 978 --scale 2");
     desk.says("ledger define Points --number 7 --scale 0");
 
-    desk.says("token create shop --role poster --ledgers EUR,840");
-    desk.says("cert user till --role poster --ledgers Points,EUR");
+    desk.says("token create shop --role poster --ledgers EUR,840 --names shop");
+    desk.says("cert user till --role poster --ledgers Points,EUR --names till");
     let access = || std::fs::read_to_string(desk.0.path("data/tls/access.toml")).unwrap();
     let before = access();
     assert!(before.contains("ledgers = [978, 840]") && before.contains("ledgers = [7, 978]"), "{before}");
 
+    for command in ["token create", "cert user"] {
+        desk.refuses(&format!("{command} other --role reader --ledgers 978"), 2, "`--names all` allows every name");
+    }
     let suggestion = "no ledger is named eur; did you mean EUR?";
-    desk.refuses("token create other --role poster --ledgers eur", 2, suggestion);
+    desk.refuses("token create other --role poster --ledgers eur --names all", 2, suggestion);
     desk.refuses("transfer a b 1.00 --ledger eur", 2, suggestion);
     desk.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
     desk.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
@@ -225,10 +228,11 @@ fn the_usual_mistakes_say_what_to_do() {
     assert!(problem["code"] == "wrong_cluster" && problem["title"] == "Wrong port", "{problem}");
 
     desk.says("down");
-    let words = ["token", "create", "other", "--role", "poster", "--ledgers", "EUR", "--timeout", "100ms"];
+    let words =
+        ["token", "create", "other", "--role", "poster", "--ledgers", "EUR", "--names", "all", "--timeout", "100ms"];
     desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "A number, such as 978, needs none"]);
     assert_eq!(access(), before);
-    desk.says("token create other --role poster --ledgers 978");
+    desk.says("token create other --role poster --ledgers 978 --names all");
 }
 
 #[test]

@@ -26,7 +26,7 @@ impl Rig {
     }
 
     /// Adds users, and waits until all nodes know them. Each is given by the arguments of `drachma cert user`, such as
-    /// `payments --role poster --ledgers 1,2 --keys orders`.
+    /// `payments --role poster --ledgers 1,2 --names all --keys orders`.
     pub(crate) fn add_users(&self, users: &[&str]) {
         for user in users {
             let output = self.cli(&["cert", "user"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());

@@ -85,7 +85,7 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
     let home = Home::new("tls-cert", &one_node());
     home.refused("cert user a --role reader", "drachma cert create");
     home.run("cert create");
-    home.run("cert user payments --role poster --ledgers 1,2 --keys orders");
+    home.run("cert user payments --role poster --ledgers 1,2 --names all --keys orders");
     let access = fs::read_to_string(home.tls("access.toml")).unwrap();
     assert!(access.ends_with("name = \"payments\"\nroles = [\"poster\"]\nledgers = [1, 2]\nkeys = [\"orders\"]\n"));
     home.run("cert join n10");

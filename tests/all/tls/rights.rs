@@ -117,7 +117,12 @@ fn every_call_by_every_role() {
 }
 
 fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
-    let bounds = ["both --keys all", "ledgers --keys all --ledgers 1", "keys --keys a", "names --keys all --names a"];
+    let bounds = [
+        "both --keys all",
+        "ledgers --keys all --ledgers 1 --names all",
+        "keys --keys a",
+        "names --keys all --names a",
+    ];
     rig.add_users(&bounds.map(|user| format!("{user} --role operator,manager")).each_ref().map(String::as_str));
     let offer = Restore::offer(ShardId(0));
     let piece =
@@ -139,7 +144,11 @@ fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
 fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids() {
     let rig = rig(
         "ledgers",
-        &["mallory --role manager --ledgers 2", "reader --role reader", "alice --role poster --ledgers 1"],
+        &[
+            "mallory --role manager --ledgers 2 --names all",
+            "reader --role reader",
+            "alice --role poster --ledgers 1 --names all",
+        ],
     );
     let [mallory, reader, alice] = ["mallory", "reader", "alice"].map(|user| rig.client_as(user));
     let [here, there] = SECOND_LEDGER;
@@ -191,7 +200,7 @@ fn assert_says(output: &Output, status: i32, part: &str) {
 
 #[test]
 fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts() {
-    let mut rig = rig("who", &["payments --role poster --ledgers 1 --keys orders", "ops --role operator"]);
+    let mut rig = rig("who", &["payments --role poster --ledgers 1 --names all --keys orders", "ops --role operator"]);
     rig.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
     rig.scratch.file("price.txn", "[[operations]]\ndelete = \"prices/1\"\n");
     let of_payments = [

@@ -39,7 +39,7 @@ fn bearer(token: &str) -> String {
 fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     // The HTTP API must not act with the rights of its node's certificate (hazard H13).
     let rig = Rig::with_http("tokens", &configuration(1, &[&[1], &[1]]));
-    let [shop, reports] = rig.tokens(["shop --role poster --ledgers 1", "reports --role reader"]);
+    let [shop, reports] = rig.tokens(["shop --role poster --ledgers 1 --names all", "reports --role reader"]);
     let connect = |identity: &str, token: &str| {
         let options = rig.cluster.client_options(Some(PATIENCE)).with_identity(rig.identity(identity));
         rig.block_on(Client::connect(Options { token: Some(token.parse().unwrap()), ..options }))
