@@ -215,7 +215,10 @@ fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
     let mut lines = vec![format!("contents    {}", contents.join(", "))];
     lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
     if *periods != [(FIRST, end)] {
-        lines.push(format!("restorable  from the founding to {}, with --without-keys", moment(end)));
+        lines.push(format!(
+            "restorable  from the founding to {}, with --without-lost-keys or --without-keys",
+            moment(end)
+        ));
     }
     lines.push(match checked {
         Some(cut) => format!("checked     against the cluster's state up to {}", moment(*cut)),

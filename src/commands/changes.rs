@@ -239,7 +239,8 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
             None => windows.next().await?,
         };
         let Some(mut window) = window else { return Ok(ended(backup.cursor(), format)) };
-        if filter.keys.is_some() && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
+        let is_concerned = filter.keys.as_ref().is_some_and(|prefix| window.lost.has_prefix(prefix));
+        if is_concerned && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
             let after = ChangeCursor::before(cluster, window.until);
             return Err(Failure::failed(format!("keys_trimmed: the backup lacks changes of keys before {after}"))
                 .hint("continue without --keys, or from that cursor"));

@@ -61,6 +61,9 @@ pub struct RestoreArgs {
     /// Restore the ledger, but no keys
     #[arg(long)]
     without_keys: bool,
+    /// At a moment in a gap of the keys, restore those that the gap does not concern
+    #[arg(long, conflicts_with = "without_keys")]
+    without_lost_keys: bool,
 }
 
 /// Ends a replay: a fault of the backup, or any other failure.
@@ -178,7 +181,7 @@ async fn replay(
     // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup covers.
     let (mut progress, began) = (None, Instant::now());
     let (mut count, verb) = (0_u64, if args.prepare.is_some() { "checked" } else { "restored" });
-    let books = backup.replay(cut, args.without_keys, async |transaction: &[Change], books: &Replay| {
+    let each = async |transaction: &[Change], books: &Replay| {
         count += 1;
         if let Some(row) = transaction.first().filter(|_| count % 256 == 1) {
             let now = row.at.timestamp.0;
@@ -189,10 +192,17 @@ async fn replay(
             }
         }
         each(transaction, books).await.map_err(Stopped)
-    });
-    let books = books.await;
+    };
+    let replayed = match args.without_lost_keys {
+        true => backup.replay_without_lost_keys(cut, each).await,
+        false => backup.replay(cut, args.without_keys, each).await.map(|books| (books, None)),
+    };
     progress.iter().for_each(|(bar, _)| bar.end());
-    Ok((books.map_err(|Stopped(failure)| failure)?, count))
+    let (books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
+    if let Some(lost) = lost {
+        output::remark(format!("warning: the keys of {lost} are left out, because the backup lacks changes of them"));
+    }
+    Ok((books, count))
 }
 
 fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Replay, u64)) -> Outcome {
@@ -216,7 +226,8 @@ async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Pat
     written.map_err(|error| unwritable(&error))?;
     let (file, url) = (file.display(), &args.url);
     let key = args.key.as_ref().map_or(String::new(), |key| format!(" --key {}", key.display()));
-    let keys = if args.without_keys { " --without-keys" } else { "" };
+    let keys = [(args.without_keys, " --without-keys"), (args.without_lost_keys, " --without-lost-keys")];
+    let keys = keys.into_iter().find(|(is_set, _)| *is_set).map_or("", |(_, flag)| flag);
     output::remark(format!(
         "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
          drachma --config {file} up --detach\n  drachma --config {file} restore {url}{key}{keys}"

@@ -3,6 +3,7 @@
 use drachma_client::ChangesError;
 use drachma_formats::date;
 use drachma_types::ids::ClusterId;
+use drachma_types::model::KeyParts;
 use drachma_types::stream::chain::{FIRST, Flaw};
 use drachma_types::time::Timestamp;
 
@@ -68,9 +69,21 @@ pub enum Error {
         moment(*.0)
     )]
     NoKeys(Timestamp),
+    /// The cut is in a gap of only these keys.
+    #[error(
+        "at {}, the backup lacks the keys of {parts}; pass --without-lost-keys to restore all others, or choose a period that `drachma \
+         backup verify` lists",
+        moment(*cut)
+    )]
+    LostKeys {
+        /// The cut.
+        cut: Timestamp,
+        /// The parts of the keys.
+        parts: KeyParts,
+    },
     /// Every scan of the keys was overtaken by their changes.
     #[error(
-        "keys change faster than the backup reads them, so it only has the ledger; raise [limits] key_change_bytes"
+        "keys change faster than the backup reads them, so it lacks some or all of them; raise [limits] key_change_bytes"
     )]
     KeysTooFast,
     /// The cluster refuses the change stream.

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use drachma_types::ids::ClusterId;
 use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::Change;
+use drachma_types::model::{Change, KeyParts};
 use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, hash_of};
 use drachma_types::stream::{Replay, Window};
 use drachma_types::time::{Date, Timestamp};
@@ -175,8 +175,27 @@ impl Backup {
         &self,
         cut: Timestamp,
         without_keys: bool,
-        mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), E>,
+        each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), E>,
     ) -> Result<Replay, E> {
+        let (mut books, lost) = self.replay_without_lost_keys(cut, each).await?;
+        match lost {
+            _ if without_keys => books.keys.clear(),
+            Some(lost) if lost.listed().is_some() => return Err(Error::LostKeys { cut, parts: lost }.into()),
+            Some(_) => return Err(Error::NoKeys(cut).into()),
+            None => {}
+        }
+        Ok(books)
+    }
+
+    /// The same, but if the cut is in a gap of the keys, the books have those that the gap does not concern. The others are returned.
+    ///
+    /// # Errors
+    /// Those of `each`; if the cut is beyond the end, or the backup is damaged.
+    pub async fn replay_without_lost_keys<E: From<Error>>(
+        &self,
+        cut: Timestamp,
+        mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), E>,
+    ) -> Result<(Replay, Option<KeyParts>), E> {
         if cut > self.end() {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
@@ -198,12 +217,9 @@ impl Backup {
             part.settle(&parts.tip, &mut books).map_err(|error| parts.wrong(error))?;
             has_keys = parts.tip.has_keys_at(cut);
         }
-        if without_keys {
-            books.keys.clear();
-        } else if !has_keys {
-            return Err(Error::NoKeys(cut).into());
-        }
-        Ok(books)
+        let lost = (!has_keys).then(|| books.lost.clone());
+        lost.iter().for_each(|lost| books.keys.retain(|key, _| !lost.has(key)));
+        Ok((books, lost))
     }
 }
 
@@ -285,7 +301,7 @@ impl Windows<'_> {
             (self.parts, self.has_begun) = (backup.parts(backup.before(self.since).await?), true);
         }
         while let Some(part) = self.parts.next().await? {
-            if let Part::Changes(Stretch { until, trimmed, mut rows, .. }) = part
+            if let Part::Changes(Stretch { until, trimmed, mut rows, lost, .. }) = part
                 && until > self.since
             {
                 let since = std::mem::replace(&mut self.since, until);
@@ -293,7 +309,17 @@ impl Windows<'_> {
                 let (trimmed, is_current) = (trimmed.filter(|it| *it >= since), until == backup.end());
                 let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
                 let newest = rows.last().map(|row| row.at.timestamp).unwrap_or_default();
-                return Ok(Some(Window { since, until, rows, complete, trimmed, newest, is_current }));
+                return Ok(Some(Window {
+                    since,
+                    until,
+                    rows,
+                    complete,
+                    trimmed,
+                    lost,
+                    newest,
+                    is_current,
+                    is_long: false,
+                }));
             }
         }
         Ok(None)

@@ -8,8 +8,8 @@ use drachma_types::message::changes::{ShardKeys, StreamOrigin};
 use drachma_types::message::command::FORMAT;
 use drachma_types::message::cut::Check;
 use drachma_types::model::{
-    Change, Changed, Decided, Decision, Key, Operation, Outcome, Posting, PostingKind, Record, Sides, Transfer,
-    TxnName, Value,
+    Change, Changed, Decided, Decision, Key, KeyParts, Operation, Outcome, Posting, PostingKind, Record, Sides,
+    Transfer, TxnName, Value,
 };
 use drachma_types::placement::layout::Layout;
 use drachma_types::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
@@ -74,7 +74,13 @@ fn paid(at: u64, id: u128, amount: u128) -> Change {
 }
 
 fn changes(until: u64, rows: Vec<Change>) -> Part {
-    Part::Changes(Stretch { until: Timestamp(until), complete: Date(0), trimmed: None, rows })
+    Part::Changes(Stretch {
+        until: Timestamp(until),
+        complete: Date(0),
+        trimmed: None,
+        rows,
+        lost: KeyParts::default(),
+    })
 }
 
 fn three() -> [Part; 3] {
@@ -222,15 +228,53 @@ async fn b22_intact_objects_with_wrong_books_are_refused() {
     }
 }
 
+fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> Part {
+    Part::Changes(Stretch {
+        until: Timestamp(until),
+        complete: Date(0),
+        trimmed: Some(Timestamp(until - 5)),
+        rows,
+        lost,
+    })
+}
+
+#[tokio::test]
+async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
+    let pair = |key: &'static str, value: &'static str| (Key::new(key).unwrap(), Value::new(value).unwrap());
+    let put = |at, (key, value)| row(at, at.into(), Changed::Key((key, Some(value))));
+    let page = |rows, last| Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) });
+    let (good, evil) = (|value| pair("good/1", value), |value| pair("evil/1", value));
+    let (_directory, backup) = written(&[
+        changes(10, vec![put(4, good("1")), put(5, pair("evil/deleted", "1"))]),
+        gap(20, KeyParts::of(&evil("").0), vec![put(12, good("2"))]),
+        page(vec![evil("9"), good("3")], 24),
+        page(Vec::new(), 22),
+        changes(30, vec![put(24, good("3"))]),
+        gap(40, KeyParts::of(&good("").0), Vec::new()),
+    ])
+    .await;
+    let keys = async |cut| {
+        let (books, lost) =
+            backup.replay_without_lost_keys::<Error>(Timestamp(cut), async |_, _| Ok(())).await.unwrap();
+        (Vec::from_iter(books.keys), lost.map(|lost| lost.to_string()))
+    };
+    for (cut, value) in [(11, "1"), (13, "2"), (20, "2"), (24, "2")] {
+        assert_eq!(keys(cut).await, (vec![good(value)], Some("`evil`".to_owned())), "{cut}");
+    }
+    assert_eq!(keys(25).await, (vec![evil("9"), good("3")], None));
+    assert_eq!(keys(40).await, (vec![evil("9")], Some("`good`".to_owned())));
+    let refused = backup.replay::<Error>(Timestamp(13), false, async |_, _| Ok(())).await;
+    assert!(matches!(refused, Err(Error::LostKeys { .. })));
+}
+
 #[tokio::test]
 async fn b24_a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
     let pair = |key: &'static str, value: &'static str| (Key::new(key).unwrap(), Value::new(value).unwrap());
     let put = |at, (key, value)| row(at, at.into(), Changed::Key((key, Some(value))));
     let page = |rows, last| Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) });
-    let gap = Stretch { until: Timestamp(20), complete: Date(0), trimmed: Some(Timestamp(15)), rows: Vec::new() };
     let (_directory, backup) = written(&[
         changes(10, vec![put(5, pair("deleted in the gap", "1"))]),
-        Part::Changes(gap),
+        gap(20, KeyParts::default(), Vec::new()),
         page(vec![pair("a", "2")], 24),
         changes(23, vec![put(22, pair("a", "1"))]),
         page(vec![pair("b", "1")], 22),

@@ -4,10 +4,12 @@
 
 use std::path::Path;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Status};
+use drachma_types::format::SECOND;
 use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
@@ -316,6 +318,9 @@ impl<'a> Run<'a> {
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
+        if window.lost.listed().is_some() {
+            self.backup.store.level.fetch_max(SECOND, Relaxed);
+        }
         self.add(window.into())?;
         if self.tip.end >= self.sighting.1 {
             self.draft.current_at = Some(self.sighting.0);

@@ -15,7 +15,7 @@ pub const FORMAT: u8 = SECOND;
 
 /// The last level that has changed the change stream, and so the contents of backups. Clients read both, so a level that changes
 /// neither must not lock them out (hazard B27).
-pub const STREAM: u8 = 1;
+pub const STREAM: u8 = SECOND;
 
 /// The test level, which stands in for the next version. Its code is in every build, because the simulator needs it, but only a
 /// node that is configured to know it ever runs it. Each place is marked `Test level`.

@@ -5,6 +5,7 @@ pub(crate) mod chunk;
 pub(crate) mod fifo;
 pub mod index;
 pub(crate) mod small_map;
+pub(crate) mod tally;
 pub(crate) mod turns;
 
 pub use drachma_types::table;

@@ -12,9 +12,13 @@
 //!   denied to every call that does not carry the name, even without a user (hazard H19).
 //! - **A name that says its home is also one of that account's ids**: only posters of the account's ledger may send or cancel it.
 //!   Reading its outcome needs no ledger, or a home elsewhere could hide a payment from the readers of its ledger. Prefixes protect it.
+//! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, is not denied, but
+//!   looks missing. Where a missing account is denied, both are. Entries do this from format level 2 on.
 
+use crate::format::SECOND;
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::scope::seen;
 use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::txn::VoteKind;
@@ -92,17 +96,31 @@ pub(super) struct Access<'a> {
     grant: &'a Grant,
     /// Whether other groups check their own accounts.
     is_part: bool,
+    /// The grant again, if named accounts are hidden instead of denied.
+    viewer: Option<&'a Grant>,
+}
+
+/// The user from whom the present entry hides the named accounts of other ledgers. Whatever passes [`Access`] must look accounts
+/// up as they are [`seen`] by it.
+#[inline]
+pub(super) fn viewer<'a>(state: &LedgerState, grant: &'a Grant) -> Option<&'a Grant> {
+    (state.clock.level() >= SECOND).then_some(grant)
 }
 
 impl<'a> Access<'a> {
     /// For an operation within this group.
     pub(super) fn whole(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
-        Access { state, grant, is_part: false }
+        Access { state, grant, is_part: false, viewer: viewer(state, grant) }
     }
 
     /// For this group's part of an operation across groups.
     pub(super) fn part(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
-        Access { state, grant, is_part: true }
+        Access { state, grant, is_part: true, viewer: viewer(state, grant) }
+    }
+
+    /// For a read outside the log, which hides names at every level.
+    pub(super) fn reading(self) -> Access<'a> {
+        Access { viewer: Some(self.grant), ..self }
     }
 
     /// Checks a transfer whose debit and credit accounts are looked up already.
@@ -140,6 +158,10 @@ impl<'a> Access<'a> {
         let owner = transaction.name().map_or_else(|| transaction.writes().then_some(txn.first), raw_home);
         let (mut owners, mut created) = (Vec::from_iter(owner), Vec::new());
         for operation in &transaction.operations {
+            if let Operation::Post(PostPending { credit, .. }) | Operation::Void(VoidPending { credit, .. }) = operation
+            {
+                self.existing(Poster, *credit)?;
+            }
             match operation {
                 Operation::Transfer(Transfer { debit, .. })
                 | Operation::Pend(Pend { transfer: Transfer { debit, .. }, .. })
@@ -159,6 +181,9 @@ impl<'a> Access<'a> {
         operations.iter().try_for_each(|operation| {
             let role = operation.role();
             require(operation.has_role_in(self.grant))?;
+            if let Operation::Hold(txn) | Operation::Outcome(txn) = operation {
+                self.existing(role, txn.first)?;
+            }
             operation.subjects().into_iter().flatten().try_for_each(|subject| self.subject(role, subject))
         })
     }
@@ -191,6 +216,11 @@ impl<'a> Access<'a> {
         self.owner(role, account, self.state.shards.lookup(account))
     }
 
+    /// Checks an account that only has a history if it exists. If it has a name, a missing one is denied like a hidden one.
+    fn existing(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
+        if self.viewer.is_some() && account.is_from_name() { self.ids(role, account) } else { Ok(()) }
+    }
+
     /// Whether the user may see the record of an id.
     pub(super) fn sees(self, record: &Recorded) -> bool {
         match record.transfer {
@@ -221,12 +251,13 @@ impl<'a> Access<'a> {
             );
         }
         self.account(role, account, found)?;
+        let found = seen(&self.state.shards, self.viewer, account, found);
         require(matches!(found, Lookup::Local(_) | Lookup::Remote) || self.grant.has_in_all_ledgers(role))
     }
 
     fn account(self, role: UserRole, account: AccountId, found: Lookup) -> Result<(), Barred> {
         require(self.grant.has(role))?;
-        match found {
+        match seen(&self.state.shards, self.viewer, account, found) {
             _ if self.grant.has_in_all_ledgers(role) => Ok(()),
             Lookup::Local(place) => require(self.grant.has_in_ledger(role, self.state.shards.row(place).ledger)),
             Lookup::NotFound if self.state.is_being_created(account) => Err(Barred::Undecided),

@@ -83,7 +83,7 @@ pub use query::guests::Tenancy;
 pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
 pub(crate) use query::sums::{Summing, since_bookmark};
-pub use query::timeline::Timeline;
+pub use query::timeline::{KeyQueue, Timeline};
 pub use query::totals::TotalsScan;
 pub use restore::{Restore, RestoreError, ShardTables};
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
@@ -255,7 +255,7 @@ impl Ledger {
 
     fn look(&self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
         assert!(self.entry.is_none(), "a state is read between two entries");
-        if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).denies_any(operations)) {
+        if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).reading().denies_any(operations)) {
             return QueryState::Denied;
         }
         self.state.view().look(operations, by, asked)

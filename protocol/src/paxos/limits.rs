@@ -3,15 +3,16 @@
 use bytes::Bytes;
 
 use super::testing::{Group, NOTHING_APPLIED};
-use crate::ids::{Epoch, NodeId};
+use crate::ids::{AccountId, Epoch, NodeId};
 use crate::message::address::RoleKind;
-use crate::message::client::{Call, Response, Why};
+use crate::message::client::{Call, LeaderCall, ReadCall, Response, Why};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::message::level::PositionCall;
 use crate::message::local::AppliedTo;
 use crate::message::operator::{
     LeaderTransferCall, LeaderTransferEnd, OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskEnd,
 };
+use crate::model::{Grant, UserRole};
 use crate::time::Span;
 
 const N1: NodeId = NodeId(1);
@@ -38,6 +39,25 @@ fn holds(most: usize, call: &Call) {
 fn questions_how_far_a_group_is_are_bounded() {
     let (everywhere, deadline, epoch) = (false, Span::from_millis(1_000), Epoch(1));
     holds(65_536, &Call::Position(PositionCall { everywhere, deadline, epoch }));
+}
+
+#[test]
+fn a_user_leaves_half_of_each_queue_of_a_leader_to_the_others() {
+    let (deadline, epoch) = (Span::from_millis(1_000), Epoch(1));
+    let [greedy, modest] =
+        ["greedy", "modest"].map(|user| Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap());
+    for (node, call) in [
+        (N1, Call::Position(PositionCall { everywhere: true, deadline, epoch })),
+        (N1, Call::Read(ReadCall { account: AccountId(1), deadline, epoch })),
+        (NodeId(2), Call::Leader(LeaderCall { silent: N1 })),
+    ] {
+        let mut group = Group::new(3);
+        ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
+        (0..=32_768).for_each(|_| group.hand_in_by(node, RoleKind::Leader, call.clone(), greedy.clone()));
+        assert_eq!(group.answers().len(), 1, "{call:?}");
+        group.hand_in_by(node, RoleKind::Leader, call.clone(), modest.clone());
+        assert_eq!(group.answers(), [], "{call:?}");
+    }
 }
 
 #[test]

@@ -295,13 +295,14 @@ impl Group {
 
     /// Passes a client's request to a role, without giving it a turn.
     pub(super) fn hand_in(&mut self, node: NodeId, role: RoleKind, call: Call) {
+        self.hand_in_by(node, role, call, Grant::UNRESTRICTED);
+    }
+
+    /// The same for a user.
+    pub(super) fn hand_in_by(&mut self, node: NodeId, role: RoleKind, call: Call, by: Grant) {
         self.requests += 1;
         let origin = Origin { connection: 1, correlation: self.requests };
-        self.step(
-            node,
-            role,
-            Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED },
-        );
+        self.step(node, role, Input::Request { origin, request: Request { group: GROUP, call }, by });
     }
 
     /// The responses to clients since the last call.

@@ -1,6 +1,7 @@
 //! Turns a replica, or a backup, into a [`Salvage`] and its [`Block`]s.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -10,7 +11,7 @@ use crate::ledger::salvage::{KeyTable, Remains, Stage};
 use crate::lsm::file::MemoryDevice;
 use crate::message::changes::{PAGE_BYTES, StreamOrigin};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Account, Change, Changed, Key, Posting, PostingKind, ROW_BYTES, Sides, Transfer, Value};
+use crate::model::{Account, Change, Changed, Key, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::stream::chain::{Part, Tip};
@@ -229,8 +230,8 @@ impl BeforeTail {
         let (remains, timeline) = (Remains::of(ledger), ledger.timeline());
         let (stage, mut key_changes) = (remains.stage(), Vec::new());
         for shard in stage.holdings.iter().filter(|it| it.arrival.is_none()).map(|it| it.shard) {
-            let numbers = timeline.key_changes(shard).into_iter().flat_map(|(numbers, _)| numbers);
-            key_changes.extend(numbers.filter_map(|number| timeline.key_change(shard, number)));
+            let queues = timeline.key_queues(shard).into_iter().flatten();
+            key_changes.extend(queues.flat_map(|queue| queue.changes(queue.numbers().start)));
         }
         BeforeTail { stage, end: timeline.end(), keys: remains.keys(|_, _| true), key_changes }
     }
@@ -244,9 +245,9 @@ pub struct Collector {
     step: Step,
     has_stopped: bool,
     before: Option<BeforeTail>,
-    /// The changes of keys in the tail, and for each shard the number of its next one.
+    /// The changes of keys in the tail, and for each shard and queue the number of its next one.
     key_changes: Vec<Change>,
-    seen: BTreeMap<ShardId, u64>,
+    seen: BTreeMap<ShardId, BTreeMap<Option<UserName>, u64>>,
 }
 
 impl Collector {
@@ -318,9 +319,15 @@ impl Collector {
     fn note_key_changes(&mut self) {
         let (Some(before), timeline) = (&self.before, self.ledger.timeline()) else { return };
         for shard in before.stage.holdings.iter().map(|it| it.shard) {
-            let Some((numbers, _)) = timeline.key_changes(shard) else { continue };
-            let first = self.seen.insert(shard, numbers.end).unwrap_or(numbers.end);
-            self.key_changes.extend((first..numbers.end).filter_map(|number| timeline.key_change(shard, number)));
+            let Some(queues) = timeline.key_queues(shard) else { continue };
+            // What a shard has when it is first seen is not of the tail. After that, a new queue is.
+            let is_known = self.seen.contains_key(&shard);
+            let seen = self.seen.entry(shard).or_default();
+            for queue in queues {
+                let Range { start, end } = queue.numbers();
+                let first = seen.insert(queue.user.cloned(), end).unwrap_or(if is_known { 0 } else { end });
+                self.key_changes.extend(queue.changes(first.max(start)));
+            }
         }
     }
 

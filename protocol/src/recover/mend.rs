@@ -9,8 +9,8 @@ use super::room::{HUGE, Turnover, largest_total, overflows};
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::{
-    Account, AccountName, Change, Changed, Flags, Label, NewAccount, Operation, Pend, PendingState, PendingTransfer,
-    Posting, PostingKind, Sides, Switch, Transfer, Transition, TxnName,
+    Account, AccountName, Change, Changed, Flags, KeyParts, Label, NewAccount, Operation, Pend, PendingState,
+    PendingTransfer, Posting, PostingKind, Sides, Switch, Transfer, Transition, TxnName,
 };
 use crate::stream::Replay;
 use crate::stream::chain::{Part, Stretch};
@@ -341,7 +341,13 @@ impl Journal {
     /// Hands out the rows so far. The changes of keys are not among them, so the backup needs a scan.
     pub(super) fn end_part(&mut self, until: Timestamp, complete: Date) {
         let (rows, trimmed) = (std::mem::take(&mut self.rows), Some(Timestamp(until.0 - 1)));
-        self.ready.push(Merged::Part(Part::Changes(Stretch { until, complete, trimmed, rows })));
+        self.ready.push(Merged::Part(Part::Changes(Stretch {
+            until,
+            complete,
+            trimmed,
+            rows,
+            lost: KeyParts::default(),
+        })));
         self.bytes = 0;
     }
 }

@@ -356,6 +356,8 @@ pub struct CallRecord {
     pub read: Vec<Account>,
     /// Whether a node has hidden a record from it.
     pub is_hidden: bool,
+    /// Whether it was told that an account is missing.
+    pub misses_account: bool,
     /// Its result, with the time.
     pub ended: Option<(u64, Ended)>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use drachma_payments::{Ledgers, Stored};
 use drachma_types::ids::AccountId;
-use drachma_types::model::{Label, LedgerDefinition, LedgerName, Reason, SCALE_LIMIT, Transaction};
+use drachma_types::model::{Label, LedgerDefinition, LedgerName, Reason, SCALE_LIMIT, Transaction, UserRole};
 use tokio::time::Instant;
 
 use super::{Books, Code, Error, Ledger, LedgerRef, Made, Receipt, TrialBalance, Until};
@@ -19,6 +19,8 @@ const CACHED: usize = 4096;
 const UNDEFINED_FOR: Duration = Duration::from_secs(1);
 /// How long an unknown name's error may wait for a suggestion, which may need another group.
 const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it waits for the user's rights, if the call has no deadline.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Books {
     /// Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.
@@ -55,7 +57,8 @@ impl Books {
     /// A ledger. A number without a definition is a ledger without a name, and with scale 0.
     ///
     /// # Errors
-    /// [`Code::NoSuchLedger`] for an unknown name; its detail suggests `EUR` for `eur`.
+    /// [`Code::NoSuchLedger`] for an unknown name; its detail suggests `EUR` for `eur`. A user who is limited to some ledgers
+    /// gets [`Code::Denied`] for every other name, defined or not.
     pub async fn ledger(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<Ledger, Error> {
         self.resolve(ledger, self.until(deadline)).await
     }
@@ -108,11 +111,23 @@ impl Books {
         let deadline = until.left().min(Some(SUGGESTION_TIMEOUT));
         let found =
             join_all(others.map(|other| async move { self.named(&other.parse().ok()?, deadline).await.ok()? })).await;
-        let advice = match found.into_iter().flatten().next() {
-            Some(other) => format!("did you mean {other}? Names are case-sensitive"),
-            None => "define it first".to_owned(),
+        let similar = found.into_iter().flatten().next();
+        let advice = |otherwise: &str| {
+            similar
+                .as_ref()
+                .map_or(otherwise.to_owned(), |other| format!("did you mean {other}? Names are case-sensitive"))
         };
-        Error::refused(Code::NoSuchLedger, format!("no ledger is named {name}; {advice}"))
+        // The ledgers that a user may not read look missing, so it must not be told that there is none.
+        match self.client.grant(until.left().unwrap_or(GRANT_TIMEOUT)).await {
+            Ok(grant) if grant.has_in_all_ledgers(UserRole::Reader) => {
+                Error::refused(Code::NoSuchLedger, format!("no ledger is named {name}; {}", advice("define it first")))
+            }
+            Ok(_) => {
+                let advice = advice("`whoami` shows the user's ledgers");
+                Error::refused(Code::Denied, format!("the user may read no ledger named {name}; {advice}"))
+            }
+            Err(_) => Status::Unavailable.into(),
+        }
     }
 
     fn remember(&self, ledger: &Ledger) {

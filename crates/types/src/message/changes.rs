@@ -2,7 +2,7 @@
 //! [`stream::Reader`](crate::stream::Reader) turns the answers into one sequence.
 
 use crate::ids::{ClusterId, Epoch, ShardId};
-use crate::model::{Change, ChangeFilter, Cursor, Key, Value};
+use crate::model::{Change, ChangeFilter, Cursor, Key, KeyParts, Value};
 use crate::placement::layout::Layout;
 use crate::placement::map::Ownership;
 use crate::time::{Moment, Timestamp};
@@ -136,13 +136,16 @@ pub struct RowsPage {
     pub position: Cursor,
     /// Whether it is the last page.
     pub is_last: bool,
-    /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then missing.
+    /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then missing. Keys
+    /// that the filter does not select, or that the user may not read, do not count as far as the replica can tell.
     pub trimmed: Option<Timestamp>,
     /// The greatest timestamp of a permanent row in the window that was examined for this page, whether the filter selects it and the
     /// user may read it or not; 0 if there is none.
     pub examined: Timestamp,
+    /// With `trimmed`: the keys whose changes are missing. Only a reader of everything gets parts, and only from format level 2 on.
+    pub lost: KeyParts,
 }
-wire_struct!(RowsPage { rows, position, is_last, trimmed, examined });
+wire_struct!(RowsPage { rows, position, is_last, trimmed, examined; lost });
 
 /// Asks for the present keys of a shard, in order.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::ids::AccountId;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
@@ -264,6 +265,13 @@ impl Grant {
     pub fn has_in_ledger(&self, role: UserRole, ledger: u32) -> bool {
         let ledgers = self.bounds(role).and_then(|rights| rights.ledgers.as_ref());
         self.has(role) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
+    }
+
+    /// Whether an account of a ledger must look missing to the user. Anyone can derive the number from a guessed name, so a denial
+    /// would confirm the guess.
+    #[inline]
+    pub fn is_blind_to(&self, account: AccountId, ledger: u32) -> bool {
+        account.is_from_name() && !self.has_in_ledger(UserRole::Reader, ledger)
     }
 
     /// Whether the user has this role in all ledgers.

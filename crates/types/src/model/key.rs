@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
+use super::grant::NAME_LIMIT;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin};
 
 /// The maximum length of a key in bytes; the minimum is 1.
@@ -74,6 +75,79 @@ impl Encode for Key {
 impl Decode for Key {
     fn decode(reader: &mut Reader<'_>) -> Result<Key, DecodeError> {
         Key::new(reader.small_bytes()?).ok_or(DecodeError::Expected("a key of 1 to 1024 bytes"))
+    }
+}
+
+/// The keys whose changes were dropped: those with certain [parts](Key::part), or by default any.
+///
+/// Rights are given by parts, so this tells a tenant whether a gap concerns it. Parts that are too many, or too long to be in a
+/// user's rights, count as any.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct KeyParts(Vec<Key>); // Each part with its `/`, in order.
+
+impl KeyParts {
+    /// The maximum number of parts.
+    pub const LIMIT: usize = 1024;
+
+    /// The part of a key.
+    pub fn of(key: &Key) -> KeyParts {
+        KeyParts(Vec::from_iter((key.part().len() <= NAME_LIMIT).then(|| Key::new(key.below_part())).flatten()))
+    }
+
+    /// The first key below each part; `None` for any.
+    pub fn listed(&self) -> Option<&[Key]> {
+        (!self.0.is_empty()).then_some(&self.0)
+    }
+
+    /// Whether a key is among them.
+    pub fn has(&self, key: &Key) -> bool {
+        self.listed().is_none_or(|parts| parts.binary_search_by(|part| part.part().cmp(key.part())).is_ok())
+    }
+
+    /// Whether a key with this prefix may be among them.
+    pub fn has_prefix(&self, prefix: &[u8]) -> bool {
+        let meets = |part: &Key| part.0.starts_with(prefix) || prefix.starts_with(&part.0);
+        self.listed().is_none_or(|parts| parts.iter().any(meets))
+    }
+
+    /// Adds other parts. More than `limit` count as any.
+    pub fn add(&mut self, other: &KeyParts, limit: usize) {
+        if self.0.is_empty() {
+            return;
+        }
+        for part in &other.0 {
+            if let Err(place) = self.0.binary_search_by(|own| own.part().cmp(part.part())) {
+                self.0.insert(place, part.detached());
+            }
+        }
+        if other.0.is_empty() || self.0.len() > limit {
+            *self = KeyParts::default();
+        }
+    }
+}
+
+impl fmt::Display for KeyParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Vec::from_iter(self.0.iter().map(|part| format!("`{}`", part.part().escape_ascii())));
+        if names.is_empty() { f.write_str("any part") } else { f.write_str(&names.join(", ")) }
+    }
+}
+
+impl Encode for KeyParts {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+}
+
+impl Decode for KeyParts {
+    fn decode(reader: &mut Reader<'_>) -> Result<KeyParts, DecodeError> {
+        let parts = Vec::<Key>::decode(reader)?;
+        let is_part = |key: &Key| key.0.len() == key.part().len() + 1 && key.part().len() <= NAME_LIMIT;
+        let is_sorted = parts.is_sorted_by(|one, next| one.part() < next.part());
+        if parts.len() > KeyParts::LIMIT || !is_sorted || !parts.iter().all(is_part) {
+            return Err(DecodeError::Expected("at most 1024 parts of keys, in order, each with its `/`"));
+        }
+        Ok(KeyParts(parts.iter().map(Key::detached).collect()))
     }
 }
 

@@ -33,7 +33,7 @@ pub use digest::ContentDigest;
 pub use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};
 pub use key::NUMBER_LIMIT;
-pub use key::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
+pub use key::{KEY_LIMIT, Key, KeyParts, VALUE_LIMIT, Value};
 pub use list::{Cursor, Entry, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
 pub use members::are_distinct;
 pub use members::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT};

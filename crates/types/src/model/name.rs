@@ -102,6 +102,12 @@ impl AccountId {
         matches!(self.prefix(), LEDGER_BY_NAME | LEDGER_BY_NUMBER)
     }
 
+    /// Whether it follows from the name of an account or a ledger, so that its existence tells that the name is in use.
+    #[inline]
+    pub fn is_from_name(self) -> bool {
+        matches!(self.prefix(), NAMED_ACCOUNT | LEDGER_BY_NAME)
+    }
+
     /// Whether it can only be created with its [`Label`].
     #[inline]
     pub fn needs_label(self) -> bool {

@@ -10,7 +10,7 @@ use crate::ids::{ClusterId, ShardId};
 use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
 use crate::message::command::FORMAT;
 use crate::message::cut::Check;
-use crate::model::{Change, Key};
+use crate::model::{Change, Key, KeyParts};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_slice, to_vec, wire_enum, wire_struct};
@@ -170,8 +170,10 @@ pub struct Stretch {
     pub trimmed: Option<Timestamp>,
     /// See [`Window::rows`].
     pub rows: Vec<Change>,
+    /// See [`Window::lost`]. An object that lists parts has format level 2.
+    pub lost: KeyParts,
 }
-wire_struct!(Stretch { until, complete, trimmed, rows });
+wire_struct!(Stretch { until, complete, trimmed, rows; lost });
 
 impl Stretch {
     /// The rows of each transaction.
@@ -181,8 +183,8 @@ impl Stretch {
 }
 
 impl From<Window> for Part {
-    fn from(Window { until, complete, trimmed, rows, .. }: Window) -> Part {
-        Part::Changes(Stretch { until, complete, trimmed, rows })
+    fn from(Window { until, complete, trimmed, rows, lost, .. }: Window) -> Part {
+        Part::Changes(Stretch { until, complete, trimmed, rows, lost })
     }
 }
 
@@ -222,14 +224,20 @@ impl Part {
     /// If it is a check, and the books differ from it.
     pub fn settle(&self, tip: &Tip, books: &mut Replay) -> Result<(), ReplayError> {
         match self {
-            // Keys that were deleted in the gap must not return (hazard B24).
-            Part::Changes(_) if matches!(tip.keys, KeyState::Missing(_)) => {
-                planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.clear());
+            Part::Changes(stretch) if stretch.trimmed.is_some() => {
+                match books.is_in_gap {
+                    true => books.lost.add(&stretch.lost, KeyParts::LIMIT),
+                    false => books.lost.clone_from(&stretch.lost),
+                }
+                // Keys that were deleted in the gap must not return (hazard B24).
+                planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.retain(|key, _| !books.lost.has(key)));
             }
             Part::Changes(_) => {}
-            Part::Keys(page) => books.keys.extend(page.rows.iter().cloned()),
+            // A scan is ahead of the changes, so it would spoil the keys that have no gap.
+            Part::Keys(page) => books.keys.extend(page.rows.iter().filter(|(key, _)| books.lost.has(key)).cloned()),
             Part::Check(check) => books.check(check, tip.has_keys_at(tip.end))?,
         }
+        books.is_in_gap = !tip.has_keys_at(tip.end);
         Ok(())
     }
 }
@@ -347,7 +355,7 @@ impl Tip {
     /// If the part cannot come here.
     pub fn pass(&mut self, part: &Part, shards: usize) -> Result<(), Flaw> {
         match part {
-            Part::Changes(Stretch { until, complete, trimmed, rows }) => {
+            Part::Changes(Stretch { until, complete, trimmed, rows, .. }) => {
                 let is_inside = |row: &Change| (self.end..*until).contains(&row.at.timestamp);
                 let is_sorted = rows.is_sorted_by_key(|row| (row.at.timestamp, row.txn));
                 if *until < self.end || !is_sorted || !rows.iter().all(is_inside) {

@@ -292,7 +292,9 @@ impl Reader {
             }
             *bytes += page.rows.iter().map(Change::bytes).sum::<usize>();
             window.rows.extend(page.rows);
-            window.trimmed = window.trimmed.max(page.trimmed);
+            if let Some(trimmed) = page.trimmed {
+                window.lose(trimmed, page.lost);
+            }
             let greatest = examined.entry(group).or_default();
             *greatest = page.examined.max(*greatest);
             seen.insert(page.examined);
@@ -304,7 +306,7 @@ impl Reader {
         *pages += 1;
         let reached = open.iter().map(|(group, _)| examined[group]).filter(|it| *it >= window.since).min();
         if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES)) {
-            window.until = window.until.min(reached.next());
+            (window.until, window.is_long) = (window.until.min(reached.next()), true);
             window.rows.retain(|row| row.at.timestamp < window.until);
             *bytes = window.rows.iter().map(Change::bytes).sum();
         }

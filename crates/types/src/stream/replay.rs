@@ -7,8 +7,8 @@ use crate::ids::{AccountId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::message::cut::Check;
 use crate::model::{
-    Account, Change, Changed, Checksums, Flags, Key, PendingState, PendingTransfer, Sides, Transfer, Transition,
-    UserName, Value, checksum,
+    Account, Change, Changed, Checksums, Flags, Key, KeyParts, PendingState, PendingTransfer, Sides, Transfer,
+    Transition, UserName, Value, checksum,
 };
 use crate::planted::{Bug, planted};
 use crate::table::Table;
@@ -46,14 +46,19 @@ pub struct Replay {
     holds: BTreeMap<TxnId, (PendingTransfer, Option<UserName>)>,
     /// The keys. After a gap in their changes, replace them with a scan.
     pub keys: BTreeMap<Key, Value>,
+    /// The keys that the last gap in a backup concerns. The others are right throughout.
+    pub lost: KeyParts,
+    /// Whether no scan has ended that gap yet.
+    pub(super) is_in_gap: bool,
     outcomes: u128,
 }
 
 impl Replay {
     /// The books before the first change, with the opening accounts.
     pub fn new(origin: &StreamOrigin) -> Replay {
-        let (holds, keys) = Default::default();
-        let mut books = Replay { accounts: Vec::new(), places: Table::new(0, 64), holds, keys, outcomes: 0 };
+        let (accounts, holds, keys, lost) = Default::default();
+        let mut books =
+            Replay { accounts, places: Table::new(0, 64), holds, keys, lost, is_in_gap: false, outcomes: 0 };
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));

@@ -7,8 +7,8 @@ use super::ChangeCursor;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::{
-    Change, ChangeFilter, Changed, NewAccount, OPENING, Outcome, PendingState, Posting, PostingKind, Sides, Transfer,
-    Transition,
+    Change, ChangeFilter, Changed, KeyParts, NewAccount, OPENING, Outcome, PendingState, Posting, PostingKind, Sides,
+    Transfer, Transition,
 };
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
@@ -33,12 +33,16 @@ pub struct Window {
     pub complete: Date,
     /// If changes of keys are missing: the greatest timestamp that they may have.
     pub trimmed: Option<Timestamp>,
+    /// With `trimmed`: the keys that they may have changed.
+    pub lost: KeyParts,
     /// The timestamp of its last transaction, selected or not; 0 if it has none. After a window was shortened, it may be that of an
     /// earlier one, but never below that of its last row.
     pub newest: Timestamp,
     /// Whether it reaches everything that the replicas had applied when they were asked. The client library only says so if the leaders
     /// have confirmed that within the last second.
     pub is_current: bool,
+    /// Whether it has taken so many pages that the reader has ended it early.
+    pub is_long: bool,
 }
 
 fn is_one_transaction(one: &Change, other: &Change) -> bool {
@@ -49,6 +53,15 @@ impl Window {
     /// The rows of each transaction.
     pub fn transactions(&self) -> impl Iterator<Item = &[Change]> {
         self.rows.chunk_by(is_one_transaction)
+    }
+
+    /// Notes that changes of these keys are missing, up to a timestamp.
+    pub(super) fn lose(&mut self, trimmed: Timestamp, lost: KeyParts) {
+        match self.trimmed {
+            Some(_) => self.lost.add(&lost, KeyParts::LIMIT),
+            None => self.lost = lost,
+        }
+        self.trimmed = self.trimmed.max(Some(trimmed));
     }
 
     /// Keeps the rows that a filter selects, and the commits of their transactions.

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use super::lock_set::{AccountEffects, LockSet};
 use super::order::{PriorityClass, QueuePosition, TxnAge};
 use crate::collections::table::Table;
+use crate::collections::tally::Tally;
+use crate::format::SECOND;
 use crate::ids::{AccountId, CommandRef, Session, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
@@ -68,6 +70,18 @@ pub(crate) enum QueuedKind {
     Prepare(TxnId),
     /// A read of an account, on behalf of all clients that want it.
     Read(AccountId, AccountRef),
+}
+
+impl QueuedKind {
+    /// The user of a transfer or a transaction. Coordinators limit a user's prepares, and reads are shared.
+    fn user(&self) -> Option<&UserNumber> {
+        let user = match self {
+            QueuedKind::Transfer(waiting) => &waiting.by,
+            QueuedKind::Transaction(waiting) => &waiting.by,
+            QueuedKind::Prepare(_) | QueuedKind::Read(..) => return None,
+        };
+        Some(user).filter(|user| **user != UserNumber::NONE)
+    }
 }
 
 impl Encode for QueuedKind {
@@ -152,6 +166,8 @@ pub(crate) struct Queue {
     /// The memory of the waiting transactions in bytes, in total and by user.
     bytes: usize,
     bytes_of: BTreeMap<UserNumber, usize>,
+    /// The requesters of each user's operations.
+    places: Tally<UserNumber>,
 }
 
 impl Queue {
@@ -167,11 +183,18 @@ impl Queue {
             attached: 0,
             bytes: 0,
             bytes_of: BTreeMap::new(),
+            places: Tally::default(),
         }
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.waiters.len() + self.attached >= self.limit
+    }
+
+    /// Whether a user may take another place at a format level. From level 2 on, it leaves half to the others.
+    pub(crate) fn has_place_for(&self, user: UserNumber, level: u8) -> bool {
+        let free = self.limit.saturating_sub(self.waiters.len() + self.attached);
+        free > 0 && is_within_share(level >= SECOND && user != UserNumber::NONE, self.places.of(Some(&user)), free)
     }
 
     /// Whether there is memory for a transaction, of which its user leaves half to the others.
@@ -219,6 +242,7 @@ impl Queue {
         };
         assert!(before.is_none(), "only one operation waits under an id");
         self.expiry.insert((waiter.deadline, turn));
+        self.places.add(waiter.what.user(), waiter.requesters.len());
         let before = self.waiters.insert(turn, Arc::new(waiter));
         assert!(before.is_none(), "each waiting operation has its own position");
     }
@@ -227,6 +251,7 @@ impl Queue {
     pub(crate) fn remove(&mut self, turn: QueuePosition) -> Option<QueuedOperation> {
         let waiter = Arc::unwrap_or_clone(self.waiters.remove(&turn)?);
         assert!(self.expiry.remove(&(waiter.deadline, turn)), "every waiting operation expires");
+        self.places.remove(waiter.what.user(), waiter.requesters.len());
         match &waiter.what {
             QueuedKind::Transfer(waiting) => {
                 self.named.remove(&TxnId::from(&waiting.transfer));
@@ -272,13 +297,15 @@ impl Queue {
     }
 
     /// Adds a requester who gets the result of a waiting operation (hazard S16). Returns false if there is no room.
-    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester) -> bool {
+    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester, level: u8) -> bool {
         let is_crowded = |waiter: &QueuedOperation| {
             matches!(waiter.what, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
         };
-        if self.is_full() || self.get(turn).is_some_and(is_crowded) {
+        let user = self.get(turn).and_then(|waiter| waiter.what.user()).copied();
+        if !self.has_place_for(user.unwrap_or(UserNumber::NONE), level) || self.get(turn).is_some_and(is_crowded) {
             return false;
         }
+        self.places.add(user.as_ref(), 1);
         self.attached += 1;
         self.waiter(turn).requesters.push(requester);
         true
@@ -312,8 +339,18 @@ impl Queue {
     /// All operations, in queue order, sharing their content with the queue.
     pub(crate) fn snapshot(&self) -> Vec<(QueuePosition, Arc<QueuedOperation>)> {
         // The other fields are derived from the operations, or in the head of the snapshot.
-        let Queue { limit: _, waiters, named: _, reads: _, expiry: _, arrivals: _, attached: _, bytes: _, bytes_of: _ } =
-            self;
+        let Queue {
+            limit: _,
+            waiters,
+            named: _,
+            reads: _,
+            expiry: _,
+            arrivals: _,
+            attached: _,
+            bytes: _,
+            bytes_of: _,
+            places: _,
+        } = self;
         waiters.iter().map(|(turn, waiter)| (*turn, Arc::clone(waiter))).collect()
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::ids::{Attempt, TxnId};
-use crate::ledger::access::{Access, Barred};
+use crate::ledger::access::{Access, Barred, viewer};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -138,7 +138,7 @@ impl LedgerState {
             verdict,
             at,
             swapped,
-            by,
+            by: by.clone(),
         };
         self.commits.insert_record(CoordinatorRecord { record, digest, requesters: Vec::new() }, self.shards.group());
         outputs.push(Output::Txn(TxnOutput::Begun { txn, attempt }));
@@ -154,7 +154,7 @@ impl LedgerState {
             waiting: None,
             by: number,
         };
-        outputs.push(match self.evaluate_prepare(held, deadline) {
+        outputs.push(match self.evaluate_prepare(held, &by, deadline) {
             Some(vote) => self.voted(txn, attempt, vote),
             None => Output::Txn(TxnOutput::Queued { txn, attempt }),
         });
@@ -205,7 +205,7 @@ impl LedgerState {
                 }
                 match planted!(Bug::ParticipantTrusts => Ok(()), else Access::part(self, by).action(new.txn, &new.action))
                 {
-                    Ok(()) => self.evaluate_prepare(new, deadline),
+                    Ok(()) => self.evaluate_prepare(new, by, deadline),
                     Err(barred) => Some(barred.into()),
                 }
             }
@@ -213,7 +213,7 @@ impl LedgerState {
     }
 
     /// Votes on a new attempt; returns `None` if it waits.
-    fn evaluate_prepare(&mut self, mut held: Participation, deadline: LogTime) -> Option<VoteKind> {
+    fn evaluate_prepare(&mut self, mut held: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
         let listed = held.listed(&self.shards);
         if !has_share(&self.shards, listed, &held.action) {
             return Some(VoteKind::Moved); // No other group would lock the rest (hazards G1, P1).
@@ -221,7 +221,8 @@ impl LedgerState {
         if moves::closing_for(&self.shards, listed, &held.action).is_some() {
             return Some(VoteKind::Expired); // It must not wait, or shards that move towards each other never drain (hazard G8).
         }
-        let needs = match LockSetBuilder::of_action(self, &held.action, Some(listed)) {
+        let scope = self.shards.scope(Some(listed)).seen_by(viewer(self, by));
+        let needs = match LockSetBuilder::of_action(self, &held.action, scope) {
             Ok(needs) if self.admission.affords(held.by, &needs) => needs,
             Ok(_) => return Some(VoteKind::Expired),
             Err(error) => return Some(refusal(&error)),
@@ -295,8 +296,8 @@ impl LedgerState {
         let (txn_age, attempt, by) = (held.txn_age, held.attempt, held.by);
         // The ids of its transfers may have been used meanwhile, and accounts may have arrived.
         let listed = Some(held.listed(&self.shards)).filter(|listed| has_share(&self.shards, *listed, &held.action));
-        let listed = listed.ok_or(OperationError::Moved);
-        let needs = match listed.and_then(|listed| LockSetBuilder::of_action(self, &held.action, Some(listed))) {
+        let scope = listed.map(|listed| self.shards.scope(Some(listed))).ok_or(OperationError::Moved);
+        let needs = match scope.and_then(|scope| LockSetBuilder::of_action(self, &held.action, scope)) {
             Ok(needs) => needs,
             Err(error) => {
                 self.admission.dequeue(&mut self.shards, turn);

@@ -1,9 +1,11 @@
 //! Executes transactions: computes their replies, and applies their writes.
 
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 use super::balances::Legs;
 use crate::collections::small_map::SmallMap;
+use crate::format::SECOND;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
@@ -43,11 +45,13 @@ impl LedgerState {
             writes.insert(left.clone(), swapped.right.clone());
             writes.insert(right.clone(), swapped.left.clone());
         }
-        let before = self.shards.key_sums().bytes;
+        let (before, level) = (self.shards.key_sums().bytes, self.clock.level());
+        let idle = if level >= SECOND { appended_nothing(transaction) } else { BTreeSet::new() };
         for (key, value) in writes.into_entries() {
-            if self.shards.scope(listed).owns(&key) {
+            let is_change = !idle.contains(&key) || self.shards.value(&key) != value.as_ref();
+            if is_change && self.shards.scope(listed).owns(&key) {
                 self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
-                self.shards.set_key(&key, value, self.clock.applied, stamp);
+                self.shards.set_key(&key, value, (self.clock.applied, level), stamp);
             }
         }
         // The values that are replaced are hashed once more.
@@ -94,6 +98,13 @@ impl LedgerState {
             _ => {}
         }
     }
+}
+
+/// The keys to which a transaction appends nothing. If that leaves a key as it is, its whole value need not go into the stream again.
+fn appended_nothing(transaction: &Transaction) -> BTreeSet<&Key> {
+    let appends =
+        transaction.operations.iter().filter_map(|it| if let Operation::Append(put) = it { Some(put) } else { None });
+    appends.filter(|put| put.value.as_bytes().is_empty()).map(|put| &put.key).collect()
 }
 
 /// Creates an account whose id is [`NotFound`](Lookup::NotFound).

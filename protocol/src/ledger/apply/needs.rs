@@ -20,7 +20,6 @@ use crate::model::{
     Action, Blame, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
     Transaction, Transfer, TxnName,
 };
-use crate::placement::Share;
 use crate::planted::{Bug, planted};
 
 /// Collects the needs of a transaction.
@@ -82,13 +81,12 @@ impl<'a> LockSetBuilder<'a> {
         LockSet::new(effects, locks)
     }
 
-    /// The needs of an action on the `listed` shards, or on all of this group.
+    /// The needs of an action in a scope.
     pub(super) fn of_action(
         state: &'a LedgerState,
         action: &Action,
-        listed: Option<Share<'a>>,
+        scope: Scope<'a>,
     ) -> Result<LockSet, OperationError> {
-        let scope = state.shards.scope(listed);
         match action {
             Action::Transfer(transfer) => {
                 let effects = effects_in(state, scope, transfer)?;
@@ -97,7 +95,7 @@ impl<'a> LockSetBuilder<'a> {
                     None => Ok(effects.into()),
                 }
             }
-            Action::Transaction(transaction) => LockSetBuilder::of_transaction(state, transaction, listed),
+            Action::Transaction(transaction) => LockSetBuilder::of_transaction(state, transaction, scope),
             Action::Expire(expire) => {
                 let mut needs = LockSetBuilder::new(state, scope);
                 needs.end(expire.named(), None)?;
@@ -107,13 +105,13 @@ impl<'a> LockSetBuilder<'a> {
         }
     }
 
-    /// The needs of a transaction on the `listed` shards. Without a list, all of its data must be in this group.
+    /// The needs of a transaction in a scope. If that is the whole group, all of its data must be there.
     pub(super) fn of_transaction(
         state: &'a LedgerState,
         transaction: &Transaction,
-        listed: Option<Share<'a>>,
+        scope: Scope<'a>,
     ) -> Result<LockSet, OperationError> {
-        let mut needs = LockSetBuilder::new(state, state.shards.scope(listed));
+        let mut needs = LockSetBuilder::new(state, scope);
         let has_name = needs.names(transaction)?;
         if state.clock.level() >= SECOND
             && let Some(rejection) = transaction.misleading(|| transaction.txn(state.shards.map()), state.clock.date)
@@ -141,7 +139,7 @@ impl<'a> LockSetBuilder<'a> {
         if !fits {
             return Err(OperationError::Never(Reason::AccountsLimit.into()));
         }
-        if listed.is_none() && needs.elsewhere {
+        if scope.is_whole() && needs.elsewhere {
             return Err(OperationError::Moved);
         }
         let lock_set = needs.into_lock_set();
@@ -427,7 +425,7 @@ mod tests {
         let name = names.find(|name| map.owner_of(name.txn(&map).first) == Some(G2)).unwrap();
         let operations = vec![Operation::Transfer(move_money(0, 1, 2, 1))];
         let transaction = Transaction::new(TransferId(0), Vec::new(), operations).named(name);
-        let needs = LockSetBuilder::of_transaction(&world.ledger, &transaction, None);
+        let needs = LockSetBuilder::of_transaction(&world.ledger, &transaction, world.ledger.shards.scope(None));
         assert!(matches!(needs, Err(OperationError::Moved)));
     }
 }

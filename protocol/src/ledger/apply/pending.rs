@@ -92,7 +92,7 @@ impl LedgerState {
             planted!(Bug::ExpiryNotTold => {}, else outputs.push(Output::Txn(TxnOutput::Due(expire))));
             return true;
         }
-        let free = match LockSetBuilder::of_action(self, &Action::from(expire), None) {
+        let free = match LockSetBuilder::of_action(self, &Action::from(expire), self.shards.scope(None)) {
             Ok(needs) => self.admission.judge(&self.shards, &needs, Ahead::All) == Fit::Now,
             Err(_) => false,
         };

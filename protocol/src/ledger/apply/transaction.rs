@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::names;
 use super::transfer::{OperationError, Submitted};
 use crate::ids::{Age, TransferId, TxnId};
-use crate::ledger::access::Access;
+use crate::ledger::access::{Access, viewer};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -64,7 +64,8 @@ impl LedgerState {
             return Some(TransferResult::Retry.into());
         }
         let it = QueuedTransaction { txn, transaction, digest, by: author.number };
-        let needs = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
+        let scope = self.shards.scope(None).seen_by(viewer(self, &author.grant));
+        let needs = match LockSetBuilder::of_transaction(self, &it.transaction, scope) {
             Ok(needs) if self.admission.affords(it.by, &needs) => needs,
             Ok(_) => return Some(TransferResult::Retry.into()),
             Err(error) => return Some(self.in_trouble(&it, &error)),
@@ -73,7 +74,9 @@ impl LedgerState {
             Fit::Never(reason) => Some(self.in_trouble(&it, &refused(self, &needs, reason))),
             Fit::Now => Some(self.carry_out_now(&it)),
             Fit::Later => {
-                if !self.admission.may_queue(&needs) || !self.admission.queue().has_room_for(&it) || closing.is_some() {
+                let queue = self.admission.queue();
+                let has_room = queue.has_room_for(&it) && queue.has_place_for(it.by, self.clock.level());
+                if !self.admission.may_queue(&needs) || !has_room || closing.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);
@@ -101,7 +104,7 @@ impl LedgerState {
         outputs: &mut Vec<Output>,
     ) {
         // The ids of its transfers may have been used meanwhile.
-        let result = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
+        let result = match LockSetBuilder::of_transaction(self, &it.transaction, self.shards.scope(None)) {
             Err(error) => self.in_trouble(&it, &error),
             Ok(needs) if !self.admission.affords(it.by, &needs) => TransferResult::Retry.into(),
             Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {

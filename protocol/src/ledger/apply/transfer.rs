@@ -6,7 +6,7 @@ use super::balances::Legs;
 use super::needs;
 use crate::format::SECOND;
 use crate::ids::{AccountId, Age, TransferId, TxnId};
-use crate::ledger::access::Access;
+use crate::ledger::access::{Access, viewer};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -17,6 +17,7 @@ use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::own;
 use crate::ledger::shards::post;
 use crate::ledger::shards::post::Posting;
+use crate::ledger::shards::scope::seen;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Author, Stamp, UserNumber};
 use crate::message::client::{TransactionDone, TransactionItem};
@@ -111,7 +112,8 @@ impl LedgerState {
         if planted!(Bug::WrittenWhileFrozen => false, else closing == Some(Closing::Frozen)) {
             return Submitted::now(TransferResult::Retry);
         }
-        let effects = match needs::effects_within(self, transfer, accounts) {
+        let credit = seen(&self.shards, viewer(self, &author.grant), transfer.credit, accounts[1]);
+        let effects = match needs::effects_within(self, transfer, [accounts[0], credit]) {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return Submitted::now(TransferResult::Moved),
             Err(OperationError::Busy) => return Submitted::now(TransferResult::Retry),
@@ -127,7 +129,7 @@ impl LedgerState {
                 Submitted::Committed
             }
             Fit::Later => {
-                if self.admission.queue().is_full() || closing.is_some() {
+                if !self.admission.queue().has_place_for(by, self.clock.level()) || closing.is_some() {
                     return Submitted::now(TransferResult::Retry);
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);
@@ -156,7 +158,7 @@ impl LedgerState {
                 QueuedKind::Transaction(waiting) => waiting.digest == digest(),
                 QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
             };
-            same && self.admission.attach(turn, requester)
+            same && self.admission.attach(turn, requester, self.clock.level())
         } else if self.commits.is_under_way(txn) {
             self.commits.attach(txn, digest(), requester, self.limits.waiting)
         } else {

@@ -28,8 +28,8 @@ use crate::message::changes::{
 use crate::message::client::Why;
 use crate::message::moves::HistoryCursor;
 use crate::model::{
-    Change, ChangeFilter, Changed, Grant, OPENING, Outcome, Posted, Posting, PostingKind, ROW_BYTES, Transition,
-    UserRole,
+    Change, ChangeFilter, Changed, Grant, Key, KeyParts, OPENING, Outcome, Posted, Posting, PostingKind, ROW_BYTES,
+    Transition, UserRole,
 };
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
@@ -166,8 +166,10 @@ struct Position {
     bookmark: HistoryCursor,
     /// Within a window: the next rows of the logs, and the next change of a key by shard and number.
     next: Option<(HistoryCursor, ShardId, u64)>,
+    /// The number of the user in whose queue that change is.
+    queue: u32,
 }
-wire_struct!(Position { bookmark, next });
+wire_struct!(Position { bookmark, next; queue });
 
 impl Ledger {
     /// Answers a reader of the change stream, after examining about `rows` rows at most.
@@ -183,6 +185,17 @@ impl Ledger {
         by: &Grant,
         genesis: &Genesis,
         rows: usize,
+    ) -> Result<ChangesAnswer, Why> {
+        self.changes_withholding(call, by, genesis, (rows, &mut 0))
+    }
+
+    /// The same; also counts the rows of the window that were read, but are not in the answer.
+    pub(crate) fn changes_withholding(
+        &self,
+        call: &ChangesCall,
+        by: &Grant,
+        genesis: &Genesis,
+        (rows, withheld): (usize, &mut usize),
     ) -> Result<ChangesAnswer, Why> {
         assert!(!self.is_busy(), "a mark is only valid between two entries");
         let (map, timeline) = (self.state.shards.map(), self.timeline());
@@ -213,7 +226,7 @@ impl Ledger {
                 if question.epoch > epoch || question.until > mark {
                     return Err(Why::Lagging);
                 }
-                ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows))?)
+                ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows), withheld)?)
             }
             ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
             ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
@@ -227,22 +240,33 @@ impl Ledger {
     }
 }
 
-fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Budget) -> Result<RowsPage, Why> {
+fn page(
+    state: &LedgerState,
+    question: &RowsQuestion,
+    by: &Grant,
+    mut budget: Budget,
+    withheld: &mut usize,
+) -> Result<RowsPage, Why> {
     let position = question.position.as_ref().map(|it| from_slice::<Position>(it.as_bytes()));
-    let Position { bookmark, next } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
-    let (next, mut shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
-    let (wanted, filter) = (question.since..question.until, &question.filter);
+    let Position { bookmark, next, queue } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
+    let (next, shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
+    let (wanted, filter, mut place) = (question.since..question.until, &question.filter, (shard, UserNumber(queue)));
     let mut reading = Reading { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
     // Rows are large, so growing the page would cost as much as encoding it.
     let most = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
-    let (mut rows, mut trimmed) = (Vec::with_capacity(most), None);
+    let (mut rows, mut trimmed, mut lost) = (Vec::with_capacity(most), None, None::<KeyParts>);
     let mut is_last = reading.go_on(state, &mut budget, &mut rows);
-    for (id, changes) in key_changes::all(&state.shards).filter(|_| filter.keys.is_some()) {
-        if !is_last || id < shard {
+    let shards = key_changes::all(&state.shards).take_while(|_| filter.keys.is_some());
+    for (at, changes) in shards.flat_map(|(id, all)| all.queues().map(move |(user, queue)| ((id, user), queue))) {
+        if !is_last || at < place {
             continue;
         }
-        trimmed = trimmed.max(Some(changes.dropped()).filter(|it| *it >= wanted.start && *it > Timestamp(0)));
-        (shard, number) = (id, changes.first_from(wanted.start).max(if id == shard { number } else { 0 }));
+        let has_gap = changes.dropped() >= wanted.start && changes.dropped() > Timestamp(0);
+        if has_gap && filter.keys.as_ref().is_some_and(|prefix| misses(state, (at.0, changes.lost()), prefix, by)) {
+            trimmed = trimmed.max(Some(changes.dropped()));
+            lost.get_or_insert_with(|| changes.lost().clone()).add(changes.lost(), KeyParts::LIMIT);
+        }
+        (place, number) = (at, changes.first_from(wanted.start).max(if at == place { number } else { 0 }));
         while let Some(found) = changes.get(number).filter(|_| !budget.is_spent()) {
             let found = wanted.contains(&found.stamp.timestamp).then(|| of_key(state, found));
             budget.spend(found.as_ref().map_or(1, |_| RUNS_PER_ROW), found.as_ref().map_or(0, Change::bytes));
@@ -253,18 +277,32 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     }
     // Only the reader can tell whether a commit belongs to a selected row, which may be in another group.
     let is_commit = |row: &Changed| matches!(row, Changed::Outcome(it) if it.outcome == Outcome::Committed);
+    let found = rows.len();
     rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
         rows.iter_mut().for_each(|row| row.by = None);
+        lost = None;
     }
-    let position = Position { bookmark: reading.bookmark, next: (!is_last).then_some((reading.next, shard, number)) };
+    *withheld = found - rows.len();
+    let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };
+    let position = cursor(&Position { bookmark: reading.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
     // Cursors rest on this timestamp, so its row must survive moves and restores. But 0.2.0 reports any row, such as a rejection outside
     // all ranges, and the proof of a cursor that rests on one must find it.
     let is_proof = *filter == ChangeFilter::NONE && wanted.end == wanted.start.next();
     let examined = if is_proof { budget.examined.0 } else { budget.examined.1 };
-    Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed, examined })
+    Ok(RowsPage { rows, position, is_last, trimmed, examined, lost: lost.unwrap_or_default() })
+}
+
+/// Whether a reader of the keys with a prefix may miss changes that a queue of a shard has dropped.
+fn misses(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8], by: &Grant) -> bool {
+    let is_here = |part: &Key| state.shards.map().shard_of_key(part) == shard && lost.has(part);
+    let is_wanted = |part: &Key| is_here(part) && KeyParts::of(part).has_prefix(prefix);
+    match Key::new(prefix.to_vec()).filter(|key| key.part().len() < prefix.len()) {
+        Some(key) => is_here(&key) && by.has_for_key(UserRole::Reader, &key),
+        None => lost.has_prefix(prefix) && by.has_for_any_key(UserRole::Reader, is_wanted),
+    }
 }
 
 /// A user gets the rows that lists and lookups would show (hazard B26).

@@ -162,7 +162,7 @@ pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, asked: Date) 
     // An effective date may be long before the vote.
     let (commits, until) = (&state.commits, list.until.filter(|_| list.of.dated() == Dated::Posted));
     if let Some(account) = list.of.account() {
-        return match state.shards.lookup(account) {
+        return match super::read::lookup(state, by, account) {
             Lookup::Local(place) => {
                 let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|e| e.place == place);
                 let bundled = |it: &BundledTransfer| it.place == Some(place);

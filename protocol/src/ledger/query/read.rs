@@ -7,6 +7,7 @@ use crate::ledger::commit::bundles::Bundles;
 use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::replies_to;
+use crate::ledger::shards::scope::seen;
 use crate::ledger::shards::{AccountRef, Shards, keys};
 use crate::ledger::state::{LedgerState, View};
 use crate::lsm::attribute_index::LOOKS;
@@ -81,7 +82,7 @@ impl View<'_> {
                     let rows = keys::scan(&self.state.shards, scan);
                     Found { reply: Reply::Rows(rows), version: self.state.shards.versions().of_part(&scan.from) }
                 }
-                Operation::Read(account) => match self.state.shards.lookup(*account) {
+                Operation::Read(account) => match lookup(self.state, by, *account) {
                     Lookup::Local(place) if settled && self.state.is_in_doubt(place) => return QueryState::InDoubt,
                     Lookup::Local(place) => {
                         let reply = Reply::Account(self.state.shards.row(place).account());
@@ -169,6 +170,11 @@ impl LedgerState {
     }
 }
 
+/// Looks up an account for a user.
+pub(super) fn lookup(state: &LedgerState, by: &Grant, account: AccountId) -> Lookup {
+    seen(&state.shards, Some(by), account, state.shards.lookup(account))
+}
+
 /// Reads a page of a list, as [`View::look`] does.
 fn page(
     view: View<'_>,
@@ -177,7 +183,7 @@ fn page(
     looks: &mut usize,
 ) -> Result<Found, QueryState> {
     let state = view.state;
-    match list.of.account().map(|account| (account, state.shards.lookup(account))) {
+    match list.of.account().map(|account| (account, lookup(state, by, account))) {
         Some((_, Lookup::Remote)) => Err(QueryState::Moved),
         Some((account, Lookup::NotFound)) if asked.is_some() && state.is_being_created(account) => {
             Err(QueryState::InDoubt)

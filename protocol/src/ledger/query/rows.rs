@@ -4,7 +4,7 @@
 //! `Later`.
 
 use super::holds;
-use super::read::QueryState;
+use super::read::{QueryState, lookup};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::locks::Lock;
@@ -40,7 +40,8 @@ pub(super) fn read(
 ) -> Result<Reply, QueryState> {
     let state = view.state;
     let account = operation.subjects()[0].and_then(Subject::account).unwrap_or(AccountId(0));
-    if state.shards.lookup(account) == Lookup::Remote {
+    let found = lookup(state, by, account);
+    if found == Lookup::Remote {
         return Err(QueryState::Moved);
     }
     if settled && is_in_doubt(state, operation) {
@@ -57,6 +58,7 @@ pub(super) fn read(
         Operation::Outcome(txn) => Reply::Recorded(
             super::recorded::one(view, txn, &mut left).filter(|it| Access::whole(state, by).sees(it)).map(Box::new),
         ),
+        _ if found == Lookup::NotFound => Reply::Label(None),
         _ => Reply::Label(account.needs_label().then(|| transitions::label(&state.history, account)).flatten()),
     };
     let reply = if bytes < FULL { look(looks, read) } else { None };

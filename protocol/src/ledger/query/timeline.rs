@@ -9,12 +9,12 @@ use crate::ledger::Ledger;
 use crate::ledger::access::Access;
 use crate::ledger::commit::Participation;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::key_changes;
+use crate::ledger::shards::key_changes::{self, ChangeQueue};
 use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::cut::{CompleteQuestion, GroupNow};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Change, Grant, Subject, UserRole};
+use crate::model::{Change, Grant, KeyParts, Subject, UserName, UserRole};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
@@ -32,7 +32,7 @@ impl Ledger {
     }
 }
 
-impl Timeline<'_> {
+impl<'a> Timeline<'a> {
     /// The greatest timestamp that the group has given or applied.
     pub fn last(self) -> Timestamp {
         self.state.clock.last
@@ -83,11 +83,11 @@ impl Timeline<'_> {
         CompleteQuestion { account, until }: CompleteQuestion,
         by: &Grant,
     ) -> Result<bool, Why> {
-        let (state, found) = (self.state, self.state.shards.lookup(account));
+        let (state, found) = (self.state, super::read::lookup(self.state, by, account));
         if found == Lookup::Remote {
             return Err(Why::Moved);
         }
-        Access::whole(state, by).subject(UserRole::Reader, Subject::Account(account))?;
+        Access::whole(state, by).reading().subject(UserRole::Reader, Subject::Account(account))?;
         let is_in_doubt = match found {
             Lookup::Local(place) => {
                 let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|it| it.place == place);
@@ -108,14 +108,35 @@ impl Timeline<'_> {
         changes
     }
 
-    /// The numbers of the changes of keys that a shard of this group keeps, and the greatest timestamp among those that it has
-    /// dropped.
-    pub fn key_changes(self, shard: ShardId) -> Option<(Range<u64>, Timestamp)> {
-        key_changes::of(&self.state.shards, shard).map(|changes| (changes.numbers(), changes.dropped()))
+    /// The queues with the recent changes of a shard's keys, if the shard is in this group.
+    pub fn key_queues(self, shard: ShardId) -> Option<impl Iterator<Item = KeyQueue<'a>>> {
+        let queues = key_changes::of(&self.state.shards, shard)?.queues();
+        Some(queues.map(move |(user, queue)| KeyQueue { user: self.state.users.name(user), state: self.state, queue }))
+    }
+}
+
+/// The recent changes of keys that a shard keeps of one user.
+#[derive(Clone, Copy)]
+pub struct KeyQueue<'a> {
+    /// The user; `None` for the changes without one, and those of format level 1.
+    pub user: Option<&'a UserName>,
+    state: &'a LedgerState,
+    queue: &'a ChangeQueue,
+}
+
+impl<'a> KeyQueue<'a> {
+    /// The numbers of the changes that it keeps.
+    pub fn numbers(self) -> Range<u64> {
+        self.queue.numbers()
     }
 
-    /// One of these changes.
-    pub fn key_change(self, shard: ShardId, number: u64) -> Option<Change> {
-        Some(changes::of_key(self.state, key_changes::of(&self.state.shards, shard)?.get(number)?))
+    /// The greatest timestamp among the changes that it has dropped, and the keys that they may have had.
+    pub fn dropped(self) -> (Timestamp, &'a KeyParts) {
+        (self.queue.dropped(), self.queue.lost())
+    }
+
+    /// The changes from a number on; none if that one is dropped.
+    pub fn changes(self, from: u64) -> impl Iterator<Item = Change> {
+        (from..).map_while(move |number| Some(changes::of_key(self.state, self.queue.get(number)?)))
     }
 }

@@ -101,7 +101,7 @@ impl TableRow {
     pub(crate) fn user_mut(&mut self) -> Option<&mut UserNumber> {
         match self {
             TableRow::Pending((_, Some(row))) => Some(&mut row.by),
-            TableRow::KeyChange(KeyChangeRow::Change((_, change))) => Some(&mut change.stamp.by),
+            TableRow::KeyChange(row) => row.user_mut(),
             _ => None,
         }
     }
@@ -357,7 +357,7 @@ impl<'a> ShardView<'a> {
 
     /// The greatest timestamp of the changes of its keys, and their number.
     pub(crate) fn version(&self) -> (Timestamp, u64) {
-        (self.shard.key_changes.newest(), self.shard.key_changes.numbers().end)
+        self.shard.key_changes.version()
     }
 }
 

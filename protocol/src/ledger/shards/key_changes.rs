@@ -1,22 +1,28 @@
 //! The recent changes of keys, for readers of the history.
 //!
 //! Changes of the ledger stay for ever, those of keys only while the group has room for them (`[limits] key_change_bytes`). Each
-//! shard has its own queue, which moves with it. A change has the key's new value, so replaying it twice does no harm (hazard B11).
-//! A shard remembers the greatest timestamp that it has dropped: its queue is complete above that, and a reader can tell a gap
+//! shard has its own queues, which move with it. A change has the key's new value, so replaying it twice does no harm (hazard B11).
+//! A queue remembers the greatest timestamp that it has dropped: it is complete above that, and a reader can tell a gap
 //! (hazard B9).
+//!
+//! From format level 2 on, each user has its own queue in a shard, and the user whose changes take the most room loses its oldest. So
+//! a user cannot push out the changes of another that has less. Such a queue also remembers the parts of the keys whose changes it
+//! has dropped, so the gap concerns no other reader. The *common* queue, that of [`UserNumber::NONE`], has the changes without a
+//! user and those of level 1. Its gap may concern any key of its shard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use super::{Shard, Shards};
 use crate::collections::fifo::Fifo;
+use crate::format::SECOND;
 use crate::ids::ShardId;
 use crate::ledger::digest::{DigestSum, RowHasher};
 use crate::ledger::section::{Fault, Rows};
-use crate::ledger::users::Stamp;
-use crate::model::{Key, Value};
+use crate::ledger::users::{Stamp, UserNumber};
+use crate::model::{Key, KeyParts, Value};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Timestamp;
@@ -27,6 +33,9 @@ const CHANGE_BYTES: u64 = 192;
 
 /// Changes that are dropped in one step of an entry.
 const DROPPED_PER_STEP: usize = 16;
+
+/// The parts that a queue remembers: as many as a user's rights can list.
+const LOST_PARTS: usize = 64;
 
 /// The new value of a key.
 #[derive(Clone)]
@@ -61,27 +70,52 @@ impl KeyChange {
 /// A row of a snapshot or a copy.
 #[derive(Clone)]
 pub(crate) enum KeyChangeRow {
-    /// The number of changes that the shard has dropped, and their greatest timestamp.
+    /// The number of changes that the common queue has dropped, and their greatest timestamp.
     Dropped((u64, Timestamp)),
-    /// The next change, with its number.
+    /// Its next change, with its number.
     Change((u64, KeyChange)),
+    /// The same as `Dropped` for a user's queue, with the keys that the changes had.
+    DroppedBy((UserNumber, (u64, Timestamp), KeyParts)),
+    /// The next change in the queue of its user.
+    ChangeBy((u64, KeyChange)),
 }
-wire_enum!(KeyChangeRow { 1 => Dropped, 2 => Change });
+wire_enum!(KeyChangeRow { 1 => Dropped, 2 => Change, 3 => DroppedBy, 4 => ChangeBy });
 
-/// The recent changes of a shard's keys, numbered in the order in which they were applied. That is the order of their timestamps
-/// for each key, but not for the shard: a decision may have a lower one than a change that was applied before it.
+impl KeyChangeRow {
+    /// The user that it names.
+    pub(super) fn user_mut(&mut self) -> Option<&mut UserNumber> {
+        match self {
+            KeyChangeRow::Dropped(_) => None,
+            KeyChangeRow::DroppedBy((user, ..)) => Some(user),
+            KeyChangeRow::Change((_, change)) | KeyChangeRow::ChangeBy((_, change)) => Some(&mut change.stamp.by),
+        }
+    }
+
+    /// The user whose queue it belongs to.
+    fn queue(&self) -> UserNumber {
+        match self {
+            KeyChangeRow::Dropped(_) | KeyChangeRow::Change(_) => UserNumber::NONE,
+            KeyChangeRow::DroppedBy((user, ..)) => *user,
+            KeyChangeRow::ChangeBy((_, change)) => change.stamp.by,
+        }
+    }
+}
+
+/// Recent changes of a shard's keys, numbered in the order in which they were applied. That is the order of their timestamps
+/// for each key, but not for the queue: a decision may have a lower one than a change that was applied before it.
 #[derive(Clone, Default)]
-pub(crate) struct KeyChanges {
+pub(crate) struct ChangeQueue {
     /// Each with its hash, and the greatest timestamp up to it.
     rows: Fifo<(KeyChange, u128, Timestamp)>,
     newest: Timestamp,
     dropped: Timestamp,
+    lost: KeyParts,
     bytes: u64,
     /// The sum of the hashes, and that of their products with the users' numbers.
     sums: (u128, u128),
 }
 
-impl KeyChanges {
+impl ChangeQueue {
     /// The numbers of the changes that are kept.
     pub(crate) fn numbers(&self) -> Range<u64> {
         self.rows.numbers()
@@ -110,14 +144,9 @@ impl KeyChanges {
         self.dropped
     }
 
-    /// The greatest timestamp of all changes, kept or dropped.
-    pub(super) fn newest(&self) -> Timestamp {
-        self.newest.max(self.dropped)
-    }
-
-    /// The memory that they take.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+    /// The keys that the dropped changes may have had.
+    pub(crate) fn lost(&self) -> &KeyParts {
+        &self.lost
     }
 
     fn oldest(&self) -> Option<Timestamp> {
@@ -133,65 +162,141 @@ impl KeyChanges {
         self.rows.push((change, hash, self.newest), bytes as usize);
     }
 
-    fn drop_oldest(&mut self) {
+    /// `user` is the queue's.
+    fn drop_oldest(&mut self, user: UserNumber) {
         let (change, hash, _) = self.rows.front().expect("only a change that is there is dropped");
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
         self.sums = (self.sums.0.wrapping_sub(*hash), self.sums.1.wrapping_sub(with_user));
         self.bytes -= change.bytes();
         planted!(Bug::DropNotReported => {}, else self.dropped = self.dropped.max(change.stamp.timestamp));
+        if user != UserNumber::NONE && self.rows.numbers().start == 0 {
+            self.lost = KeyParts::of(&change.key);
+        } else if !self.lost.has(&change.key) {
+            self.lost.add(&KeyParts::of(&change.key), LOST_PARTS);
+        }
         self.rows.drop_front();
     }
 
-    /// Adds what source and target of a move have in common to a digest: all but the users.
+    /// The number of rows that make an earlier state of the same queue equal to this one.
+    fn rows_after(&self, old: Range<u64>) -> usize {
+        let new = self.numbers();
+        if new == old { 0 } else { 1 + (new.end - new.start.max(old.end)) as usize }
+    }
+
+    /// One of those rows, for the queue of `user`.
+    fn row_after(&self, old: Range<u64>, index: usize, user: UserNumber) -> KeyChangeRow {
+        let (is_common, dropped) = (user == UserNumber::NONE, (self.numbers().start, self.dropped));
+        let Some(index) = index.checked_sub(1) else {
+            return if is_common {
+                KeyChangeRow::Dropped(dropped)
+            } else {
+                KeyChangeRow::DroppedBy((user, dropped, self.lost.clone()))
+            };
+        };
+        let number = self.numbers().start.max(old.end) + index as u64;
+        let change = (number, self.get(number).expect("the row was counted").clone());
+        if is_common { KeyChangeRow::Change(change) } else { KeyChangeRow::ChangeBy(change) }
+    }
+
+    /// Takes in such a row, for the shard `id`.
+    fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), Fault> {
+        let user = row.queue();
+        let ((count, dropped), lost) = match row {
+            KeyChangeRow::Dropped(dropped) => (dropped, KeyParts::default()),
+            KeyChangeRow::DroppedBy(_) | KeyChangeRow::ChangeBy(_) if user == UserNumber::NONE => {
+                return Err("a user's changes of keys without a user");
+            }
+            KeyChangeRow::DroppedBy((_, dropped, lost)) => (dropped, lost),
+            KeyChangeRow::Change((number, it)) | KeyChangeRow::ChangeBy((number, it)) => {
+                let is_next = number == self.numbers().end && map.shard_of_key(&it.key) == id;
+                return is_next.then(|| self.push(it)).ok_or("a change of a key of another shard, or out of order");
+            }
+        };
+        if !(self.numbers().start..1 << 62).contains(&count) {
+            return Err("dropped changes of keys that are out of order");
+        }
+        if count >= self.numbers().end {
+            *self = ChangeQueue { rows: Fifo::starting_at(count), ..ChangeQueue::default() };
+        }
+        (self.numbers().start..count).for_each(|_| self.drop_oldest(user));
+        (self.dropped, self.lost) = (dropped, lost);
+        Ok(())
+    }
+}
+
+/// The queues of a shard, by user.
+#[derive(Clone, Default)]
+pub(crate) struct KeyChanges(BTreeMap<UserNumber, ChangeQueue>);
+
+impl KeyChanges {
+    /// Each queue with its user, in the order of their numbers.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = (UserNumber, &ChangeQueue)> {
+        self.0.iter().map(|(user, queue)| (*user, queue))
+    }
+
+    /// The greatest timestamp of all changes, kept or dropped, and their number.
+    pub(super) fn version(&self) -> (Timestamp, u64) {
+        let newest = self.0.values().map(|queue| queue.newest.max(queue.dropped)).max();
+        (newest.unwrap_or_default(), self.0.values().fold(0, |sum, queue| queue.numbers().end.saturating_add(sum)))
+    }
+
+    /// The memory that they take.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.values().map(|queue| queue.bytes).sum()
+    }
+
+    /// Adds what source and target of a move have in common to a digest: all but the users' numbers.
     pub(super) fn summarise(&self, sum: &mut DigestSum) {
-        let Range { start, end } = self.numbers();
-        if planted!(Bug::KeyChangesStay => false, else end > 0) {
-            sum.row(b'K', &[&start, &end, &self.dropped, &self.sums.0]);
+        for (user, queue) in self.queues() {
+            let Range { start, end } = queue.numbers();
+            match planted!(Bug::KeyChangesStay => false, else end > 0) {
+                true if user == UserNumber::NONE => sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0]),
+                true => sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0, &queue.lost]),
+                false => {}
+            }
         }
     }
 
     /// Adds them to the digest of the state.
     pub(super) fn digest(&self, sum: &mut DigestSum) {
         self.summarise(sum);
-        sum.add(self.sums.1);
+        for (user, queue) in self.queues() {
+            sum.add(queue.sums.1);
+            if user != UserNumber::NONE && queue.numbers().end > 0 {
+                sum.row(b'K', &[&user, &queue.numbers().end]);
+            }
+        }
     }
 
     /// A copy that shares the rows.
     pub(super) fn freeze(&mut self) -> KeyChanges {
-        KeyChanges { rows: self.rows.freeze(), ..*self }
+        let freeze = |it: &mut ChangeQueue| ChangeQueue { rows: it.rows.freeze(), lost: it.lost.clone(), ..*it };
+        KeyChanges(self.0.iter_mut().map(|(user, queue)| (*user, freeze(queue))).collect())
     }
 
-    /// The number of rows that make an earlier state of the same queue equal to this one.
+    fn numbers(&self, user: UserNumber) -> Range<u64> {
+        self.0.get(&user).map_or(0..0, ChangeQueue::numbers)
+    }
+
+    /// The number of rows that make an earlier state of the same shard equal to this one.
     pub(super) fn rows_after(&self, old: &KeyChanges) -> usize {
-        let (new, old) = (self.numbers(), old.numbers());
-        if new == old { 0 } else { 1 + (new.end - new.start.max(old.end)) as usize }
+        self.queues().map(|(user, queue)| queue.rows_after(old.numbers(user))).sum()
     }
 
     /// One of those rows.
-    pub(super) fn row_after(&self, old: &KeyChanges, index: usize) -> KeyChangeRow {
-        let Some(index) = index.checked_sub(1) else {
-            return KeyChangeRow::Dropped((self.numbers().start, self.dropped));
-        };
-        let number = self.numbers().start.max(old.numbers().end) + index as u64;
-        KeyChangeRow::Change((number, self.get(number).expect("the row was counted").clone()))
+    pub(super) fn row_after(&self, old: &KeyChanges, mut index: usize) -> KeyChangeRow {
+        for (user, queue) in self.queues() {
+            match index.checked_sub(queue.rows_after(old.numbers(user))) {
+                Some(rest) => index = rest,
+                None => return queue.row_after(old.numbers(user), index, user),
+            }
+        }
+        unreachable!("the row was counted")
     }
 
     /// Takes in such a row, for the shard `id`.
     pub(super) fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), Fault> {
-        match row {
-            KeyChangeRow::Dropped((count, dropped)) if (self.numbers().start..1 << 62).contains(&count) => {
-                if count >= self.numbers().end {
-                    *self = KeyChanges { rows: Fifo::starting_at(count), ..KeyChanges::default() };
-                }
-                (self.numbers().start..count).for_each(|_| self.drop_oldest());
-                self.dropped = dropped;
-            }
-            KeyChangeRow::Change((number, it)) if number == self.numbers().end && map.shard_of_key(&it.key) == id => {
-                self.push(it);
-            }
-            _ => return Err("a change of a key of another shard, or out of order"),
-        }
-        Ok(())
+        self.0.entry(row.queue()).or_default().load(map, id, row)
     }
 }
 
@@ -199,40 +304,60 @@ impl KeyChanges {
 #[derive(Clone, Default)]
 pub(super) struct Retention {
     bytes: u64,
-    /// The shards that have changes, each by the timestamp of its first one.
-    oldest: BTreeSet<(Timestamp, ShardId)>,
+    /// Of each user that has changes: their size, and the shards that have some, each by the timestamp of its first one.
+    users: BTreeMap<UserNumber, (u64, BTreeSet<(Timestamp, ShardId)>)>,
 }
+
+/// The size of a queue, and the timestamp of its first change.
+type Extent = (u64, Option<Timestamp>);
 
 impl Retention {
     /// Counts the changes of a shard that arrives.
     pub(super) fn add(&mut self, id: ShardId, changes: &KeyChanges) {
-        self.bytes += changes.bytes;
-        self.oldest.extend(changes.oldest().map(|oldest| (oldest, id)));
+        changes.queues().for_each(|(user, queue)| self.count((id, user), (0, None), (queue.bytes, queue.oldest())));
     }
 
     /// Forgets the changes of a shard that leaves.
     pub(super) fn remove(&mut self, id: ShardId, changes: &KeyChanges) {
-        self.bytes -= changes.bytes;
-        changes.oldest().map(|oldest| self.oldest.remove(&(oldest, id)));
+        changes.queues().for_each(|(user, queue)| self.count((id, user), (queue.bytes, queue.oldest()), (0, None)));
+    }
+
+    fn count(&mut self, (id, user): (ShardId, UserNumber), before: Extent, after: Extent) {
+        let (bytes, oldest) = self.users.entry(user).or_default();
+        (self.bytes, *bytes) = (self.bytes - before.0 + after.0, *bytes - before.0 + after.0);
+        if before.1 != after.1 {
+            before.1.map(|first| oldest.remove(&(first, id)));
+            oldest.extend(after.1.map(|first| (first, id)));
+        }
+        if *bytes == 0 {
+            self.users.remove(&user);
+        }
+    }
+
+    /// The queue with the oldest change of the user that has the most.
+    fn next_to_drop(&self) -> Option<(ShardId, UserNumber)> {
+        let (user, (_, oldest)) = self.users.iter().max_by_key(|(_, (bytes, _))| *bytes)?;
+        Some((oldest.first()?.1, *user))
     }
 }
 
-/// Changes the queue of a shard of this group.
-fn update<R>(shards: &mut Shards, id: ShardId, change: impl FnOnce(&mut KeyChanges, &ShardMap) -> R) -> R {
-    let changes = &mut shards.own.get_mut(id).expect("only keys of this group change").key_changes;
-    let (bytes, oldest, retention) = (changes.bytes, changes.oldest(), &mut shards.keys.retention);
-    let result = change(changes, &shards.map);
-    retention.bytes = retention.bytes - bytes + changes.bytes;
-    if changes.oldest() != oldest {
-        oldest.map(|oldest| retention.oldest.remove(&(oldest, id)));
-        retention.oldest.extend(changes.oldest().map(|oldest| (oldest, id)));
-    }
+/// Changes a user's queue in a shard of this group.
+fn update<R>(
+    shards: &mut Shards,
+    (id, user): (ShardId, UserNumber),
+    change: impl FnOnce(&mut ChangeQueue, &ShardMap) -> R,
+) -> R {
+    let queue = shards.own.get_mut(id).expect("only keys of this group change").key_changes.0.entry(user).or_default();
+    let before = (queue.bytes, queue.oldest());
+    let result = change(queue, &shards.map);
+    shards.keys.retention.count((id, user), before, (queue.bytes, queue.oldest()));
     result
 }
 
-/// Records a change of a key in its shard.
-pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange) {
-    update(shards, id, |changes, _| changes.push(change));
+/// Records a change of a key in its shard, at a format level.
+pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange, level: u8) {
+    let user = if level >= SECOND { change.stamp.by } else { UserNumber::NONE };
+    update(shards, (id, user), |queue, _| queue.push(change));
 }
 
 /// The changes of a shard, if it is in this group.
@@ -250,12 +375,13 @@ pub(crate) fn bytes(shards: &Shards) -> u64 {
     shards.keys.retention.bytes
 }
 
-/// Drops a few of the oldest changes if they take more than `limit` bytes; returns whether they did.
+/// Drops a few changes if they take more than `limit` bytes; returns whether they did.
 pub(crate) fn trim(shards: &mut Shards, limit: u64) -> bool {
     let was_over = bytes(shards) > limit;
     for _ in 0..DROPPED_PER_STEP {
-        let Some(&(_, id)) = shards.keys.retention.oldest.first().filter(|_| bytes(shards) > limit) else { break };
-        update(shards, id, |changes, _| changes.drop_oldest());
+        let next = (bytes(shards) > limit).then(|| shards.keys.retention.next_to_drop());
+        let Some((id, user)) = next.flatten() else { break };
+        update(shards, (id, user), |queue, _| queue.drop_oldest(user));
     }
     was_over
 }
@@ -291,5 +417,5 @@ pub(crate) fn load(shards: &mut Shards, (id, row): (ShardId, KeyChangeRow)) -> R
     if !shards.own.has(id) {
         return Err("changes of keys in a shard of another group");
     }
-    update(shards, id, |changes, map| changes.load(map, id, row))
+    update(shards, (id, row.queue()), |queue, map| queue.load(map, id, row))
 }

@@ -4,7 +4,7 @@ use super::accounts::{AccountRow, Lookup, Residence};
 use super::pending::{PendingRow, PendingTransfers, Side};
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId};
-use crate::model::{Action, Key, PendingRef, Subject, Value};
+use crate::model::{Action, Grant, Key, PendingRef, Subject, Value};
 use crate::placement::Share;
 use crate::placement::guests::Hosts;
 use crate::planted::{Bug, planted};
@@ -17,12 +17,23 @@ use crate::planted::{Bug, planted};
 pub(crate) struct Scope<'a> {
     pub(crate) shards: &'a Shards,
     listed: Option<Share<'a>>,
+    viewer: Option<&'a Grant>,
 }
 
 impl Shards {
     /// The data of the `listed` shards, or of all.
     pub(crate) fn scope<'a>(&'a self, listed: Option<Share<'a>>) -> Scope<'a> {
-        Scope { shards: self, listed }
+        Scope { shards: self, listed, viewer: None }
+    }
+}
+
+/// What a user may learn of an account that was looked up: a named one of another ledger is missing. Without a `viewer`, nothing is
+/// hidden.
+#[inline]
+pub(crate) fn seen(shards: &Shards, viewer: Option<&Grant>, account: AccountId, found: Lookup) -> Lookup {
+    match (viewer.filter(|_| account.is_from_name()), found) {
+        (Some(by), Lookup::Local(place)) if by.is_blind_to(account, shards.row(place).ledger) => Lookup::NotFound,
+        _ => found,
     }
 }
 
@@ -42,6 +53,16 @@ pub(crate) fn has_share(shards: &Shards, share: Share<'_>, action: &Action) -> b
 }
 
 impl<'a> Scope<'a> {
+    /// The same scope, in which accounts are looked up as they are [`seen`].
+    pub(crate) fn seen_by(self, viewer: Option<&'a Grant>) -> Scope<'a> {
+        Scope { viewer, ..self }
+    }
+
+    /// Whether it has all shards of this group.
+    pub(crate) fn is_whole(self) -> bool {
+        self.listed.is_none()
+    }
+
     fn has(self, shard: ShardId) -> bool {
         self.listed.is_none_or(|listed| listed.shards.contains(&shard))
     }
@@ -54,7 +75,7 @@ impl<'a> Scope<'a> {
 
     /// Looks up an id. Accounts in other shards are [`Remote`](Lookup::Remote).
     pub(crate) fn lookup(self, account: AccountId) -> Lookup {
-        let found = self.shards.lookup(account);
+        let found = seen(self.shards, self.viewer, account, self.shards.lookup(account));
         let Some(listed) = self.listed else { return found };
         let is_in = match found {
             Lookup::Local(place) => {

@@ -32,6 +32,7 @@ mod rows;
 mod rules;
 mod statements;
 mod stream;
+mod tenants;
 mod timeline;
 mod transactions;
 mod waiting;

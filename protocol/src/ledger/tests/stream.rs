@@ -283,7 +283,14 @@ fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_th
         Question::Replica(ChangesCall::Rows(it)) => {
             let rows = history.iter().filter(|row| (it.since..it.until).contains(&row.at.timestamp)).cloned().collect();
             let position = Cursor::new(&[0]).unwrap();
-            ChangesAnswer::Rows(RowsPage { rows, position, is_last: true, trimmed: None, examined: Timestamp(0) })
+            ChangesAnswer::Rows(RowsPage {
+                rows,
+                position,
+                is_last: true,
+                trimmed: None,
+                examined: Timestamp(0),
+                lost: Default::default(),
+            })
         }
         _ => ChangesAnswer::Mark(mark),
     };

@@ -101,7 +101,10 @@ fn b9_the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_
         g1.committed(&of(id, &[put(&key, "x")]));
         g1.ledger.timeline().last()
     });
-    let kept = |ledger: &Ledger| (ledger.timeline().key_changes(shard), ledger.timeline().key_change(shard, 2));
+    let kept = |ledger: &Ledger| {
+        let queue = ledger.timeline().key_queues(shard).and_then(|mut queues| queues.next());
+        (queue.map(|it| (it.numbers(), it.dropped().0)), queue.and_then(|it| it.changes(2).next()))
+    };
     let before = kept(&g1.ledger);
     assert_eq!(before.0, Some((1..3, stamps[0])));
     let newest = before.1.as_ref().expect("it is kept");

@@ -399,7 +399,7 @@ impl Leader {
             return effects.reply(origin, Response::Operator(answer));
         }
         if let Call::Leader(call) = request.call {
-            return self.watchers.on_call(origin, call, &mut Context { common: &mut self.common, effects });
+            return self.watchers.on_call(origin, call, &by, &mut Context { common: &mut self.common, effects });
         }
         match ClientCall::new(origin, request.call, by, self.common.now) {
             Ok(call) => match self.parts(effects) {

@@ -2,8 +2,10 @@
 //!
 //! Safety does not depend on this: the response is only a hint.
 
+use crate::collections::tally::Tally;
 use crate::ids::{NodeId, Origin};
 use crate::message::client::{LeaderCall, LeaderDone, Refused, Response, Why};
+use crate::model::{Grant, UserName};
 use crate::time::{Span, Time};
 
 use super::common::Context;
@@ -17,32 +19,35 @@ const LONGEST_WAIT: Span = Span::from_millis(1_000);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watchers {
     origins: Vec<Origin>,
+    users: Tally<UserName>,
     // When the first of them arrived.
     since: Time,
 }
 
 impl Watchers {
     /// Responds at once if this node leads, or trusts another leader than the silent one.
-    pub(super) fn on_call(&mut self, origin: Origin, call: LeaderCall, cx: &mut Context<'_>) {
+    pub(super) fn on_call(&mut self, origin: Origin, call: LeaderCall, by: &Grant, cx: &mut Context<'_>) {
         let common = &*cx.common;
         let is_news =
             |node: &NodeId| *node == common.config.node || (*node != call.silent && !common.has_lost_leader());
         if let Some(leader) = common.leader.map(|(_, node)| node).filter(is_news) {
             return cx.effects.reply(origin, Response::Leader(LeaderDone { leader: Some(leader) }));
         }
-        if self.origins.len() == WATCHERS_LIMIT {
+        if !Tally::has_room(&[&self.users], by.user(), WATCHERS_LIMIT) {
             let refused = Refused { why: Why::Overloaded, leader: None, after: common.config.heartbeat };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         if self.origins.is_empty() {
             self.since = common.now;
         }
+        self.users.add(by.user(), 1);
         self.origins.push(origin);
     }
 
     /// Responds to all, after a heartbeat or a won election, or with `None` if there was neither.
     pub(super) fn notify(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
         if !self.origins.is_empty() {
+            self.users = Tally::default();
             let answer = |origin| (origin, Response::Leader(LeaderDone { leader }));
             cx.common.answers.tell(std::mem::take(&mut self.origins).into_iter().map(answer), cx.effects);
         }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use super::common::Context;
+use super::pace::Pace;
 use crate::ids::Origin;
 use crate::ledger::{Checking, Ledger, Summing, since_bookmark};
 use crate::message::LocalMessage;
@@ -46,6 +47,7 @@ pub(super) struct Cuts {
     advanced: Option<(Moment, Time)>,
     // When to examine the waiting questions again, even without an entry.
     look_at: Option<Time>,
+    pace: Pace,
 }
 
 #[derive(Clone, Debug)]
@@ -168,6 +170,7 @@ impl Cuts {
             self.examine(ledger, announced, cx);
         }
         let Some((waiting, running)) = self.running.front_mut() else { return };
+        self.pace.charge(&waiting.ticket.by, cx.common.config.parts, cx.common.now);
         let result = match running {
             Running::Sums(it) => it.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums)),
             Running::Check(it) => it.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check)),
@@ -182,16 +185,16 @@ impl Cuts {
     }
 
     /// Whether sums may begin for this grant's user.
-    fn has_room_for(&self, by: &Grant) -> bool {
+    fn has_room_for(&self, by: &Grant, now: Time) -> bool {
         let is_own = |(other, _): &(Waiting, Running)| by.user().is_some() && other.ticket.by.user() == by.user();
-        self.running.len() < SUMS_LIMIT && !self.running.iter().any(is_own)
+        self.running.len() < SUMS_LIMIT && !self.running.iter().any(is_own) && self.pace.allows(by.user(), now)
     }
 
     fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
         let (now, next) = (cx.common.now, ledger.timeline().next());
         let mut wanted = next;
         for waiting in std::mem::take(&mut self.waiting) {
-            match waiting.examine(ledger, announced, self.has_room_for(&waiting.ticket.by), now) {
+            match waiting.examine(ledger, announced, self.has_room_for(&waiting.ticket.by, now), now) {
                 Step::Answer(result) => reply(waiting.ticket.origin, result, cx),
                 Step::Run(running) => self.running.push_back((waiting, running)),
                 Step::Wait(least) => {
@@ -264,6 +267,16 @@ mod tests {
         let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
         assert_eq!(Vec::from_iter(cuts.running.iter().map(|(it, _)| it.ticket.origin.connection)), [2, 3, 4, 0]);
         assert_eq!(ask(&["a"; WAITING_LIMIT], 1).0.origins().count(), WAITING_LIMIT / 2);
+    }
+
+    #[test]
+    fn a_user_pays_for_its_sums_before_it_gets_the_next() {
+        let (mut cuts, mut common) = (ask(&["a"], 1).0, Common::new(lone_config()));
+        let by = Grant::new("a".parse().unwrap(), &[UserRole::Reader], Some(vec![1]), None).unwrap();
+        (cuts.running[0].0.ticket.by, common.config.parts) = (by.clone(), 10_000);
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+        cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut common.with(&mut effects));
+        assert_eq!([Time(19_999), Time(20_000)].map(|now| cuts.has_room_for(&by, now)), [false, true]);
     }
 
     #[test]

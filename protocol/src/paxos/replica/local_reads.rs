@@ -84,7 +84,7 @@ struct Age {
 
 impl LocalReads {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.first_end
+        self.first_end.into_iter().chain(self.streams.deadline()).min()
     }
 
     /// Handles a client's read, whether this node leads or not.

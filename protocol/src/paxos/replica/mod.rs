@@ -19,6 +19,7 @@ mod local_reads;
 mod log_disk;
 mod neighbours;
 mod operator;
+mod pace;
 mod peer_memory;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
@@ -413,6 +414,7 @@ impl Role for Replica {
                 self.retry_catch_up(effects);
                 let cx = &mut self.common.with(effects);
                 self.reads.on_timer(cx);
+                self.local_reads.streams.on_timer(now);
                 self.exports.on_timer(cx);
                 self.snapshots.cleaner.on_timer(cx);
             }

@@ -212,8 +212,10 @@ impl Reads {
         ledger: &Ledger,
         cx: &mut Context<'_>,
     ) -> usize {
-        if cx.common.now < end && self.lists.len() < LISTS && ledger.view().lacks(&ticket.operations, &ticket.by, asked)
-        {
+        let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
+        let free = LISTS - self.lists.len();
+        let has_room = free > 0 && is_within_share(ticket.by.user().is_some(), own, free);
+        if cx.common.now < end && has_room && ledger.view().lacks(&ticket.operations, &ticket.by, asked) {
             self.lists.push((ticket, asked, end));
             return 0;
         }
@@ -310,6 +312,9 @@ fn read_done(account: Option<Account>, slot: Slot) -> Response {
 /// The response for a user. Checked last, because the account may be created while the read waits.
 fn shown_to(by: &Grant, response: Response) -> Response {
     match &response {
+        Response::Read(ReadDone { account: Some(it), slot }) if by.is_blind_to(it.id, it.ledger) => {
+            read_done(None, *slot)
+        }
         Response::Read(ReadDone { account: Some(it), .. }) if !by.has_in_ledger(UserRole::Reader, it.ledger) => {
             Response::refused(Why::Denied)
         }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use super::common::Context;
+use super::pace::Pace;
 use crate::collections::turns::Turns;
 use crate::ids::Origin;
 use crate::ledger::Ledger;
@@ -11,6 +12,7 @@ use crate::message::changes::ChangesCall;
 use crate::message::client::{Response, Why};
 use crate::model::{Grant, UserName, is_within_share};
 use crate::role::Effect;
+use crate::time::Time;
 
 /// Maximum number of waiting calls.
 const LIMIT: usize = 256;
@@ -19,17 +21,31 @@ const ROWS_PER_PART: usize = 2;
 /// With very few parts, as in the simulator, smaller pages would keep a reader from ever catching up.
 const LEAST_ROWS: usize = 64;
 
-/// The calls that are not answered yet. Users take turns.
+/// The calls that are not answered yet. Users take turns, and pay for the rows that they pass over.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Streams(Turns<Option<UserName>, VecDeque<(Origin, ChangesCall, Grant)>>);
+pub(super) struct Streams {
+    calls: Turns<Option<UserName>, VecDeque<(Origin, ChangesCall, Grant)>>,
+    pace: Pace,
+    // When to look again, if all users with calls have to wait.
+    look_at: Option<Time>,
+}
 
 impl Streams {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.look_at
+    }
+
+    /// A turn follows, which serves the calls.
+    pub(super) fn on_timer(&mut self, now: Time) {
+        self.look_at = self.look_at.filter(|at| now < *at);
+    }
+
     pub(super) fn on_call(&mut self, origin: Origin, call: ChangesCall, by: Grant, cx: &mut Context<'_>) {
-        let (user, free) = (by.user().cloned(), LIMIT - self.0.len());
-        if free == 0 || !is_within_share(user.is_some(), self.0.get(&user).map_or(0, VecDeque::len), free) {
+        let (user, free) = (by.user().cloned(), LIMIT - self.calls.len());
+        if free == 0 || !is_within_share(user.is_some(), self.calls.get(&user).map_or(0, VecDeque::len), free) {
             return cx.effects.reply(origin, Response::refused(Why::Overloaded));
         }
-        self.0.push(user, |queue| queue.push_back((origin, call, by)));
+        self.calls.push(user, |queue| queue.push_back((origin, call, by)));
     }
 
     /// Answers one call, so that readers never take more than a slice from each turn.
@@ -37,15 +53,82 @@ impl Streams {
         if ledger.is_busy() && !ledger.view().awaits_disk() {
             return;
         }
-        let Some((origin, call, by)) = self.0.pop(VecDeque::pop_front) else { return };
-        let config = &cx.common.config;
+        let (config, now) = (&cx.common.config, cx.common.now);
+        if !self.calls.skip_to(|user| self.pace.allows(user.as_ref(), now)) {
+            self.look_at = (self.calls.len() > 0).then(|| self.pace.next(now)).flatten();
+            return;
+        }
+        let Some((origin, call, by)) = self.calls.pop(VecDeque::pop_front) else { return };
+        let (rows, mut withheld) = ((config.parts * ROWS_PER_PART).max(LEAST_ROWS), 0);
         let answer = match ledger.is_busy() {
             true => Err(Why::Lagging), // The disk may take long.
-            false => ledger.changes(&call, &by, &config.genesis, (config.parts * ROWS_PER_PART).max(LEAST_ROWS)),
+            false => ledger.changes_withholding(&call, &by, &config.genesis, (rows, &mut withheld)),
         };
+        self.pace.charge(&by, withheld, now);
         cx.effects.reply(origin, answer.map_or_else(Response::refused, Response::Changes));
-        if self.0.len() > 0 {
+        if self.calls.len() > 0 {
             cx.effects.push(Effect::Continue);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{AccountId, Epoch, GroupId, NodeId, Slot, TransferId};
+    use crate::message::address::{Address, RoleKind};
+    use crate::message::changes::RowsQuestion;
+    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+    use crate::model::{ChangeFilter, Transfer, UserRole};
+    use crate::paxos::replica::common::Common;
+    use crate::paxos::testing::{genesis, lone_config};
+    use crate::role::Effects;
+    use crate::time::{Date, LogTime, Span, Timestamp};
+    use crate::wire::codec::to_vec;
+
+    /// A ledger with 200 rows of ledger 1.
+    fn ledger() -> Ledger {
+        let (debit, credit, kind) = (AccountId(1), AccountId(2), CommandKind::Transfers);
+        let there = |id| Transfer { id: TransferId(id), debit, credit, amount: 1, ledger: 1, ..Transfer::default() };
+        let both = |id| [there(id), Transfer { debit: credit, credit: debit, ..there(id) }];
+        let body = to_vec(&Vec::from_iter((1..=100).flat_map(both))).into();
+        let command =
+            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 200, body };
+        let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+        let mut ledger = Ledger::new(1, &genesis());
+        ledger.begin(Slot(0), to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
+        while !ledger.apply(512, &mut Vec::new()) {}
+        ledger
+    }
+
+    #[test]
+    fn a_user_waits_for_the_rows_of_other_ledgers_that_it_has_passed_over() {
+        let ledger = ledger();
+        let (epoch, until) = (ledger.view().map().epoch, ledger.timeline().mark().timestamp);
+        let (since, filter) = (Timestamp(0), ChangeFilter::LEDGER);
+        let call =
+            ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position: None, needs_all_rights: false });
+        let (mut streams, mut common) = (Streams::default(), Common::new(lone_config()));
+        common.config.parts = 1024;
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+        for (connection, user) in [(1, "own"), (2, "stranger")].into_iter().flat_map(|it| [it; 40]) {
+            let by =
+                Grant::new(user.parse().unwrap(), &[UserRole::Reader], Some(vec![connection as u32]), None).unwrap();
+            streams.on_call(Origin { connection, correlation: 0 }, call.clone(), by, &mut common.with(&mut effects));
+        }
+        let mut served = |streams: &mut Streams, now| {
+            common.now = now;
+            streams.on_timer(now);
+            (0..80).for_each(|_| streams.serve(&ledger, &mut common.with(&mut effects)));
+            let replies = std::iter::from_fn(|| effects.pop());
+            let users = Vec::from_iter(
+                replies.filter_map(|it| if let Effect::Reply { to, .. } = it { Some(to.connection) } else { None }),
+            );
+            [1, 2].map(|user| users.iter().filter(|it| **it == user).count())
+        };
+        // Each page costs the stranger 0.8 ms, and its credit is 20 ms.
+        assert_eq!((served(&mut streams, Time(0)), streams.deadline()), ([40, 26], Some(Time(800))));
+        assert_eq!(served(&mut streams, Time(800)), [0, 1]);
+        assert_eq!((served(&mut streams, Time(20_000)), streams.deadline()), ([0, 13], None));
     }
 }

@@ -5,7 +5,7 @@ use drachma_protocol::message::changes::{
     ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
 };
 use drachma_protocol::model::{
-    Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Sides, Switch, Transition,
+    Change, ChangeFilter, Changed, Decided, KeyParts, Posting, PostingKind, Sides, Switch, Transition,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::wire::codec::Nothing;
@@ -68,15 +68,15 @@ pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
         mark.prop_map(|(level, epoch, holdings, mark, last)| {
             ChangesAnswer::Mark(ReplicaMark { level, epoch, holdings, mark, last })
         }),
-        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp()), timestamp()).prop_map(
-            |(rows, position, is_last, trimmed, examined)| ChangesAnswer::Rows(RowsPage {
+        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp()), timestamp(), option::of(key()))
+            .prop_map(|(rows, position, is_last, trimmed, examined, lost)| ChangesAnswer::Rows(RowsPage {
                 rows,
                 position,
                 is_last,
                 trimmed,
-                examined
-            })
-        ),
+                examined,
+                lost: lost.as_ref().map(KeyParts::of).unwrap_or_default()
+            })),
         (vec(row(), 0..3), option::of(key()), timestamp())
             .prop_map(|(rows, next, last)| ChangesAnswer::Keys(ShardKeys { rows, next, last })),
     ]

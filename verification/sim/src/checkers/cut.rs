@@ -21,7 +21,7 @@ use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor,
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
 use drachma_protocol::message::output::{Output, TxnOutput};
 use drachma_protocol::message::txn::VoteKind;
-use drachma_protocol::model::{Account, Change, Changed, Key, Posting, Sides, Value};
+use drachma_protocol::model::{Account, Change, Changed, Key, Posting, Sides, UserName, Value};
 use drachma_protocol::time::{Date, Moment};
 use drachma_protocol::wire::codec::to_vec;
 
@@ -39,8 +39,8 @@ pub struct Cut {
     /// The accounts before the first entry.
     opening: State,
     order: Order,
-    /// Every change of each shard's keys, by its number.
-    key_changes: BTreeMap<ShardId, Vec<Change>>,
+    /// Every change in each queue of each shard's keys, by its number.
+    key_changes: BTreeMap<(ShardId, Option<UserName>), Vec<Change>>,
     /// The source's last mark before each committed move.
     handed_over: BTreeMap<MoveId, Moment>,
     /// The latest moment of the yes votes on each attempt.
@@ -97,32 +97,33 @@ impl Cut {
 
     fn collect_key_changes(&mut self, group: GroupId, ledger: &Ledger, changes: &mut Vec<Change>) -> Verdict {
         for shard in ledger.view().map().shards_of(group) {
-            let Some((numbers, _)) = ledger.timeline().key_changes(shard) else { continue };
-            let seen = self.key_changes.entry(shard).or_default();
-            for number in seen.len() as u64..numbers.end {
-                let change = ledger.timeline().key_change(shard, number);
-                seen.push(change.ok_or_else(|| format!("{shard} never had change {number} of its keys"))?);
-                changes.extend(seen.last().cloned());
+            for queue in ledger.timeline().key_queues(shard).into_iter().flatten() {
+                let seen = self.key_changes.entry((shard, queue.user.cloned())).or_default();
+                let before = seen.len();
+                seen.extend(queue.changes(before as u64));
+                changes.extend_from_slice(&seen[before..]);
+                if (seen.len() as u64) < queue.numbers().end {
+                    return Err(format!("{shard} never had change {} of the keys of {:?}", seen.len(), queue.user));
+                }
             }
         }
         Ok(())
     }
 
-    /// Each shard keeps its newest changes of keys, and tells how far it has dropped them (hazards B9 and B11).
+    /// Each queue keeps its newest changes of keys, and tells how far it has dropped them, and of which keys (hazards B9 and B11).
     fn check_key_changes(&self, group: GroupId, ledger: &Ledger) -> Verdict {
-        let timeline = ledger.timeline();
-        for shard in ledger.view().map().shards_of(group) {
-            let (Some((numbers, dropped)), Some(seen)) = (timeline.key_changes(shard), self.key_changes.get(&shard))
-            else {
-                continue;
-            };
+        for ((shard, user), seen) in &self.key_changes {
+            let Some(mut queues) = ledger.timeline().key_queues(*shard) else { continue };
+            let queue = queues.find(|queue| queue.user == user.as_ref());
+            let queue = queue.ok_or_else(|| format!("{shard} in {group} lacks the changes of keys of {user:?}"))?;
+            let (numbers, (dropped, lost)) = (queue.numbers(), queue.dropped());
             let (gone, kept) = seen.split_at((numbers.start as usize).min(seen.len()));
             let greatest = gone.iter().map(|change| change.at.timestamp).max().unwrap_or_default();
-            let found = numbers.clone().filter_map(|number| timeline.key_change(shard, number));
-            if dropped != greatest || !found.eq(kept.iter().cloned()) {
+            let is_told = gone.iter().all(|change| matches!(&change.what, Changed::Key((key, _)) if lost.has(key)));
+            if dropped != greatest || !is_told || !queue.changes(numbers.start).eq(kept.iter().cloned()) {
                 let count = seen.len();
                 return Err(format!(
-                    "{shard} in {group} has {numbers:?} of {count} changes of keys, above {dropped:?}"
+                    "{shard} in {group} has {numbers:?} of {count} changes of keys of {user:?}, above {dropped:?} of {lost}"
                 ));
             }
         }

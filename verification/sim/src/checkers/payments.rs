@@ -228,6 +228,7 @@ impl<'a> Books<'a> {
         let Some((_, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
         let is_same = |it: &Receipt| Receipt { replayed: name.receipt.replayed, ..it.clone() } == *name.receipt;
         require(ended.receipt().is_none_or(is_same), || "it has another receipt".to_owned())?;
+        require(has_users || !call.misses_account, || "an account that exists was missing".to_owned())?;
         let is_cancelled = name.is_rejected(Reason::Cancelled);
         let (is_right, otherwise) = match (&call.asked, ended) {
             (Asked::Pay(_), Ended::Paid(_)) if !name.has_committed() => (false, "a rejection counts as paid"),
@@ -331,6 +332,8 @@ impl<'a> Books<'a> {
 fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> impl Iterator<Item = u128> + use<'a> {
     let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
     let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
-    let reads = name.requests().filter(|(other, _)| *other == payment).flat_map(|(_, call)| &call.read);
-    Vec::from_iter(reads.map(|account| account.available().magnitude.saturating_sub(others))).into_iter()
+    let calls = || name.requests().filter(|(other, _)| *other == payment).map(|(_, call)| call);
+    let amounts = calls().flat_map(|call| &call.read).map(|it| it.available().magnitude.saturating_sub(others));
+    // A user that lacked the ledger during its read has found no account, and so nothing to take.
+    Vec::from_iter(amounts.chain(calls().any(|call| call.misses_account).then_some(0))).into_iter()
 }

@@ -257,7 +257,15 @@ impl Shop {
         let (call, client) = (history.calls.len(), self.rng.below(self.clients.into()) as u32);
         self.names.entry(name.clone()).or_default();
         self.calls.insert(call, Running { client, machine, parts: Vec::new() });
-        history.calls.push(CallRecord { name, asked, invoked: now, read: Vec::new(), is_hidden: false, ended: None });
+        history.calls.push(CallRecord {
+            name,
+            asked,
+            invoked: now,
+            read: Vec::new(),
+            is_hidden: false,
+            misses_account: false,
+            ended: None,
+        });
         let patience = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { PATIENCE };
         self.wake(now + patience, ShopAlarm::GiveUp(call));
         self.ask(now, call, history);
@@ -312,7 +320,10 @@ impl Shop {
     fn answer(&mut self, now: u64, call: usize, answer: Result<Answer, Error>, history: &mut History) {
         let Some(running) = self.calls.get_mut(&call) else { return };
         match &answer {
-            Ok(Answer::Accounts(found)) => history.calls[call].read.extend(found.iter().flatten()),
+            Ok(Answer::Accounts(found)) => {
+                history.calls[call].read.extend(found.iter().flatten());
+                history.calls[call].misses_account |= found.contains(&None);
+            }
             Ok(Answer::Record(RecordReply::Hidden)) => history.calls[call].is_hidden = true,
             _ => {}
         }

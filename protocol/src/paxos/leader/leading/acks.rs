@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::collections::tally::Tally;
 use crate::ids::{Origin, Slot};
 use crate::message::client::DEADLINE_LIMIT;
 use crate::message::client::Response;
 use crate::message::level::{Level, PositionDone, WriteDone, WriteResult};
+use crate::model::UserName;
 use crate::role::{Effects, Timer};
 use crate::time::{Span, Time};
 use crate::wire::codec::Nothing;
@@ -33,20 +35,28 @@ pub(super) struct PendingAcks {
     waiting: BTreeMap<(Slot, u64), PendingAck>,
     ends: BTreeSet<(Time, (Slot, u64))>,
     last: u64,
+    askers: Tally<UserName>,
 }
 
 #[derive(Clone, Debug)]
 struct PendingAck {
     origin: Origin,
     until: Time,
-    // For a command: its result.
-    result: Option<WriteResult>,
+    asked: Asked,
+}
+
+#[derive(Clone, Debug)]
+enum Asked {
+    /// A command with this result.
+    Write(WriteResult),
+    /// The group's position, by this user.
+    Position(Option<UserName>),
 }
 
 impl PendingAcks {
-    /// The number of responses.
-    pub(super) fn len(&self) -> usize {
-        self.waiting.len()
+    /// The requests for the group's position.
+    pub(super) fn askers(&self) -> &Tally<UserName> {
+        &self.askers
     }
 
     /// The next deadline of a response.
@@ -80,7 +90,7 @@ impl PendingAcks {
         // An applied command is chosen, so the chosen length includes it.
         let slot = if level == Level::Any { Slot(0) } else { chosen };
         if level == Level::All {
-            self.wait(slot, PendingAck { origin, until, result: Some(result) });
+            self.wait(slot, PendingAck { origin, until, asked: Asked::Write(result) });
         } else {
             effects.reply(origin, Response::Written(WriteDone { result, slot, level_met: true }));
         }
@@ -88,8 +98,9 @@ impl PendingAcks {
 
     /// Responds to a request for the group's position when every replica has accepted the log up to `slot`, or at
     /// `until`.
-    pub(super) fn await_position(&mut self, origin: Origin, slot: Slot, until: Time) {
-        self.wait(slot, PendingAck { origin, until, result: None });
+    pub(super) fn await_position(&mut self, (origin, user): (Origin, Option<UserName>), slot: Slot, until: Time) {
+        self.askers.add(user.as_ref(), 1);
+        self.wait(slot, PendingAck { origin, until, asked: Asked::Position(user) });
     }
 
     fn wait(&mut self, slot: Slot, ack: PendingAck) {
@@ -119,9 +130,12 @@ impl PendingAcks {
         let ack = self.waiting.remove(&key).expect("a response waits until it is sent");
         assert!(self.ends.remove(&(ack.until, key)), "every waiting response has a deadline");
         let slot = key.0;
-        let response = match ack.result {
-            Some(result) => Response::Written(WriteDone { result, slot, level_met: met }),
-            None => Response::Position(PositionDone { slot, everywhere: met }),
+        let response = match ack.asked {
+            Asked::Write(result) => Response::Written(WriteDone { result, slot, level_met: met }),
+            Asked::Position(user) => {
+                self.askers.remove(user.as_ref(), 1);
+                Response::Position(PositionDone { slot, everywhere: met })
+            }
         };
         effects.reply(ack.origin, response);
     }

@@ -22,7 +22,7 @@ pub(in crate::paxos::leader) enum ClientCall {
     ChangeMembers(MembersCall),
     Raise(RaiseCall),
     Command(Pending),
-    Position(PositionCall),
+    Position(PositionCall, Grant),
     Read(Read),
     Cut(CutCall, Grant),
 }
@@ -55,7 +55,7 @@ impl ClientCall {
                 _ => return Err(Why::Malformed),
             },
             Call::Cut(call) => ClientCall::Cut(CutCall { deadline: call.deadline.min(DEADLINE_LIMIT), ..call }, by),
-            Call::Position(call) => ClientCall::Position(call),
+            Call::Position(call) => ClientCall::Position(call, by),
             Call::Read(ReadCall { account, deadline, .. }) => ClientCall::Read(Read::Account(ReadTicket {
                 origin,
                 account,

@@ -202,7 +202,7 @@ impl Leading {
                 self.go_on_changing_members(cx);
             }
             ClientCall::Raise(call) => self.members.on_raise(origin, call, self.rounds.last(), &self.replication, cx),
-            ClientCall::Command(_) | ClientCall::Position(_) | ClientCall::Read(_) | ClientCall::Cut(..)
+            ClientCall::Command(_) | ClientCall::Position(..) | ClientCall::Read(_) | ClientCall::Cut(..)
                 if self.is_forked =>
             {
                 cx.effects.reply(origin, Response::refused(Why::NoQuorum));
@@ -211,7 +211,7 @@ impl Leading {
                 cx.effects.reply(origin, Response::refused(Why::NoQuorum));
             }
             ClientCall::Command(pending) => self.commands.push(pending, cx.effects),
-            ClientCall::Position(call) => self.rounds.on_position(origin, &call, self.acks.len(), cx),
+            ClientCall::Position(call, by) => self.rounds.on_position((origin, &by), &call, &self.acks, cx),
             ClientCall::Read(read) => self.rounds.on_read(read, cx.effects),
             ClientCall::Cut(call, by) => {
                 let ticket = CutTicket { origin, call, today: self.date(cx.common.now), by };

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::collections::tally::Tally;
 use crate::ids::{NodeId, Origin, ReplicaId, Slot};
 use crate::message::address::RoleKind;
 use crate::message::client::{Refused, Response, Why};
@@ -14,6 +15,7 @@ use crate::message::level::{PositionCall, PositionDone};
 use crate::message::local::{ConfirmedReads, Read};
 use crate::message::paxos::{ReadIndex, ReadIndexReply};
 use crate::message::{LocalMessage, PaxosMessage};
+use crate::model::{Grant, UserName};
 use crate::paxos::leader::common::Context;
 use crate::paxos::membership::Membership;
 use crate::planted::{Bug, planted};
@@ -52,15 +54,18 @@ pub(super) struct ReadRounds {
 #[derive(Clone, Debug, Default)]
 struct Requests {
     reads: Vec<Read>,
+    readers: Tally<UserName>,
     positions: Vec<Position>,
+    askers: Tally<UserName>,
     // The last request of each replica for the chosen length.
     read_indexes: BTreeMap<NodeId, ReadIndex>,
 }
 
 /// A client's request for the group's position.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Position {
     origin: Origin,
+    user: Option<UserName>,
     everywhere: bool,
     until: Time,
 }
@@ -86,16 +91,16 @@ impl Requests {
 impl ReadRound {
     /// Answers the requests, because a quorum has confirmed the leader.
     pub(super) fn answer(self, acks: &mut PendingAcks, cx: &mut Context<'_>) {
-        let (at, Requests { reads, positions, read_indexes }) = (self.at, self.requests);
+        let (at, Requests { reads, positions, read_indexes, .. }) = (self.at, self.requests);
         if !reads.is_empty() {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::Read(ConfirmedReads { at, reads }));
         }
         for (node, question) in read_indexes {
             cx.send(node, PaxosMessage::ReadIndexReply(ReadIndexReply { question, chosen: at }));
         }
-        for Position { origin, everywhere, until } in positions {
+        for Position { origin, user, everywhere, until } in positions {
             if everywhere {
-                acks.await_position(origin, at, until);
+                acks.await_position((origin, user), at, until);
             } else {
                 cx.effects.reply(origin, Response::Position(PositionDone { slot: at, everywhere: false }));
             }
@@ -111,24 +116,32 @@ impl ReadRounds {
 
     /// Handles a linearizable read, which waits for the next round.
     pub(super) fn on_read(&mut self, read: Read, effects: &mut Effects) {
-        if self.arrived.reads.len() >= READS_LIMIT {
+        if !Tally::has_room(&[&self.arrived.readers], read.by().user(), READS_LIMIT) {
             return refuse(read.origin(), effects);
         }
         let round = planted!(
             Bug::ReadJoinsRound => self.open.as_mut().map_or(&mut self.arrived, |open| &mut open.requests),
             else &mut self.arrived
         );
+        round.readers.add(read.by().user(), 1);
         round.reads.push(read);
     }
 
-    /// Handles a client's request for the group's position, which the next round answers. `others` is the number of
-    /// such requests that wait for every replica.
-    pub(super) fn on_position(&mut self, origin: Origin, call: &PositionCall, others: usize, cx: &mut Context<'_>) {
-        if self.arrived.positions.len() + others >= POSITIONS_LIMIT {
+    /// Handles a client's request for the group's position, which the next round answers. Those that wait for every replica
+    /// count, too.
+    pub(super) fn on_position(
+        &mut self,
+        (origin, by): (Origin, &Grant),
+        call: &PositionCall,
+        acks: &PendingAcks,
+        cx: &mut Context<'_>,
+    ) {
+        if !Tally::has_room(&[&self.arrived.askers, acks.askers()], by.user(), POSITIONS_LIMIT) {
             return refuse(origin, cx.effects);
         }
         let until = give_up(cx.common.now, call.deadline);
-        self.arrived.positions.push(Position { origin, everywhere: call.everywhere, until });
+        self.arrived.askers.add(by.user(), 1);
+        self.arrived.positions.push(Position { origin, user: by.user().cloned(), everywhere: call.everywhere, until });
     }
 
     /// Handles a replica's request for the chosen length, which it needs to know the age of its state. The next round

@@ -64,8 +64,9 @@ impl Truth<'_> {
         Ok(())
     }
 
-    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key (hazards B11 and B24).
-    fn has_keys(&mut self, books: &Replay, cut: Timestamp) -> Verdict {
+    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key (hazards B11 and B24). In a
+    /// gap, only the keys that it does not concern count.
+    fn has_keys(&mut self, books: &Replay, cut: Timestamp, is_in_gap: bool) -> Verdict {
         let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));
         self.rest = rest;
         for row in below {
@@ -75,11 +76,9 @@ impl Truth<'_> {
                 _ => {}
             }
         }
-        if self.keys == books.keys {
-            return Ok(());
-        }
-        let wrong = self.keys.keys().chain(books.keys.keys()).find(|key| self.keys.get(key) != books.keys.get(key));
-        Err(format!("it calls {cut:?} restorable, but has a wrong value of {wrong:?} there"))
+        let mut known = self.keys.keys().chain(books.keys.keys()).filter(|key| !is_in_gap || !books.lost.has(key));
+        let wrong = known.find(|key| self.keys.get(key) != books.keys.get(key));
+        wrong.map_or(Ok(()), |key| Err(format!("it calls {cut:?} restorable, but has a wrong value of {key:?} there")))
     }
 }
 
@@ -100,15 +99,13 @@ fn keep_books<'a>(
             truth.has_checks(&books, tip, cut)?;
             if !is_compared && tip.has_keys_at(cut) {
                 is_compared = true;
-                truth.has_keys(&books, cut)?;
+                truth.has_keys(&books, cut, false)?;
             }
             books.apply(rows).map_err(|error| error.to_string())?;
         }
         part.settle(tip, &mut books).map_err(|error| error.to_string())?;
         truth.has_checks(&books, tip, tip.end)?;
-        if tip.has_keys_at(tip.end) {
-            truth.has_keys(&books, tip.end)?;
-        }
+        truth.has_keys(&books, tip.end, !tip.has_keys_at(tip.end))?;
     }
     Ok(books)
 }

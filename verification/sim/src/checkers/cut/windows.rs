@@ -58,12 +58,12 @@ pub(super) fn is_exact(all: &[Change], WindowRecord { filter, window }: &WindowR
     let is_excused = |row: &Change| {
         let mut peers =
             from(&window.rows, row.at.timestamp).iter().take_while(|it| it.at.timestamp == row.at.timestamp);
-        matches!(row.what, Changed::Key(_))
+        matches!(&row.what, Changed::Key((key, _)) if window.lost.has(key))
             && window.trimmed.is_some_and(|trimmed| row.at.timestamp <= trimmed)
             && !peers.any(|it| it.txn == row.txn && it.what == row.what)
     };
     let part = from(all, window.since).iter().take_while(|row| row.at.timestamp < window.until);
-    let mut expected = Window { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..*window };
+    let mut expected = Window { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..Window::default() };
     // The filter expects outcomes last.
     expected.rows.sort_by_key(|row| (row.at.timestamp, row.txn, matches!(row.what, Changed::Outcome(_))));
     expected.retain(filter);

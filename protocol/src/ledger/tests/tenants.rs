@@ -1,0 +1,232 @@
+//! Tests that one tenant can neither spoil another's service, nor learn its names.
+
+use super::keys::{Over, command, of, put};
+use super::moving::{move_shard, reloaded};
+use super::names::{map, send};
+use super::*;
+use crate::format::{FIRST, SECOND};
+use crate::ids::BundleId;
+use crate::message::changes::{ChangesAnswer, ChangesCall, RowsQuestion};
+use crate::message::command::{Bundle, BundleGrants};
+use crate::message::cut::CompleteQuestion;
+use crate::model::{
+    AccountName, ChangeFilter, Changed, Condition, Key, KeyParts, Label, LedgerDefinition, List, ListOf, Operation,
+    Pend, Put, Swap, Transaction, UserRole, Value, VoidPending,
+};
+use crate::time::{Dated, Timestamp};
+
+fn at_level(level: u8, group: GroupId) -> World {
+    World::at_level(level, group, Limits::default())
+}
+
+/// A manager of ledger 1, and of the keys with the same part as this one.
+fn tenant(name: &str, key: &Key) -> Grant {
+    let part = String::from_utf8_lossy(key.part()).into_owned();
+    Grant::new(name.parse().unwrap(), &[UserRole::Manager], Some(vec![1]), Some(vec![part])).unwrap()
+}
+
+/// A key of a tenant, in a shard of g1.
+fn key(tenant: &str, shard: u16, name: &str) -> Key {
+    let (map, keys) = (map(), (0..).filter_map(|part| Key::new(format!("{tenant}{part}/{name}"))));
+    keys.into_iter().find(|key| map.shard_of_key(key).0 == shard).unwrap()
+}
+
+fn append(key: &Key, text: &'static str) -> Operation {
+    Operation::Append(Put { key: key.clone(), value: Value::new(text).unwrap() })
+}
+
+/// The changed keys that a reader gets in pages of two rows, and the gap that it is told of.
+fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<KeyParts>) {
+    let (epoch, until) = (ledger.view().map().epoch, ledger.timeline().mark().timestamp);
+    let filter = ChangeFilter { of_ledger: false, keys: Some(Bytes::copy_from_slice(prefix)), ..ChangeFilter::ALL };
+    let mut question =
+        RowsQuestion { epoch, since: Timestamp(1), until, filter, position: None, needs_all_rights: false };
+    let (mut keys, mut gap) = (Vec::new(), None);
+    loop {
+        let answer = ledger.changes(&ChangesCall::Rows(question.clone()), by, &genesis(G1, Limits::default()), 2);
+        let Ok(ChangesAnswer::Rows(page)) = answer else { panic!("{answer:?}") };
+        keys.extend(
+            page.rows
+                .into_iter()
+                .filter_map(|row| if let Changed::Key((key, _)) = row.what { Some(key) } else { None }),
+        );
+        gap = page.trimmed.map(|_| page.lost).or(gap);
+        if page.is_last {
+            return (keys, gap);
+        }
+        question.position = Some(page.position);
+    }
+}
+
+/// A group in which `good` has changed a key, and then `evil` has set a large value and repeated an operation.
+fn flooded(level: u8, good: &Key, flood: &Operation) -> World {
+    let (mut world, evil) = (at_level(level, G1), key("evil", 0, "a"));
+    world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
+    assert_eq!(send(&mut world, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
+    for (id, operation) in (2..).zip([put(&evil, &"x".repeat(2_000))].iter().chain([flood; 60])) {
+        assert_eq!(
+            send(&mut world, &tenant("evil", &evil), &of(id, std::slice::from_ref(operation))).result,
+            COMMITTED
+        );
+    }
+    assert!(world.ledger.view().used().key_change_bytes <= 10_000);
+    world
+}
+
+#[test]
+fn a_flood_of_key_changes_drops_only_those_of_its_user() {
+    let (good, evil, other) = (key("good", 0, "a"), key("evil", 0, "a"), key("evil", 0, "b"));
+    let swap = Operation::Swap(Swap { left: evil.clone(), right: other.clone() });
+    for flood in [append(&evil, "x"), put(&evil, &"y".repeat(2_000)), swap, Operation::Delete(other)] {
+        let (mut g1, mut g2) = (flooded(SECOND, &good, &flood), at_level(SECOND, G2));
+        let check = |ledger: &Ledger| {
+            assert_eq!(read_keys(ledger, &tenant("good", &good), b""), (vec![good.clone()], None), "{flood:?}");
+            assert_eq!(read_keys(ledger, &Grant::UNRESTRICTED, b"good"), (vec![good.clone()], None));
+            assert_eq!(read_keys(ledger, &tenant("evil", &evil), b"").1, Some(KeyParts::default()));
+            assert_eq!(read_keys(ledger, &Grant::UNRESTRICTED, b"").1, Some(KeyParts::of(&evil)));
+        };
+        check(&g1.ledger);
+        check(&reloaded(&mut g1));
+        move_shard(map().shard_of_key(&good), &mut g1, &mut g2);
+        check(&g2.ledger);
+    }
+}
+
+#[test]
+fn at_level_1_the_oldest_key_changes_go_but_a_gap_only_concerns_its_shard() {
+    let (good, idle) = (key("good", 0, "a"), key("idle", 2, "a"));
+    let world = flooded(FIRST, &good, &append(&key("evil", 0, "a"), ""));
+    assert_eq!(read_keys(&world.ledger, &tenant("good", &good), b""), (Vec::new(), Some(KeyParts::default())));
+    assert_eq!(read_keys(&world.ledger, &tenant("idle", &idle), b""), (Vec::new(), None));
+    assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, idle.as_bytes()), (Vec::new(), None));
+}
+
+#[test]
+fn appending_nothing_changes_only_a_key_that_is_missing() {
+    let (good, evil, new) = (key("good", 0, "a"), key("evil", 0, "a"), key("evil", 0, "new"));
+    let mut world = flooded(SECOND, &good, &append(&evil, ""));
+    send(&mut world, &tenant("evil", &evil), &of(99, &[append(&new, "")]));
+    assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, b""), (vec![good, evil, new], None));
+}
+
+#[test]
+fn from_level_2_on_a_user_leaves_half_of_the_queue_of_waiting_operations() {
+    for (level, expected) in [(FIRST, [8, 0]), (SECOND, [4, 2])] {
+        let mut world = World::at_level(level, G1, Limits { waiting: 8, ..Limits::default() });
+        assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+        let waiting = [("evil", 100), ("good", 200)].map(|(user, first)| {
+            let by = tenant(user, &key(user, 0, "a"));
+            let mut waits = |command| {
+                let outputs = world.one(sent_by(&by, command));
+                keys::done(&outputs).is_none()
+                    && outputs.iter().filter_map(transfers_done).all(|(_, waiting)| waiting > 0)
+            };
+            // A transfer, its repeat, and a transaction each take a place.
+            let transfer = |id| transfers(&[move_money(id, 1, 2, 12)]);
+            let commands = (first..first + 4)
+                .flat_map(|id| [transfer(id), transfer(id), command(&of(id + 50, &[keys::pay(1, 2, 12)]))]);
+            commands.filter(|it| waits(it.clone())).count()
+        });
+        assert_eq!(waiting, expected, "level {level}");
+    }
+}
+
+/// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two numbers, too.
+fn twins(level: u8, group: GroupId) -> ([World; 2], [AccountId; 2]) {
+    let is_here = |account: AccountId| map().owner_of(account) == Some(group);
+    let mut names = (0..).map(|n| format!("alice{n}").parse::<AccountName>().unwrap());
+    let name = names.find(|name| is_here(name.account(2))).unwrap();
+    let (account, own) = (name.account(2), if group == G1 { 1 } else { 11 });
+    let labels = vec![Label::Account { ledger: 2, name }];
+    let mut definitions =
+        (0..).map(|n| LedgerDefinition { name: format!("L{n}").parse().unwrap(), number: 2 + n, scale: 0 });
+    let definition =
+        definitions.find(|it| is_here(it.name.account()) && is_here(AccountId::of_ledger(it.number))).unwrap();
+    let (mut with, mut without) = (at_level(level, group), at_level(level, group));
+    with.committed(&Transaction { labels, ..of(1, &[Operation::Create(NewAccount::new(account, 2))]) });
+    with.committed(&Transaction::define(TransferId(2), definition.clone()));
+    // The same slots and timestamps.
+    (1..=2).for_each(|id| _ = without.committed(&of(id, &[keys::pay(own, own + 1, 1)])));
+    with.committed(&of(3, &[keys::pay(own, own + 1, 2)]));
+    without.committed(&of(3, &[Operation::Open(AccountId(own + 2))]));
+    ([with, without], [account, definition.name.account()])
+}
+
+#[test]
+fn no_read_tells_whether_a_name_exists_in_another_ledger() {
+    let by = tenant("evil", &key("evil", 0, "a"));
+    let list = |of| Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
+    for level in [FIRST, SECOND] {
+        let ([with, without], secrets) = twins(level, G1);
+        for first in secrets {
+            let txn = TxnId { id: TransferId(1), first };
+            let lists = [
+                ListOf::Account(first),
+                ListOf::Open(first),
+                ListOf::Balances(first),
+                ListOf::Entries((first, Dated::Posted)),
+            ];
+            let rows = [Operation::Hold(txn), Operation::Outcome(txn), Operation::Record(txn)];
+            for read in [Operation::Read(first), Operation::Label(first)].into_iter().chain(rows).chain(lists.map(list))
+            {
+                let ask = |world: &World, by| world.ledger.query(std::slice::from_ref(&read), by);
+                assert_eq!(ask(&with, &by), ask(&without, &by), "{read:?}");
+            }
+            let sees = |world: &World| world.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
+            assert_ne!(sees(&with), sees(&without));
+            let ask = |world: &World| {
+                let complete =
+                    world.ledger.timeline().is_complete(CompleteQuestion { account: first, until: Date(0) }, &by);
+                (complete, world.ledger.outcome_for(txn, None, &by))
+            };
+            assert_eq!(ask(&with), ask(&without));
+        }
+    }
+}
+
+#[test]
+fn from_level_2_on_no_entry_tells_whether_a_name_exists_in_another_ledger() {
+    let by = tenant("evil", &key("evil", 0, "a"));
+    for (level, group) in [(FIRST, G1), (SECOND, G1), (SECOND, G2)] {
+        let (worlds, secrets) = twins(level, group);
+        for secret in secrets {
+            let (to, from) = (move_money(9, 1, secret.0, 1), move_money(9, secret.0, 1, 1));
+            let void =
+                VoidPending { pending: TransferId(8), debit: AccountId(1), credit: secret, ..VoidPending::default() };
+            let pend = Pend { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };
+            let operations = [
+                keys::pay(1, secret.0, 1),
+                Operation::Pend(pend),
+                Operation::Void(void),
+                Operation::Read(secret),
+                Operation::Close(secret),
+            ];
+            let mut transactions = Vec::from(operations.map(|it| of(9, &[keys::pay(1, 2, 1), it])));
+            transactions.push(keys::when(
+                9,
+                &[keys::at_least(1, 0), Condition::NoHolds(secret)],
+                &[keys::pay(1, 2, 1)],
+            ));
+            let commands = match group {
+                G1 => transactions
+                    .iter()
+                    .map(command)
+                    .chain([transfers(&[to]), transfers(&[from]), cancel(from)])
+                    .collect(),
+                _ => {
+                    let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
+                    let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
+                    let prepares = transactions.into_iter().map(|it| Over::new(it, 1).prepare());
+                    Vec::from_iter(prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]))
+                }
+            };
+            let tells = |command: &Command| {
+                let [with, without] = worlds.clone().map(|mut world| world.one(sent_by(&by, command.clone())));
+                assert!(!with.is_empty());
+                with != without
+            };
+            let telling = Vec::from_iter(commands.into_iter().filter(tells));
+            assert_eq!(telling.is_empty(), level == SECOND, "{telling:?}");
+        }
+    }
+}
