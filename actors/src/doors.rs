@@ -11,6 +11,7 @@ use drachma_protocol::model::Grant;
 use drachma_tls::Token;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use crate::metrics::http::{self, Scrape};
 use crate::security::Security;
@@ -23,8 +24,8 @@ use crate::web::{Kind, Router, Server};
 pub type Tokens = Arc<dyn Fn(&Token) -> Option<Grant> + Send + Sync>;
 
 /// Makes the routes of the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
-/// The flag is set while the node reaches no group's majority.
-pub type Api = Box<dyn FnOnce(Tokens, Arc<AtomicBool>) -> Router + Send>;
+/// The flag is set while the node reaches no group's majority, and the token is cancelled when the node stops.
+pub type Api = Box<dyn FnOnce(Tokens, Arc<AtomicBool>, CancellationToken) -> Router + Send>;
 
 /// The listening sockets of a node, and where their connections go.
 pub(crate) struct Doors {
@@ -92,7 +93,7 @@ pub(crate) fn open_api(
         (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
     let (thread, users) = (Arbiter::new(), security.clone());
     thread.spawn_fn(move || {
-        let router = api(Arc::new(move |token| users.bearer(token.digest())), is_cut_off);
+        let router = api(Arc::new(move |token| users.bearer(token.digest())), is_cut_off, tasks.stopping.clone());
         let server =
             Server { kind: Kind::Api, router, limit, security: Some(security), counters, tasks: tasks.clone() };
         tasks.spawn(server.run(adopt(socket)));

@@ -52,6 +52,7 @@ pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -
         access: Access::Console { code },
         is_loopback: true,
         is_cut_off: Default::default(),
+        stopping: Default::default(),
     });
     match context.format {
         Format::Json => output::print(context.format, &["url"], &[vec![Cell::text(&url)]])?,

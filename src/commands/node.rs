@@ -131,8 +131,8 @@ fn api(config: &NodeConfig) -> Api {
         ..Options::from(on_this_machine(&config.listen))
     };
     let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
-    Box::new(move |tokens, is_cut_off| {
-        drachma_http::router(Front { options, access: Access::Tokens(tokens), is_loopback, is_cut_off })
+    Box::new(move |tokens, is_cut_off, stopping| {
+        drachma_http::router(Front { options, access: Access::Tokens(tokens), is_loopback, is_cut_off, stopping })
     })
 }
 

@@ -116,6 +116,11 @@ impl Call {
         self.reserve(RECORD_MEMORY * count.min(RECORDS_AT_ONCE) as usize)
     }
 
+    /// What the requests of the caller's token share.
+    pub(crate) fn session(&self) -> Arc<Session> {
+        Arc::clone(&self.session)
+    }
+
     /// The client of the caller's token.
     pub(crate) async fn books(&self) -> Result<&Books, Problem> {
         self.session.books(self.until).await

@@ -24,6 +24,7 @@ mod json;
 mod openapi;
 mod problem;
 mod strict;
+mod tail;
 mod users;
 
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 use drachma_client::{Grant, Options};
 use drachma_tls::Token;
-use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 use crate::guard::Guard;
 pub use crate::json::changes::ChangeTransaction;
@@ -49,6 +50,8 @@ pub struct Front {
     pub is_loopback: bool,
     /// Set while its node reaches no group's majority. `GET /v1/health` then fails.
     pub is_cut_off: Arc<AtomicBool>,
+    /// Cancelled when its node stops. Long polls then end with their cursors.
+    pub stopping: CancellationToken,
 }
 
 /// Looks up the rights of a token's user; `None` if the token is unknown or revoked.
@@ -71,8 +74,7 @@ struct Shared {
     users: Users,
     cluster: String,
     is_cut_off: Arc<AtomicBool>,
-    /// A trial balance reads every account of a ledger, so they take turns.
-    trial_balances: Arc<Semaphore>,
+    stopping: CancellationToken,
 }
 
 /// The routes of the API and the console. Serve them in a tokio runtime with time and I/O enabled.
@@ -80,11 +82,10 @@ struct Shared {
 /// # Panics
 /// If `front.options.cluster` is not set.
 pub fn router(front: Front) -> Router {
-    let Front { options, access, is_loopback, is_cut_off } = front;
+    let Front { options, access, is_loopback, is_cut_off, stopping } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access);
-    let shared =
-        Shared { users, cluster: cluster.to_string(), is_cut_off, trial_balances: Arc::new(Semaphore::new(1)) };
+    let shared = Shared { users, cluster: cluster.to_string(), is_cut_off, stopping };
     api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

@@ -12,11 +12,12 @@ use drachma_client::books::Books;
 use drachma_client::{Client, Grant, Options};
 use drachma_tls::Token;
 use sha2::{Digest, Sha256};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::budget::Share;
 use crate::problem::{Problem, kinds};
+use crate::tail::Tail;
 use crate::{Access, Tokens};
 
 /// How often a session is checked for a revoked token.
@@ -31,13 +32,23 @@ pub(crate) struct Session {
     options: Options,
     books: OnceCell<Books>,
     pub(crate) share: Arc<Share>,
+    pub(crate) tail: Arc<Tail>,
+    /// A token's trial balances wait for each other here. Those of different users take turns in the groups.
+    pub(crate) trial_balance: Arc<Semaphore>,
     idle_checks: AtomicU32,
 }
 
 impl Session {
     fn new(options: Options, charged: Arc<AtomicUsize>) -> Arc<Session> {
         let (books, share) = (OnceCell::new(), Share::new(charged));
-        Arc::new(Session { options, books, share, idle_checks: AtomicU32::new(0) })
+        Arc::new(Session {
+            options,
+            books,
+            share,
+            tail: Tail::new(),
+            trial_balance: Arc::new(Semaphore::new(1)),
+            idle_checks: AtomicU32::new(0),
+        })
     }
 
     /// Connects at the first call. That needs one node, and no quorum (hazard H17).

@@ -26,6 +26,7 @@ fn a_token_has_only_its_users_rights() {
             h21_a_ledgers_scale_needs_no_keys_and_never_changes,
             h27_a_retry_cannot_pay_in_another_cluster,
             h29_a_denial_says_that_the_account_may_be_missing,
+            a_name_of_another_ledger_looks_like_one_that_does_not_exist,
         ],
     );
 }
@@ -124,7 +125,7 @@ fn h19_another_tenant_can_neither_use_up_a_name_nor_see_it(rig: &Rig, api: &Api)
 }
 
 fn h20_another_ledgers_manager_cannot_take_an_accounts_number(rig: &Rig, api: &Api) {
-    rig.add_users(&["squatter --role manager --ledgers 392"]);
+    rig.add_users(&["squatter --role manager --ledgers 392 --names all"]);
     let [squatter] = rig.tokens(["squatter"]).map(|token| api.as_user(&token));
     let id = "seller:bob".parse::<AccountName>().unwrap().account(978);
     let created = rig.block_on(rig.client_as("squatter").create_accounts(&[NewAccount::new(id, 392)], None));
@@ -136,7 +137,7 @@ fn h20_another_ledgers_manager_cannot_take_an_accounts_number(rig: &Rig, api: &A
 }
 
 fn h21_a_ledgers_scale_needs_no_keys_and_never_changes(rig: &Rig, api: &Api) {
-    let users = ["keyless --role poster --ledgers 978", "keyed --role poster --keys all"];
+    let users = ["keyless --role poster --ledgers 978 --names all", "keyed --role poster --keys all"];
     let [keyless, keyed] = rig.tokens(users).map(|token| api.as_user(&token));
     keyless.post("/v1/reads", json!({"keys": [{"key": "a"}]})).fails(403, "denied");
     keyless.pay("h21", &one("alice", "bank", "1.00")).is(201);
@@ -167,9 +168,40 @@ fn h27_a_retry_cannot_pay_in_another_cluster(rig: &Rig, api: &Api) {
 }
 
 fn h29_a_denial_says_that_the_account_may_be_missing(rig: &Rig, api: &Api) {
-    let [bounded] = rig.tokens(["bounded --role poster --ledgers 978"]).map(|token| api.as_user(&token));
+    let [bounded] = rig.tokens(["bounded --role poster --ledgers 978 --names all"]).map(|token| api.as_user(&token));
     bounded.pay("h29", &one("alcie", "bank", "1.00")).fails(403, "denied").says("does not exist");
     bounded.pay("h29", &one("alice", "bank", "1.00")).is(201);
     let typo = api.pay("h29:owner", &one("alcie", "bank", "1.00"));
     typo.fails(402, "no_such_account").has(json!({"account": "alcie", "pointer": "#/transfers/0"}));
+}
+
+fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(rig: &Rig, api: &Api) {
+    let [spy] = rig.tokens(["spy --role manager --ledgers 392 --names spy"]).map(|token| api.as_user(&token));
+    let probe = |ledger: &str, account: &str| {
+        let number = format!("~{}", account.parse::<AccountName>().unwrap().account(978).0);
+        let pay = |what: &str, body| spy.pay(&format!("spy:{account}:{what}"), &body);
+        let leg = |ledger, from, to| json!({"ledger": ledger, "from": from, "to": to, "amount": "1"});
+        let mut replies = vec![
+            spy.get(&format!("/v1/ledgers/{ledger}")),
+            spy.get(&format!("/v1/ledgers/{}", ledger.to_lowercase())),
+            spy.get(&format!("/v1/ledgers/{ledger}/trial-balance")),
+            spy.get(&format!("/v1/changes?ledger={ledger}")),
+            spy.put(&format!("/v1/ledgers/{ledger}"), json!({"number": 5, "scale": 0})),
+            pay("ledger", json!({"transfers": [leg(ledger, "a", "b")]})),
+            spy.get(&format!("/v1/ledgers/978/accounts/{account}")),
+            spy.put(&format!("/v1/ledgers/JPY/accounts/{number}"), json!({})),
+            spy.post("/v1/reads", json!({"accounts": [{"ledger": "JPY", "name": number}]})),
+            pay("to", json!({"transfers": [leg("JPY", "bank", &number)]})),
+            pay("from", json!({"transfers": [leg("JPY", &number, "bank")]})),
+            pay("if", json!({"conditions": [{"ledger": "JPY", "account": number, "at_least": "0"}]})),
+        ];
+        replies.extend(["", "/entries", "/holds"].map(|it| spy.get(&format!("/v1/ledgers/JPY/accounts/{number}{it}"))));
+        let said = replies.iter().map(|it| format!("{} {} {}", it.status, it.json["code"], it.json["detail"]));
+        let general = |text: String| {
+            text.replace(&number, "~").replace(account, "name").to_lowercase().replace(&ledger.to_lowercase(), "?")
+        };
+        Vec::from_iter(said.map(general))
+    };
+    assert_eq!(probe("EUR", "alice"), probe("XYZ", "nobody"));
+    spy.get("/v1/ledgers/jpy").fails(403, "denied").says("did you mean JPY?");
 }

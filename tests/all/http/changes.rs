@@ -1,6 +1,7 @@
 //! `GET /v1/changes`. The hazards are those of the change stream.
 
 use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
 
 use drachma::local::data;
 use drachma_client::{ChangeCursor, ClusterId, NodeId, Timestamp};
@@ -24,10 +25,13 @@ fn the_change_stream_is_read_in_pages() {
             b26_a_tenant_sees_nothing_of_the_others,
             a_wrong_cursor_or_filter_is_refused,
             b9_dropped_changes_of_keys_are_reported,
-            b10_the_polls_of_one_token_take_only_its_share,
+            a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point,
+            b10_a_token_holds_many_polls_and_each_gets_its_own_change,
+            the_trial_balances_of_one_token_do_not_delay_those_of_another,
         ],
     );
     b30_cursors_of_lost_changes_are_refused(&mut rig, &api);
+    idle_polls_end_with_their_cursors_when_the_node_stops(&mut rig, &api);
 }
 
 /// Copies the disk of a node, and returns a function that sets it back to the copy.
@@ -45,7 +49,7 @@ fn copy_disk(rig: &mut Rig, node: NodeId) -> impl FnOnce(&mut Rig) + use<> {
 }
 
 fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
-    let [tenant] = rig.tokens(["yen --role reader --ledgers 392"]).map(|token| api.as_user(&token));
+    let [tenant] = rig.tokens(["yen --role reader --ledgers 392 --names all"]).map(|token| api.as_user(&token));
     let (before, body) = (now(api), one("bank", "alice", "5.00"));
     api.pay("kept", &body).is(201);
     let cursors = |name: &str| {
@@ -95,7 +99,7 @@ fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
 fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
     let mut rig = Rig::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
     let api = Api::new(&rig);
-    let [tenant] = rig.tokens(["one --role reader --ledgers 1"]).map(|token| api.as_user(&token));
+    let [tenant] = rig.tokens(["one --role reader --ledgers 1 --names all"]).map(|token| api.as_user(&token));
     let from = now(&api);
     let set_back = copy_disk(&mut rig, NodeId(2));
     for (id, credit) in [(1, 2), (2, 1001), (3, 3)] {
@@ -125,18 +129,62 @@ fn b15_a_cursor_beyond_the_restored_cut_is_refused() {
     Api::new(&rig).get(&format!("/v1/changes?from={beyond}")).fails(409, "cursor_diverged").says(&resumed.to_string());
 }
 
-fn b10_the_polls_of_one_token_take_only_its_share(rig: &Rig, api: &Api) {
-    let [greedy] = rig.tokens(["greedy --role reader"]).map(|token| api.as_user(&token));
-    let path = format!("/v1/changes?from={}&limit=10000", now(&greedy));
-    // Each waits, and is charged 25 MiB of the token's 128 MiB.
-    let polls = [(); 6].map(|()| greedy.send("GET", &path, ""));
-    polls.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
-    let answered = || polls.iter().find(|stream| stream.peek(&mut [0]).is_ok());
-    until("a poll is refused", || answered().is_some());
-    let refused = answered().unwrap();
-    refused.set_nonblocking(false).unwrap();
-    Reply::read(refused).fails(429, "overloaded");
-    get(api, "from=now&limit=10000").is(200);
+/// Sends long polls, and returns when they have all given up their turns to read, for which the last request has waited.
+fn idle_polls(api: &Api, queries: &[&str]) -> Vec<TcpStream> {
+    let from = now(api);
+    let polls =
+        Vec::from_iter(queries.iter().map(|query| api.send("GET", &format!("/v1/changes?from={from}&{query}"), "")));
+    api.with("Prefer", "wait=1").get("/v1/whoami").is(200);
+    until("a request gets its turn", || get(api, &format!("from={from}&limit=10000")).status == 200);
+    polls
+}
+
+fn b10_a_token_holds_many_polls_and_each_gets_its_own_change(rig: &Rig, api: &Api) {
+    let [reader] = rig.tokens(["polls --role reader --keys all"]).map(|token| api.as_user(&token));
+    api.open(&[("paid", "0.00"), ("poor", "0.00"), ("held", "0.00")]);
+    let hold = json!({"transfers": [leg("bank", "held", "1.00")], "hold": {"seconds": 600}});
+    let cases = [
+        ("ledger=EUR&account=paid", one("bank", "paid", "1.00")),
+        ("ledger=EUR&account=poor", one("poor", "bank", "1.00")),
+        ("ledger=EUR&account=held", hold),
+        (
+            "code=7",
+            json!({"transfers": [{"ledger": "EUR", "from": "bank", "to": "paid", "amount": "1.00", "code": 7}]}),
+        ),
+        ("code=8", json!({"create": [{"ledger": "EUR", "name": "new", "code": 8}]})),
+        ("code=999&keys=poll/", json!({"writes": [{"key": "poll/1", "put": "v"}]})),
+        ("ledger=JPY", json!({"create": [{"ledger": "JPY", "name": "new"}]})),
+    ];
+    // Each of these would take a quarter of the token's memory while it reads.
+    let quiet = idle_polls(&reader, &["code=9&limit=10000"; 40]);
+    let polls = idle_polls(&reader, &cases.each_ref().map(|(query, _)| *query));
+    for (number, (poll, (_, body))) in polls.into_iter().zip(&cases).enumerate() {
+        let name = format!("poll:{number}");
+        api.pay(&name, body);
+        Reply::read(poll).is(200).has(json!({"transactions": [{"name": name}]}));
+    }
+    reader.get("/v1/ledgers/EUR/accounts/paid/entries").is(200);
+    api.pay("poll:last", &json!({"create": [{"ledger": "EUR", "name": "last", "code": 9}]})).is(201);
+    quiet
+        .into_iter()
+        .for_each(|poll| drop(Reply::read(poll).is(200).has(json!({"transactions": [{"name": "poll:last"}]}))));
+}
+
+fn idle_polls_end_with_their_cursors_when_the_node_stops(rig: &mut Rig, api: &Api) {
+    let (from, polls) = (now(api), idle_polls(api, &["code=999"; 200]));
+    rig.cluster.stop_all().unwrap();
+    let ended = json!({"transactions": [], "cursor": from, "has_more": true});
+    polls.into_iter().for_each(|poll| drop(Reply::read(poll).is(200).has(ended.clone())));
+}
+
+fn the_trial_balances_of_one_token_do_not_delay_those_of_another(rig: &Rig, api: &Api) {
+    let [greedy] = rig.tokens(["greedy --role reader --ledgers 392 --names greedy"]).map(|token| api.as_user(&token));
+    let sums = Vec::from_iter((0..200).map(|_| greedy.send("GET", "/v1/ledgers/JPY/trial-balance", "")));
+    sums.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let answered = || sums.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
+    until("the queue moves", || answered() > 0);
+    api.get("/v1/ledgers/EUR/trial-balance").is(200);
+    assert!(answered() < 100, "it has waited for {} others", answered());
 }
 
 /// A request that is no long poll.
@@ -258,4 +306,27 @@ fn b9_dropped_changes_of_keys_are_reported(rig: &Rig, api: &Api) {
     rig.expect(1, &format!("changes --from {from} --keys b"), "keys_trimmed");
     assert_eq!(names(&read(api, &from, "limit=10")), ["b9:0", "b9:1", "b9:2", "b9:3"]);
     assert!(read(api, &now(api), "keys=").is_empty());
+}
+
+fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(rig: &Rig, api: &Api) {
+    let users = ["good --role poster --names good --keys good", "evil --role poster --names evil --keys evil"];
+    let [good, evil] = rig.tokens(users).map(|token| api.as_user(&token));
+    rig.says(0, "backup b");
+    let from = now(api);
+    good.pay("good:1", &json!({"writes": [{"key": "good/order", "put": "paid"}]})).is(201);
+    for (round, text) in ["x".repeat(30_000).as_str(), "x", "x", "x"].into_iter().enumerate() {
+        evil.pay(&format!("evil:{round}"), &json!({"writes": [{"key": "evil/1", "append": text}]})).is(201);
+    }
+    good.pay("good:2", &one("bank", "alice", "1.00")).is(201);
+    get(&evil, &format!("from={from}&keys=")).fails(410, "keys_trimmed");
+    assert_eq!(names(&read(&good, &from, "keys=&code=999")), ["good:1"]);
+
+    rig.says(0, "backup b");
+    rig.expect(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
+    rig.expect(2, "restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
+    rig.expect(
+        0,
+        "restore b --before good:2 --prepare new.toml --without-lost-keys",
+        "the keys of `evil` are left out",
+    );
 }

@@ -1,17 +1,22 @@
-//! The change stream. Each request runs a reader of its own, so a node keeps nothing for a consumer.
+//! The change stream. Each request runs a reader of its own, so a node keeps nothing for a consumer between two. Only idle long polls
+//! share one, their token's [`Tail`](crate::tail::Tail).
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use drachma_client::books::{AccountRef, Books, LedgerRef};
-use drachma_client::{AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, CursorError};
+use drachma_client::{
+    AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Timestamp, Window,
+};
 use drachma_types::message::changes::PAGE_BYTES;
 use serde::Deserialize;
+use tokio::time::Instant;
 
 use crate::call::{Answer, Call, With};
 use crate::json::changes::{ChangePage, ChangeTransaction};
 use crate::json::text::{ChangeLimit, CodeFilter, LedgerId};
 use crate::problem::{Problem, kinds};
+use crate::tail::{Place, STALL, Wake};
 
 /// The default of `limit`.
 const LIMIT: usize = 1000;
@@ -23,8 +28,8 @@ const LARGEST_WINDOW: usize = 4 << 20;
 const MEMORY_PER_BYTE: usize = 6;
 /// A long poll that had caught up this recently when its time ends has still caught up.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
-/// A request that had caught up, or whose node is cut off, fails after this long without a window. Its client then tries another node.
-const STALL: Duration = Duration::from_secs(4);
+/// A response ends after this many windows, or after a long one, so that no request costs the whole history.
+const WINDOWS: usize = 64;
 /// A cursor that is further ahead of this node's clock must be confirmed by the cluster.
 const CLOCK_ERROR: Duration = Duration::from_secs(3600);
 
@@ -61,36 +66,93 @@ pub(crate) struct Listing {
     ),
 ))]
 pub(crate) async fn list_changes(With(mut call, listing): With<Listing>) -> Answer {
-    let limit = listing.limit.as_ref().map_or(LIMIT, |limit| limit.0 as usize);
-    let bytes = (limit * BYTES_PER_TRANSACTION).clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
-    let books = call.books().await?.clone();
-    let client = books.client();
-    call.reserve(MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len())?;
-
-    let filter = listing.filter(&books, &call).await?;
-    let now = async || {
-        let cut = client.cut(None, Some(call.time_left())).await;
-        cut.map_err(|status| Problem::from(drachma_client::books::Error::Unknown(status)))
+    let (stopping, mut reached) = (call.shared.stopping.clone(), None);
+    let page = match stopping.run_until_cancelled(follow(&mut call, &listing, &mut reached)).await {
+        Some(page) => page?,
+        None => empty(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true),
     };
-    let from = match listing.from.as_deref() {
-        None | Some("start") => ChangeCursor::start(client.cluster()),
-        Some("now") => client.cursor_at(now().await?, Some(call.time_left())).await?,
-        Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
-    };
-    // Such a cursor claims no transaction, and would silently skip all changes until its time.
-    let latest = (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_ERROR).as_nanos();
-    if from.txn.is_none() && u128::from(from.timestamp.0) > latest && from.timestamp > now().await? {
-        return Err(ChangesError::Cursor(CursorError::Malformed).into());
-    }
-    let mut changes = client.changes(from, filter, Some(call.time_left())).await?.window_bytes(bytes);
-    if !call.prefers_to_wait() {
-        changes.stop_at(Some(now().await?));
-    }
-    let page = page(changes, &call, limit, bytes).await?;
     call.ok(&page)
 }
 
+/// Reads in the token's turn. A long poll that finds nothing waits without its memory, and reads again. `reached` has its cursor
+/// meanwhile. Readers are boxed, so that they take no room in a poll that waits.
+async fn follow(call: &mut Call, listing: &Listing, reached: &mut Option<ChangeCursor>) -> Result<ChangePage, Problem> {
+    let limit = listing.limit.as_ref().map_or(LIMIT, |limit| limit.0 as usize);
+    let bytes = (limit * BYTES_PER_TRANSACTION).clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
+    let (books, session) = (call.books().await?.clone(), call.session());
+    let (client, filter) = (books.client(), Box::pin(listing.filter(&books, call)).await?);
+    let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
+    let mut first = None;
+    loop {
+        let read = Box::pin(async {
+            let busy = || kinds::UNAVAILABLE.because("the token's earlier requests for changes have not ended");
+            let _turn = session.tail.turn(memory, call.until).await.ok_or_else(busy)?;
+            call.reserve(memory)?;
+            let from = match *reached {
+                Some(cursor) => cursor,
+                None => listing.start(client, call).await?,
+            };
+            let mut changes = client.changes(from, filter.clone(), Some(call.time_left())).await?.window_bytes(bytes);
+            first.get_or_insert(changes.cursor());
+            if !call.prefers_to_wait() {
+                changes.stop_at(Some(now(client, call).await?));
+            }
+            page(changes, call, limit, bytes).await
+        });
+        let place = match (read.await, *reached) {
+            (Ok(Read::Page(page)), _) => return Ok(page),
+            (Ok(Read::Idle(place)), _) => place,
+            // It was woken too late to read.
+            (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty(cursor, true)),
+            (Err(problem), _) => return Err(problem),
+        };
+        call.reserve(0)?;
+        *reached = Some(place.cursor);
+        let (Place { cursor, current_at }, why) = session.tail.wait(client, filter.clone(), place, call.until).await;
+        *reached = Some(cursor);
+        match why {
+            Wake::Read => {}
+            _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty(cursor, false)),
+            Wake::Stalled(error) if first == Some(cursor) => return Err(error.into()),
+            Wake::Time if first == Some(cursor) => {
+                return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
+            }
+            // If the obstacle lasts, the next request reports it (hazard B31).
+            Wake::Stalled(_) | Wake::Time => return Ok(empty(cursor, true)),
+        }
+    }
+}
+
+fn empty(cursor: ChangeCursor, has_more: bool) -> ChangePage {
+    ChangePage { transactions: Vec::new(), cursor: cursor.to_string(), has_more }
+}
+
+/// A timestamp above all that is acknowledged.
+async fn now(client: &Client, call: &Call) -> Result<Timestamp, Problem> {
+    let cut = client.cut(None, Some(call.time_left())).await;
+    cut.map_err(|status| Problem::from(drachma_client::books::Error::Unknown(status)))
+}
+
+/// This node's clock, which timestamps roughly follow.
+fn clock() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
 impl Listing {
+    async fn start(&self, client: &Client, call: &Call) -> Result<ChangeCursor, Problem> {
+        let from = match self.from.as_deref() {
+            None | Some("start") => ChangeCursor::start(client.cluster()),
+            Some("now") => client.cursor_at(now(client, call).await?, Some(call.time_left())).await?,
+            Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
+        };
+        // Such a cursor claims no transaction, and would silently skip all changes until its time.
+        let is_ahead = from.txn.is_none() && Duration::from_nanos(from.timestamp.0) > clock() + CLOCK_ERROR;
+        if is_ahead && from.timestamp > now(client, call).await? {
+            return Err(ChangesError::Cursor(CursorError::Malformed).into());
+        }
+        Ok(from)
+    }
+
     async fn filter(&self, books: &Books, call: &Call) -> Result<ChangeFilter, Problem> {
         let (ledger, names) = match self.ledger.as_ref().map(|ledger| &ledger.0) {
             None => (None, None),
@@ -116,20 +178,29 @@ impl Listing {
     }
 }
 
-/// Reads until the page has `limit` transactions or `bytes` of rows, the stream stops, or the time is over. A long poll ends with
-/// its first transactions.
-async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> Result<ChangePage, Problem> {
+/// What a request's own reader has led to.
+enum Read {
+    Page(ChangePage),
+    /// A long poll has reached the present without a transaction.
+    Idle(Place),
+}
+
+/// Whether a window ends at the present. In a busy cluster, few are current.
+fn is_recent(window: &Window) -> bool {
+    window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
+}
+
+/// Reads until the page has `limit` transactions or `bytes` of rows, the stream stops, or the time or the work of a request is used
+/// up. A long poll ends with its first transactions.
+async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> Result<Read, Problem> {
     let (from, is_poll) = (changes.cursor(), call.prefers_to_wait());
-    let (mut transactions, mut cursor, mut used) = (Vec::new(), from, 0);
-    let mut current_at = None::<Instant>;
-    let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < CURRENT_FOR);
+    let (mut transactions, mut cursor, mut used, mut windows) = (Vec::new(), from, 0, 0);
     let may_wait = || !call.time_left().is_zero() && !call.shared.is_cut_off.load(Ordering::Relaxed);
     let has_more = 'windows: loop {
         let window = match changes.next(Some(call.time_left().min(STALL))).await {
             Ok(Some(window)) => window,
             Ok(None) => break false,
-            Err(ChangesError::Waiting(_)) if current_at.is_none() && may_wait() => continue,
-            Err(ChangesError::Waiting(_)) if is_recent(current_at) => break false,
+            Err(ChangesError::Waiting(_)) if may_wait() => continue,
             // The caller gets what was read. If the obstacle lasts, the next request reports it (hazard B31).
             Err(ChangesError::Waiting(_)) if cursor != from => break true,
             Err(_) if !transactions.is_empty() => break true,
@@ -147,14 +218,17 @@ async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> 
         if is_poll && !transactions.is_empty() {
             break !window.is_current;
         }
-        current_at = (is_poll && window.is_current).then(Instant::now).or(current_at);
-        if call.time_left().is_zero() && cursor != from {
-            break !is_recent(current_at);
+        if is_poll && is_recent(&window) {
+            return Ok(Read::Idle(Place { cursor, current_at: window.is_current.then(Instant::now) }));
+        }
+        windows += 1;
+        if cursor != from && (call.time_left().is_zero() || window.is_long || windows >= WINDOWS) {
+            break true;
         }
         // The windows of the opening accounts need no I/O, and a narrow filter may pass over millions of them.
         tokio::task::yield_now().await;
     };
-    Ok(ChangePage { transactions, cursor: cursor.to_string(), has_more })
+    Ok(Read::Page(ChangePage { transactions, cursor: cursor.to_string(), has_more }))
 }
 
 impl From<ChangesError> for Problem {

@@ -1,0 +1,280 @@
+//! Lets the long polls of one token share one reader of the change stream.
+//!
+//! A poll that has caught up gives up its own reader and its memory, and waits here. The token's *tail* reads for all of them, with a
+//! filter that includes each one's. It moves their cursors past the windows that have nothing for them, and wakes a poll when one may
+//! have something. The poll then reads for itself again, so a needless wake costs a little time, but cannot change a response.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use drachma_client::{
+    AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, Client, Timestamp, TxnId, Window,
+};
+use drachma_types::model::{Changed, Outcome, Transition};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The memory of the requests of one token that read changes at the same time, in bytes. Further ones wait.
+const READING: usize = 32 << 20;
+/// The memory of a tail's window, in bytes.
+const WINDOW_BYTES: usize = 1 << 20;
+/// A request that had caught up, or whose node is cut off, fails after this long without a window. Its client then tries another node.
+pub(crate) const STALL: Duration = Duration::from_secs(4);
+/// How often the polls learn that nothing has happened, and how long a tail pauses after an error.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How far a poll has come.
+#[derive(Clone, Copy)]
+pub(crate) struct Place {
+    pub(crate) cursor: ChangeCursor,
+    /// When that was last known to be the end of the stream.
+    pub(crate) current_at: Option<Instant>,
+}
+
+/// Why a poll stops waiting.
+pub(crate) enum Wake {
+    /// It should read from its place: there may be a transaction, or an error.
+    Read,
+    /// The stream has stalled.
+    Stalled(ChangesError),
+    /// Its time is over.
+    Time,
+}
+
+/// The readers of changes of one token.
+pub(crate) struct Tail {
+    reading: Semaphore,
+    polls: Mutex<Polls>,
+}
+
+#[derive(Default)]
+struct Polls {
+    waiting: BTreeMap<u64, Poll>,
+    last: u64,
+    /// Whether a task reads for them.
+    is_followed: bool,
+    /// Whether one has come since that task last looked.
+    has_grown: bool,
+}
+
+struct Poll {
+    filter: ChangeFilter,
+    place: Place,
+    wake: oneshot::Sender<(Place, Wake)>,
+}
+
+/// Removes a poll whose request is dropped.
+struct Waiting<'a>(&'a Tail, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.polls().waiting.remove(&self.1);
+    }
+}
+
+/// A place in the order of the stream.
+type Rank = (Timestamp, Option<TxnId>);
+
+fn rank(cursor: &ChangeCursor) -> Rank {
+    (cursor.timestamp, cursor.txn)
+}
+
+impl Tail {
+    pub(crate) fn new() -> Arc<Tail> {
+        Arc::new(Tail { reading: Semaphore::new(READING), polls: Mutex::default() })
+    }
+
+    fn polls(&self) -> MutexGuard<'_, Polls> {
+        self.polls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until a request may read with this much memory; `None` if the time is over first.
+    pub(crate) async fn turn(&self, bytes: usize, until: Instant) -> Option<SemaphorePermit<'_>> {
+        timeout_at(until, self.reading.acquire_many(bytes.min(READING) as u32)).await.ok()?.ok()
+    }
+
+    /// Waits for a change that the filter may select. Nothing that it selects lies between the two places.
+    pub(crate) async fn wait(
+        self: &Arc<Tail>,
+        client: &Client,
+        filter: ChangeFilter,
+        place: Place,
+        until: Instant,
+    ) -> (Place, Wake) {
+        let (wake, mut woken) = oneshot::channel();
+        let waiting = {
+            let mut polls = self.polls();
+            let number = polls.last + 1;
+            polls.waiting.insert(number, Poll { filter, place, wake });
+            (polls.last, polls.has_grown) = (number, true);
+            if !std::mem::replace(&mut polls.is_followed, true) {
+                tokio::spawn(Arc::clone(self).follow(client.clone()));
+            }
+            Waiting(self, number)
+        };
+        if let Ok(Ok(woken)) = timeout_at(until, &mut woken).await {
+            return woken;
+        }
+        let poll = self.polls().waiting.remove(&waiting.1);
+        // A poll that is gone was woken in this very moment.
+        poll.map_or_else(|| woken.try_recv().unwrap_or((place, Wake::Read)), |poll| (poll.place, Wake::Time))
+    }
+
+    /// Reads for the polls as long as there are any.
+    async fn follow(self: Arc<Tail>, client: Client) {
+        loop {
+            let Some((from, filter)) = self.polls().begin() else { return };
+            let result = match client.changes(from, filter.clone(), Some(STALL)).await {
+                Ok(changes) => self.read(changes.window_bytes(WINDOW_BYTES), &filter).await,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = result {
+                // Any other error may be about one poll only, so each finds out for itself.
+                let why =
+                    || if let ChangesError::Waiting(_) = error { Wake::Stalled(error.clone()) } else { Wake::Read };
+                std::mem::take(&mut self.polls().waiting).into_values().for_each(|poll| poll.end(why()));
+                sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// Returns when no poll is left, or one needs an earlier place or a wider filter.
+    async fn read(&self, mut changes: Changes, filter: &ChangeFilter) -> Result<(), ChangesError> {
+        let mut told_at = Instant::now();
+        loop {
+            let before = changes.cursor();
+            let Some(window) = changes.next(Some(STALL)).await? else { return Ok(()) };
+            let (mut polls, after) = (self.polls(), changes.cursor());
+            let is_served =
+                |poll: &Poll| rank(&poll.place.cursor) >= rank(&before) && union(filter, &poll.filter) == *filter;
+            let must_widen = std::mem::take(&mut polls.has_grown) && !polls.waiting.values().all(is_served);
+            if after != before || !window.rows.is_empty() || must_widen || told_at.elapsed() >= PAUSE {
+                polls.tell(&window, after, is_served);
+                told_at = Instant::now();
+            }
+            if must_widen || polls.waiting.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Polls {
+    /// The place and the filter that serve all polls. Without any, the task ends.
+    fn begin(&mut self) -> Option<(ChangeCursor, ChangeFilter)> {
+        self.is_followed = !self.waiting.is_empty();
+        let from = self.waiting.values().map(|poll| poll.place.cursor).min_by_key(rank)?;
+        Some((from, self.waiting.values().map(|poll| poll.filter.clone()).reduce(|one, other| union(&one, &other))?))
+    }
+
+    /// Wakes the polls that a window may concern, and moves the others to its end. Only those count for which it was read.
+    fn tell(&mut self, window: &Window, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
+        let (news, now) = (News::of(&window.rows), Instant::now());
+        let is_woken = |_: &u64, poll: &mut Poll| {
+            if !is_served(poll) {
+                return false;
+            }
+            if news.concern(&poll.filter, rank(&poll.place.cursor)) {
+                return true;
+            }
+            let Place { cursor, current_at } = &mut poll.place;
+            *cursor = std::cmp::max_by_key(*cursor, end, rank);
+            *current_at = (window.is_current && window.until >= cursor.timestamp).then_some(now).or(*current_at);
+            false
+        };
+        self.waiting.extract_if(.., is_woken).for_each(|(_, poll)| poll.end(Wake::Read));
+    }
+}
+
+impl Poll {
+    fn end(self, why: Wake) {
+        // Its request may be gone.
+        let _ = self.wake.send((self.place, why));
+    }
+}
+
+/// The narrowest filter that selects all that two do.
+fn union(one: &ChangeFilter, other: &ChangeFilter) -> ChangeFilter {
+    let keys = match (&one.keys, &other.keys) {
+        (Some(one), Some(other)) => {
+            Some(one.slice(..one.iter().zip(other).take_while(|(one, other)| one == other).count()))
+        }
+        (one, other) => one.clone().or_else(|| other.clone()),
+    };
+    ChangeFilter {
+        of_ledger: one.of_ledger || other.of_ledger,
+        ledger: one.ledger.filter(|_| one.ledger == other.ledger),
+        account: one.account.filter(|_| one.account == other.account),
+        code: one.code.filter(|_| one.code == other.code),
+        keys,
+    }
+}
+
+/// What a row of the ledger is about.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+enum Topic {
+    Any,
+    Ledger(u32),
+    Account(AccountId),
+    Code(u16),
+}
+
+/// The last transaction of a window for each topic and key. Applying a thousand filters to every row would take too long.
+#[derive(Default)]
+struct News<'a> {
+    topics: BTreeMap<Topic, Rank>,
+    keys: BTreeMap<&'a [u8], Rank>,
+}
+
+impl<'a> News<'a> {
+    /// Must find every topic by which [`ChangeFilter::selects`] selects a row.
+    fn of(rows: &'a [Change]) -> News<'a> {
+        let mut news = News::default();
+        for row in rows {
+            let at = (row.at.timestamp, Some(row.txn));
+            let mut note = |topic| _ = news.topics.insert(topic, at);
+            match &row.what {
+                Changed::Key((key, _)) => {
+                    news.keys.insert(key.as_bytes(), at);
+                    continue;
+                }
+                Changed::Transition(transition) if let Transition::Created((new, _)) = &**transition => {
+                    note(Topic::Code(new.code))
+                }
+                Changed::Outcome(decided) if decided.outcome != Outcome::Committed => {
+                    note(Topic::Account(decided.id.first));
+                    if let Some(record) = decided.decoded() {
+                        let subjects = record.operations.iter().flat_map(|(_, it)| it.subjects()).flatten();
+                        subjects.filter_map(|it| it.account()).map(Topic::Account).for_each(&mut note);
+                        record.ledgers.iter().copied().map(Topic::Ledger).for_each(&mut note);
+                    }
+                }
+                _ => {}
+            }
+            if let Changed::Transition(transition) = &row.what {
+                note(Topic::Ledger(transition.ledger()));
+                transition.accounts().into_iter().map(Topic::Account).for_each(&mut note);
+            }
+            if let Some((it, _)) = row.what.sided() {
+                let accounts = [it.debit, it.credit].map(Topic::Account);
+                accounts.into_iter().chain([Topic::Ledger(it.ledger), Topic::Code(it.code)]).for_each(&mut note);
+            }
+            note(Topic::Any);
+        }
+        news
+    }
+
+    /// Whether a filter may select a row after a place.
+    fn concern(&self, filter: &ChangeFilter, after: Rank) -> bool {
+        let has_key = |prefix: &[u8]| {
+            let keys = self.keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            keys.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, at)| *at > after)
+        };
+        let ChangeFilter { of_ledger, ledger, account, code, keys } = filter;
+        let topics = [Some(Topic::Any), ledger.map(Topic::Ledger), account.map(Topic::Account), code.map(Topic::Code)];
+        let has = |topic: Topic| self.topics.get(&topic).is_some_and(|at| *at > after);
+        (*of_ledger && topics.into_iter().flatten().all(has)) || keys.as_deref().is_some_and(has_key)
+    }
+}
