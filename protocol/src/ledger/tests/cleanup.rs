@@ -29,7 +29,7 @@ struct Pair {
 impl Pair {
     fn new(group: GroupId) -> Pair {
         let ledger = Ledger::with_parts(3, &genesis(group, Limits::default()), 1);
-        let mut world = World::found(FORMAT, ledger);
+        let world = World::found(FORMAT, ledger);
         Pair { other: world.clone(), swept: world, device: MemoryDevice::default() }
     }
 

@@ -333,8 +333,7 @@ fn g21_a_round_only_examines_the_chunks_that_have_changed() {
     let large = |group| {
         let map = ShardMap::new(Layout::hash(2), vec![G1, G2]);
         let genesis = Genesis { map, accounts: 100_000, ..genesis(group, Limits::default()) };
-        let mut world = World::found(FORMAT, Ledger::new(7, &genesis));
-        world
+        World::found(FORMAT, Ledger::new(7, &genesis))
     };
     let mut g1 = large(G1);
     g1.one(Command::Move(MoveCommand::Order((1, MoveOrder { shard: S0, term: Term(1), action: to(G2) }))));

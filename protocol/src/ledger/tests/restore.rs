@@ -23,7 +23,7 @@ fn founded(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (World, G
     let usual = genesis(group, Limits::default());
     let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), CUT)));
     let genesis = Genesis { map: ShardMap::new(usual.map.layout.clone(), owners.to_vec()), ancestors, ..usual };
-    let mut world = World::found(FORMAT, Ledger::new(7, &genesis));
+    let world = World::found(FORMAT, Ledger::new(7, &genesis));
     (world, genesis)
 }
 

@@ -35,8 +35,7 @@ fn small(group: GroupId) -> World {
 
 fn with_parts(group: GroupId, parts: usize) -> World {
     let ledger = Ledger::with_parts(3, &genesis(group, Limits::default()), parts);
-    let mut world = World::found(FORMAT, ledger);
-    world
+    World::found(FORMAT, ledger)
 }
 
 fn replies(world: &World, reads: &[Operation], by: &Grant) -> Vec<Reply> {
