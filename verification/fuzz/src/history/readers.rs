@@ -6,10 +6,10 @@ use drachma_formats::date;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, ClusterId, GroupId, ShardId, Slot, TxnId};
 use drachma_protocol::ledger::{Ledger, QueryState, Restore};
-use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::changes::{ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::command::Command;
-use drachma_protocol::message::cut::{CutAnswer, CutQuestion};
+use drachma_protocol::message::cut::CutQuestion;
 use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::operator::AccountsCall;
 use drachma_protocol::model::{
@@ -21,7 +21,7 @@ use drachma_protocol::recover::{Block, Collector, Merge, MergeError, Merged, Rep
 use drachma_protocol::stream::chain::{FIRST, Part, Tip};
 use drachma_protocol::stream::{Question, Reader, Replay, Step, Verifier};
 use drachma_protocol::time::{Date, Dated, Timestamp};
-use drachma_protocol::wire::codec::to_vec;
+use drachma_protocol::wire::codec::{Nothing, to_vec};
 use drachma_workload::hostile;
 
 use super::cluster::{BALLOT, Cluster, Group, empty, voters};
@@ -63,17 +63,19 @@ fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
     let (groups, mut parts) = (cluster.ids(), Vec::new());
     let mut reader = Reader::new(&cluster.map.layout, FIRST, ChangeFilter::ALL, WINDOW_BYTES);
     reader.stop_at(cut);
-    let mut answer = |(group, question): (GroupId, Question)| match question {
-        Question::Replica(call) => {
-            let Group { ledger, genesis, .. } = cluster.group(group);
-            let answer = ledger.changes(&call, &Grant::UNRESTRICTED, genesis, PAGE_ROWS as usize);
-            Some(Response::Changes(answer.expect("a replica answers")))
-        }
-        Question::Leader(CutQuestion::Reach(wanted)) => {
-            cluster.run(group, Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
-            Some(Response::Cut(CutAnswer::Now(cluster.group(group).ledger.timeline().now())))
-        }
-        Question::Leader(other) => unreachable!("a reader does not ask {other:?}"),
+    let mut answer = |(group, question): (GroupId, Question)| {
+        let call = match question {
+            Question::Replica(call) => call,
+            // The reader only waits for this answer, and then asks for the marks.
+            Question::Leader(CutQuestion::Reach(wanted)) => {
+                cluster.run(group, Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
+                ChangesCall::Mark(Nothing {})
+            }
+            Question::Leader(other) => unreachable!("a reader does not ask {other:?}"),
+        };
+        let Group { ledger, genesis, .. } = cluster.group(group);
+        let answer = ledger.changes(&call, &Grant::UNRESTRICTED, genesis, PAGE_ROWS as usize);
+        Some(Response::Changes(answer.expect("a replica answers")))
     };
     let mut step = reader.begin(&groups);
     loop {
