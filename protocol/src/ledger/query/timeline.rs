@@ -67,7 +67,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// How far the group is.
-    pub(crate) fn now(self) -> GroupNow {
+    pub fn now(self) -> GroupNow {
         let (map, shards) = (self.state.shards.map(), self.shards());
         let last = planted!(Bug::NowFromMarks => Timestamp(self.mark().timestamp.0 - 1), else self.last());
         GroupNow { last, shards, bookmark: cursor(&(map.epoch, self.end())) }
