@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::paths::Paths;
+use crate::format::FIRST;
 use crate::ids::{GroupId, NodeId};
 use crate::message::TxnMessage;
 use crate::message::address::Address;
@@ -18,6 +19,7 @@ pub(super) struct Leaders {
     // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or still.
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     closed: BTreeSet<GroupId>,
+    levels: BTreeMap<GroupId, u8>,
     // Groups that have lost entries: nothing is sent to them or taken from them.
     pub(super) went_back: Vec<GroupId>,
     contacts: BTreeMap<GroupId, Contact>,
@@ -58,6 +60,7 @@ impl Leaders {
             routes,
             hosts,
             closed: BTreeSet::new(),
+            levels: BTreeMap::new(),
             went_back: Vec::new(),
             contacts: BTreeMap::new(),
             patience,
@@ -72,16 +75,23 @@ impl Leaders {
             GroupStage::Open if !self.is_closed(group) => {
                 self.routes.set(group, &fact.voters, &fact.witnesses);
                 self.hosts.insert(group, fact.nodes().collect());
+                self.levels.insert(group, fact.level);
             }
             GroupStage::Closed => {
                 self.routes.remove(group);
                 self.hosts.remove(&group);
                 self.contacts.remove(&group);
+                self.levels.remove(&group);
                 self.closed.insert(group);
             }
             GroupStage::Open | GroupStage::Reserved => {}
         }
         self.paths.keep(group, self.hosts.get(&group).map_or(&[], Vec::as_slice));
+    }
+
+    /// Whether all open groups are known to have a format level.
+    pub(super) fn all_have(&self, level: u8) -> bool {
+        level == FIRST || self.hosts.keys().all(|group| self.levels.get(group).is_some_and(|has| *has >= level))
     }
 
     /// Whether a group is known to be closed.

@@ -239,7 +239,11 @@ fn the_sample_transactions_cover_every_operation_and_condition_and_commit() {
         Condition::HeldAtLeast(_) => ("held_at_least", true),
         Condition::HeldAtMost(_) => ("held_at_most", true),
         // The first needs a named transaction, and files have no words for the others.
-        Condition::Committed(_) | Condition::NoHolds(_) | Condition::Never(_) => panic!("{condition:?}"),
+        Condition::Committed(_)
+        | Condition::NoHolds(_)
+        | Condition::Never(_)
+        | Condition::PendingDebitsAtLeast(_)
+        | Condition::PendingDebitsAtMost(_) => panic!("{condition:?}"),
     };
     let kinds: BTreeSet<_> = all.iter().flat_map(|transaction| &transaction.conditions).map(kind).collect();
     assert_eq!(kinds.len(), 10, "every condition on keys and amounts: {kinds:?}");

@@ -46,10 +46,14 @@ pub enum Condition {
     /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of its own
     /// the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
     Never(Reason),
+    /// As `AtLeast`, for the pending debits, whatever the account's rule. From format level 2 on.
+    PendingDebitsAtLeast(HeldIs),
+    /// As `AtMost`, for the pending debits. From format level 2 on.
+    PendingDebitsAtMost(HeldIs),
 }
 wire_enum!(Condition {
     1 => Is, 2 => IsNot, 3 => AtLeast, 4 => AtMost, 5 => AvailableAtLeast, 6 => AvailableAtMost, 7 => HeldAtLeast,
-    8 => HeldAtMost, 9 => NoHolds, 10 => Committed, 11 => Never,
+    8 => HeldAtMost, 9 => NoHolds, 10 => Committed, 11 => Never, 12 => PendingDebitsAtLeast, 13 => PendingDebitsAtMost,
 });
 
 /// Compares a key's value.
@@ -204,10 +208,22 @@ impl Condition {
             | Condition::AvailableAtMost(BalanceIs { account, .. })
             | Condition::HeldAtLeast(HeldIs { account, .. })
             | Condition::HeldAtMost(HeldIs { account, .. })
+            | Condition::PendingDebitsAtLeast(HeldIs { account, .. })
+            | Condition::PendingDebitsAtMost(HeldIs { account, .. })
             | Condition::NoHolds(account) => Subject::Account(*account),
             Condition::Committed(name) => Subject::Name(name),
             Condition::Never(_) => return None,
         })
+    }
+
+    /// For a condition on the held amount: its account, and the same bound on the pending debits. They differ if the account's
+    /// credits must not exceed its debits.
+    pub fn on_pending_debits(&self) -> Option<(AccountId, Condition)> {
+        match self {
+            Condition::HeldAtLeast(is) => Some((is.account, Condition::PendingDebitsAtLeast(*is))),
+            Condition::HeldAtMost(is) => Some((is.account, Condition::PendingDebitsAtMost(*is))),
+            _ => None,
+        }
     }
 
     /// Whether it holds for its account; true if it is not about an account.
@@ -222,6 +238,8 @@ impl Condition {
             Condition::AvailableAtMost(is) => is.balance.is_at_least(account.available()),
             Condition::HeldAtLeast(is) => account.held() >= is.amount,
             Condition::HeldAtMost(is) => account.held() <= is.amount,
+            Condition::PendingDebitsAtLeast(is) => account.debits_pending >= is.amount,
+            Condition::PendingDebitsAtMost(is) => account.debits_pending <= is.amount,
             Condition::NoHolds(_) => account.debits_pending == 0 && account.credits_pending == 0,
             Condition::Is(_) | Condition::IsNot(_) | Condition::Committed(_) | Condition::Never(_) => true,
         }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+use crate::format::{FIRST, SECOND};
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -127,6 +128,13 @@ impl Transaction {
     /// A transaction with a raw id, and without labels.
     pub fn new(id: TransferId, conditions: Vec<Condition>, operations: Vec<Operation>) -> Transaction {
         Transaction { id, conditions, operations, labels: Vec::new(), naming: None }
+    }
+
+    /// The lowest [format level](crate::format) that has all its parts. Below it, the transaction is malformed.
+    pub fn level(&self) -> u8 {
+        let is_new =
+            |it: &Condition| matches!(it, Condition::PendingDebitsAtLeast(_) | Condition::PendingDebitsAtMost(_));
+        if self.conditions.iter().any(is_new) { SECOND } else { FIRST }
     }
 
     /// The same transaction under a name, which replaces its id.

@@ -199,7 +199,7 @@ impl<T> Body<T> {
     }
 
     /// Decodes some items; returns whether all are decoded.
-    fn step(&mut self, item: fn(&mut Reader<'_>, &[u8]) -> Result<T, DecodeError>) -> Result<bool, DecodeError> {
+    fn step(&mut self, item: impl Fn(&mut Reader<'_>, &[u8]) -> Result<T, DecodeError>) -> Result<bool, DecodeError> {
         let rest = &self.bytes[self.at..];
         let mut reader = Reader::new(rest);
         for _ in 0..self.left.min(DECODE_STEP) {
@@ -225,8 +225,15 @@ fn transfer_item(reader: &mut Reader<'_>, from: &[u8]) -> Result<(Transfer, u128
     Ok((transfer, xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()])))
 }
 
-fn transaction_item(reader: &mut Reader<'_>, from: &[u8]) -> Result<(Arc<Transaction>, ContentDigest), DecodeError> {
-    let transaction = Decode::decode(reader)?;
+fn transaction_item(
+    reader: &mut Reader<'_>,
+    from: &[u8],
+    level: u8,
+) -> Result<(Arc<Transaction>, ContentDigest), DecodeError> {
+    let transaction: Arc<Transaction> = Decode::decode(reader)?;
+    if transaction.level() > level {
+        return Err(DecodeError::Expected("a transaction of the group's format level"));
+    }
     Ok((transaction, ContentDigest::of_encoded(&from[..from.len() - reader.remaining()])))
 }
 
@@ -300,7 +307,7 @@ impl LedgerState {
         // What could not run in this entry anyway is not even decoded.
         if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
             let decoded = batch.body.items.len();
-            if batch.body.step(transaction_item).is_err() {
+            if batch.body.step(|reader, from| transaction_item(reader, from, self.clock.level())).is_err() {
                 outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                 return None;
             }

@@ -350,6 +350,9 @@ impl LedgerState {
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
                 let transaction: Arc<Transaction> = from_slice(&command.body).map_err(|_| Why::Malformed)?;
+                if transaction.level() > self.clock.level() {
+                    return Err(Why::Malformed);
+                }
                 let digest = ContentDigest::of_encoded(&command.body);
                 let requester = Requester { command: place, index: 0, alone: true, session: command.session };
                 prefetch::transaction(&mut self.history, &self.shards, &transaction);

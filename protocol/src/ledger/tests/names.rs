@@ -2,13 +2,15 @@
 
 use super::keys::{Over, all_done, at_least, at_once, command, done, key_of, of, pair, pay, put, when};
 use super::*;
+use crate::format::{FIRST, SECOND};
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
 use crate::message::client::{TransactionDone, Why};
 use crate::model::UserRole::{self, Importer, Manager, Operator, Poster, Reader};
 use crate::model::{
-    AccountName, Balance, BalanceIs, Blame, Condition, CreateResult, Decision, HeldIs, Label, LedgerDefinition, Naming,
-    Operation, Pend, RECORD_LIMIT, Record, RecordReply, Rejection, Reply, Transaction, TxnName, VoidPending,
+    AccountName, Balance, BalanceIs, Blame, Condition, CreateResult, Decision, Flags, HeldIs, Label, LedgerDefinition,
+    Members, Naming, Operation, Pend, RECORD_LIMIT, Record, RecordReply, Rejection, Reply, Transaction, TxnName,
+    VoidPending,
 };
 use crate::wire::codec::{Nothing, from_slice};
 
@@ -358,7 +360,7 @@ fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
     assert_eq!([0, 1].map(|name| LedgerDefinition::in_account(&names[name], account)), [Some(euro.clone()), None]);
     let between = Transfer { debit: by_name.id, credit: by_number.id, ledger: euro.number, ..move_money(20, 0, 0, 1) };
     assert_eq!(world.transfer(between), Some(rejected(Reason::Closed)));
-    let open = NewAccount { flags: crate::model::Flags::NONE, ..by_name };
+    let open = NewAccount { flags: Flags::NONE, ..by_name };
     for operations in [
         vec![Operation::Create(by_name)],
         vec![Operation::Create(open), Operation::Create(by_number)],
@@ -368,6 +370,31 @@ fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
         assert!(Transaction::new(TransferId(1), Vec::new(), operations).fault().is_some());
     }
     assert!(define(1, definition(0, 0, 39)).fault().is_some());
+}
+
+#[test]
+fn conditions_on_pending_debits_ignore_the_rule_and_are_malformed_at_level_1() {
+    let mut world = World::at_level(FIRST, G1, Limits::default());
+    let (account, flags) = (AccountId(101), Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
+    world.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
+    let hold = of(7, &[Operation::Pend(Pend { transfer: move_money(7, 101, 2, 4), timeout: None })]);
+    assert_eq!(run(&mut world, &hold).result, COMMITTED);
+    let held = |amount| HeldIs { account, amount };
+    let exact = when(9, &[Condition::PendingDebitsAtMost(held(4))], &[]);
+
+    for command in [command(&exact), at_once(std::slice::from_ref(&exact))] {
+        assert!(matches!(result(&mut world, &Grant::UNRESTRICTED, command), CommandResult::Refused(Why::Malformed)));
+    }
+    world.entry(Content::Members(Members { level: SECOND, ..Members::default() }));
+    for (condition, expected) in [
+        (Condition::HeldAtMost(held(0)), COMMITTED),
+        (Condition::PendingDebitsAtMost(held(4)), COMMITTED),
+        (Condition::PendingDebitsAtMost(held(3)), rejected(Reason::Condition)),
+        (Condition::PendingDebitsAtLeast(held(4)), COMMITTED),
+        (Condition::PendingDebitsAtLeast(held(5)), rejected(Reason::Condition)),
+    ] {
+        assert_eq!(run(&mut world, &when(9, std::slice::from_ref(&condition), &[])).result, expected, "{condition:?}");
+    }
 }
 
 #[test]

@@ -49,7 +49,12 @@ pub(super) fn on_command(
     by: Grant,
     cx: &mut Context<'_>,
 ) {
-    let Some(asked) = Asked::of(command) else {
+    // A group at an earlier format level could not decode its part.
+    let is_known = |asked: &Asked| match asked {
+        Asked::Transactions(all) => all.iter().all(|it| cx.shared.leaders.all_have(it.level())),
+        Asked::Transfers(_) => true,
+    };
+    let Some(asked) = Asked::of(command).filter(is_known) else {
         return cx.effects.reply(origin, Response::refused(Why::Malformed));
     };
     let free = cx.shared.limits.in_progress.saturating_sub(serving.requests.waiting().max(serving.txns.len()));

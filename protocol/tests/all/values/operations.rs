@@ -51,6 +51,8 @@ fn condition() -> BoxedStrategy<Condition> {
         of_balance().prop_map(Condition::AvailableAtMost),
         of_held().prop_map(Condition::HeldAtLeast),
         of_held().prop_map(Condition::HeldAtMost),
+        of_held().prop_map(Condition::PendingDebitsAtLeast),
+        of_held().prop_map(Condition::PendingDebitsAtMost),
         account_id().prop_map(Condition::NoHolds),
         txn_name().prop_map(Condition::Committed),
         one_of(Reason::ALL).prop_map(Condition::Never),

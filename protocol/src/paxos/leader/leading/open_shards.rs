@@ -1,6 +1,7 @@
 //! Decides whether a write at level `any` may be acknowledged before it is applied. It may not if it could meet a shard that
 //! is about to leave, or is not here: it would be dropped, although no leader was lost (hazard G29).
 
+use crate::format::FIRST;
 use crate::ids::{GroupId, ShardId};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::model::{BATCH_LIMIT, Transaction, Transfer};
@@ -30,12 +31,13 @@ impl OpenShards {
     }
 
     /// Whether a command uses only open shards. A costly transaction must also be the first of its entry, because others may
-    /// use up its user's budget there.
+    /// use up its user's budget there. One that needs a later format level may turn out to be malformed.
     pub(super) fn take(&self, command: &ClientCommand, is_first: bool) -> bool {
         let Some((map, open)) = &self.0 else { return false };
         let is_open = |shard: ShardId| open.binary_search(&shard).is_ok();
         if command.kind == CommandKind::Transaction {
-            let takes = |it: Transaction| (is_first || !it.is_costly()) && it.shards(map).all(is_open);
+            let takes =
+                |it: Transaction| it.level() == FIRST && (is_first || !it.is_costly()) && it.shards(map).all(is_open);
             return from_slice(&command.body).is_ok_and(takes);
         }
         let mut reader = Reader::new(&command.body);
