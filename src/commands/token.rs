@@ -35,6 +35,10 @@ enum TokenCommand {
         user: UserName,
         #[command(flatten)]
         rights: RightsArgs,
+        /// Also accept the forms in which a missing member or the amount "all" means everything, and any effective date. Only
+        /// for programs that were written for version 0.2.0
+        #[arg(long)]
+        lenient: bool,
     },
     /// List the ids of all tokens
     List,
@@ -57,9 +61,9 @@ pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     let (directory, format) = (tls::directory(&settings, &data_dir(globals, &settings)), globals.output);
     let row = |(user, hash): (UserName, TokenHash)| vec![Cell::text(user), Cell::text(hash.id())];
     match args.command {
-        TokenCommand::Create { user, rights } => {
+        TokenCommand::Create { user, rights, lenient } => {
             let new = rights.user(&user, &directory, globals)?;
-            let token = directory.add_token(&user, new.as_ref())?;
+            let token = directory.add_token(&user, new.as_ref(), lenient)?;
             match format {
                 // Alone, for `TOKEN=$(drachma token create shop)`.
                 Format::Table => output::line(token.as_str())?,

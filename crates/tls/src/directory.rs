@@ -136,10 +136,11 @@ impl Directory {
     ///
     /// # Errors
     /// If the user is not listed or not new, or a file operation fails.
-    pub fn add_token(&self, name: &UserName, new: Option<&NewUser>) -> Result<Token, FileError> {
+    pub fn add_token(&self, name: &UserName, new: Option<&NewUser>, is_lenient: bool) -> Result<Token, FileError> {
         let (_lock, path) = (self.lock()?, self.access());
         let (text, access) = new.map_or_else(|| self.read_access(), |new| self.with_user(new, "add a token"))?;
-        let token = Token::generate().ok_or_else(|| FileError::new(&path, "the system has no random numbers"))?;
+        let token = if is_lenient { Token::generate_lenient() } else { Token::generate() };
+        let token = token.ok_or_else(|| FileError::new(&path, "the system has no random numbers"))?;
         let text = access.with_token(&text, name, token.digest()).ok_or_else(|| self.unknown(name))?;
         let by_hand = |_| FileError::new(&path, format!("cannot add a token: write {name} as a [[user]] table"));
         files::write(&path, &self.checked(text).map_err(by_hand)?.0)?;
@@ -155,7 +156,7 @@ impl Directory {
         if self.owner_token().exists() || !self.read_access()?.1.has(&owner) {
             return Ok(());
         }
-        files::write(&self.owner_token(), &format!("{}\n", self.add_token(&owner, None)?.as_str()))
+        files::write(&self.owner_token(), &format!("{}\n", self.add_token(&owner, None, false)?.as_str()))
     }
 
     /// Removes a token from `access.toml`. `id` is its [id](TokenHash::id), its hash, or the token itself.

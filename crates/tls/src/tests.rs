@@ -141,7 +141,9 @@ fn tokens_are_added_and_removed_without_losing_anything_else_in_the_file() {
 fn a_token_has_one_form_and_never_shows_in_debug_output() {
     let token = Token::generate().unwrap();
     assert_eq!(token.as_str().parse(), Ok(token.clone()));
-    assert!(!format!("{token:?}").contains(&token.as_str()[4..12]));
+    assert!(!format!("{token:?}").contains(&token.as_str()[12..20]));
+    let lenient = Token::generate_lenient().unwrap();
+    assert!(token.is_strict() && !lenient.is_strict() && lenient.as_str().parse() == Ok(lenient.clone()));
     for wrong in ["", "drm_", &token.as_str()[..67], &format!("drm_{}", "é".repeat(32)), &format!("drm_+{:063}", 0)] {
         assert!(wrong.parse::<Token>().is_err(), "{wrong}");
     }

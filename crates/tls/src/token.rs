@@ -15,16 +15,33 @@ const HASH_PREFIX: &str = "sha256:";
 /// The number of hexadecimal digits in a token, and in its hash.
 const DIGITS: usize = 64;
 
-/// A user's secret: `drm_` and 256 random bits as hexadecimal digits. `Debug` shows only its [id](TokenHash::id).
+/// The first digits of a strict token. The mark is in the token because older nodes refuse an unknown key in `access.toml`.
+const STRICT: &str = "57121c70";
+
+/// A user's secret: `drm_` and 64 hexadecimal digits, of which at least 56 are random. `Debug` shows only its [id](TokenHash::id).
 #[derive(Clone, Eq, Hash, PartialEq)]
 pub struct Token(Arc<str>);
 
 impl Token {
-    /// A new token; `None` if the system has no random numbers.
+    /// A new [strict](Token::is_strict) token; `None` if the system has no random numbers.
     pub fn generate() -> Option<Token> {
+        Token::beginning_with(STRICT)
+    }
+
+    /// The same, but it is not strict.
+    pub fn generate_lenient() -> Option<Token> {
+        Token::beginning_with("0")
+    }
+
+    fn beginning_with(start: &str) -> Option<Token> {
         let mut bytes = [0; DIGITS / 2];
         rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes).ok()?;
-        Some(Token(format!("{PREFIX}{}", hex(&bytes)).into()))
+        Some(Token(format!("{PREFIX}{start}{}", &hex(&bytes)[start.len()..]).into()))
+    }
+
+    /// Whether the HTTP API refuses its requests if a missing member or a magic word would stand for the largest amount.
+    pub fn is_strict(&self) -> bool {
+        self.0[PREFIX.len()..].starts_with(STRICT)
     }
 
     /// Reads a file that contains a token.
