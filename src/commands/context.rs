@@ -47,7 +47,7 @@ pub struct Context {
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
-        let books = Books::new(client.clone());
+        let books = Books::new(client.clone()).lenient();
         let is_filled = AtomicBool::new(!settings.is_restored());
         Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default(), is_filled }
     }

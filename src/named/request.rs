@@ -1,7 +1,8 @@
 //! Turns written transactions and the rows of run files into requests of the named API.
 
 use drachma_client::books::{
-    AccountRef, Action, Amount, Bound, Check, Create, Hold, LedgerRef, Leg, Measure, Payment, Quantity, Rule, Write,
+    AccountRef, Action, Amount, Amounts, Bound, Check, Create, Hold, LedgerRef, Leg, Measure, Payment, Quantity, Rule,
+    Write,
 };
 use drachma_formats::literals::{self, LedgerWord, Word};
 use drachma_formats::run_file;
@@ -94,13 +95,18 @@ fn add_transfer(payment: &mut Payment, fields: &TransferFields, usual: &LedgerWo
     let seconds = |micros: u64| u32::try_from(micros / SECOND).ok().filter(|_| micros.is_multiple_of(SECOND));
     let seconds =
         fields.expires.map(|it| seconds(it.0.0).ok_or("a named hold expires after whole seconds, at most 2^32-1"));
-    let hold = Hold { seconds: seconds.transpose()? };
+    let hold = seconds.transpose()?.map_or(Hold::Forever, Hold::Seconds);
     let hold = fields.pending.then_some(hold);
     if !payment.transfers.is_empty() && payment.hold != hold {
         return Err("a named transaction holds all its transfers for the same time, or none of them".to_owned());
     }
     payment.hold = hold;
-    payment.transfers.push(leg(fields.ledger(usual), [&fields.debit, &fields.credit, &fields.amount], fields.code())?);
+    payment.transfers.push(leg(
+        fields.ledger(usual),
+        [&fields.debit, &fields.credit],
+        fields.amount.as_ref(),
+        fields.code(),
+    )?);
     Ok(())
 }
 
@@ -127,9 +133,9 @@ pub fn creations(fields: &CreateFields, usual: &LedgerWord) -> Result<Vec<Create
 /// # Errors
 /// If an account or an amount is invalid.
 pub fn row(row: &run_file::Payment) -> Result<Payment, String> {
-    let transfer = |words: &[Word; 3]| match leg(&row.ledger, words.each_ref(), row.code)? {
+    let transfer = |[from, to, amount]: &[Word; 3]| match leg(&row.ledger, [from, to], Some(amount), row.code)? {
         // With several rows in flight, it would depend on their order.
-        Leg { amount: Quantity::All, .. } => Err("an amount in a file cannot be `all`".to_owned()),
+        Leg { amount: Quantity::Sweep, .. } => Err("an amount in a file cannot be `all`".to_owned()),
         leg => Ok(leg),
     };
     let transfers = row.transfers.iter().map(transfer).collect::<Result<_, _>>()?;
@@ -153,11 +159,14 @@ pub fn account(ledger: &LedgerWord, word: &Word) -> Result<AccountRef, String> {
     if ledger.name().is_some() { word.named() } else { word.raw().map(AccountRef::Raw) }
 }
 
-fn leg(ledger: &LedgerWord, [from, to, amount]: [&Word; 3], code: u16) -> Result<Leg, String> {
+/// Without an amount, it is a sweep.
+fn leg(ledger: &LedgerWord, [from, to]: [&Word; 2], amount: Option<&Word>, code: u16) -> Result<Leg, String> {
     let (from, to) = (account(ledger, from)?, account(ledger, to)?);
-    let amount = match ledger {
-        LedgerWord::Name(_) => amount.named()?,
-        LedgerWord::Number(_) => Amount::of(amount.raw::<literals::Amount>()?.0, 0).into(),
+    let amount = match (ledger, amount) {
+        (LedgerWord::Name(_), Some(amount)) if amount.named::<String>()? != "all" => amount.named::<Amount>()?.into(),
+        (LedgerWord::Name(_), _) => Quantity::Sweep,
+        (LedgerWord::Number(_), Some(amount)) => Amount::of(amount.raw::<literals::Amount>()?.0, 0).into(),
+        (LedgerWord::Number(_), None) => return Err(fields::SWEEP_NEEDS_NAME.to_owned()),
     };
     Ok(Leg { ledger: self::ledger(ledger), from, to, amount, code })
 }
@@ -174,6 +183,12 @@ fn bound(fields: &AccountBalance, usual: &LedgerWord) -> Result<Bound, String> {
     Ok(Bound { ledger: self::ledger(ledger), account: account(ledger, &fields.account)?, measure, amount })
 }
 
-fn amounts(fields: &EarlierFields) -> Result<Option<Vec<Amount>>, String> {
-    fields.amounts.as_ref().map(|amounts| amounts.iter().map(Word::named).collect()).transpose()
+fn amounts(fields: &EarlierFields) -> Result<Amounts, String> {
+    match (&fields.amounts, fields.full) {
+        (Some(amounts), None | Some(false)) => {
+            amounts.iter().map(Word::named).collect::<Result<_, _>>().map(Amounts::Each)
+        }
+        (None, None | Some(true)) => Ok(Amounts::Full),
+        _ => Err("a capture or a reversal has either `amounts`, or `full = true`".to_owned()),
+    }
 }

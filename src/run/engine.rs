@@ -361,7 +361,7 @@ async fn connect(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
     let client = cluster.connect().await?;
     let client = plan.recorder.as_ref().map_or(client.clone(), |recorder| client.recorded(recorder));
     let session = plan.scenario.has_levels().then(|| client.session());
-    let books = Books::new(client.clone());
+    let books = Books::new(client.clone()).lenient();
     let (names, map) = (Names::check(&books, plan).await?, client.map().map);
     Ok(Link { client, books, names, map, session })
 }

@@ -73,7 +73,7 @@ async function prepare() {
   await pay('refund-1', { reference: MARKUP, amounts: ['5.00', '0.00'] }, 201, '/order-1/reverse');
   await pay('-order-2', { transfers: [leg('alice', 'fees', '1.00'), leg('bob', 'alice', '999.00')] }, 402);
   await pay('auth-1', { hold: { seconds: 90_000 }, transfers: [leg('alice', 'bob', '15.00')] });
-  await pay('auth-2', { hold: {}, transfers: [leg('alice', 'bob', '7.00')] });
+  await pay('auth-2', { hold: { expires: false }, transfers: [leg('alice', 'bob', '7.00')] });
   await pay('capture-2', { amounts: ['6.00'] }, 201, '/auth-2/capture');
   // More than a page of entries for the bank.
   await pay('top-ups', { transfers: Array.from({ length: 100 }, (_, at) => leg('bank', CUSTOMERS[at % CUSTOMERS.length], '1.00')) });

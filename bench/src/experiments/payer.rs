@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use drachma::exit::Failure;
 use drachma_bench::http::{Connection, LEDGER, LEDGER_NUMBER, Site, account, transfers};
-use drachma_client::books::{AccountName, Action, Books, Hold, Leg, Payment, TxnName};
+use drachma_client::books::{AccountName, Action, Amounts, Books, Hold, Leg, Payment, TxnName};
 use drachma_client::{Answer, Status, Transfer};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::Pend;
@@ -183,7 +183,7 @@ impl Payer {
     fn payment(&mut self, home: Home) -> Result<(TxnName, Payment), Failure> {
         let [from, to] = (self.draw)(&mut self.rng);
         let leg = Leg::parse(LEDGER, &account(from), &account(to), "0.01").map_err(Failure::failed)?;
-        let hold = (self.work == Work::NamedHolds).then(Hold::default);
+        let hold = (self.work == Work::NamedHolds).then_some(Hold::Forever);
         Ok((self.name(home, from)?, Payment { hold, ..Payment::of([leg]) }))
     }
 
@@ -193,7 +193,8 @@ impl Payer {
         if self.work == Work::NamedHolds {
             let mut captures = Vec::with_capacity(payments.len());
             for (of, _) in payments {
-                captures.push((self.name(Home::Hash, 0)?, Payment::from(Action::Capture { of, amounts: None })));
+                captures
+                    .push((self.name(Home::Hash, 0)?, Payment::from(Action::Capture { of, amounts: Amounts::Full })));
             }
             self.pay_all(&captures).await?;
         }

@@ -2,7 +2,7 @@
 //!
 //! `DRACHMA_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102 cargo run -p drachma-client --example payment`
 
-use drachma_client::books::{Action, Books, Create, LedgerDefinition, Leg, Paging, Payment, Period, Rule};
+use drachma_client::books::{Action, Amounts, Books, Create, LedgerDefinition, Leg, Paging, Payment, Period, Rule};
 use drachma_client::{Client, Options};
 
 #[tokio::main(flavor = "current_thread")]
@@ -21,7 +21,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Leg::parse("EUR", "customer:alice", "seller:bob", "20.00")?,
         Leg::parse("EUR", "customer:alice", "fees", "0.20")?,
     ]);
-    let refund = Action::Reverse { of: "order-4711".parse()?, amounts: Some(vec!["5.00".parse()?, "0.00".parse()?]) };
+    let refund =
+        Action::Reverse { of: "order-4711".parse()?, amounts: Amounts::Each(vec!["5.00".parse()?, "0.00".parse()?]) };
     // Take each name from your own data. After any error that is not final, send the same payment under the same name.
     for (name, payment) in [("deposit-1", deposit), ("order-4711", order), ("refund-1", refund.into())] {
         let receipt = books.pay(&name.parse()?, &payment, None).await?;

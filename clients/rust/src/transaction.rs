@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use drachma_types::format::FIRST;
 use drachma_types::ids::{AccountId, GroupId, TransferId};
 use drachma_types::message::client::{
     Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, Why,
@@ -108,9 +109,10 @@ pub(crate) async fn transact(
     }
     let body = Bytes::from(to_vec(transaction));
     let mut sent = 0;
-    // A malformed one would invalidate the whole command.
+    // A malformed one would invalidate the whole command, and so would one of a format level that the cluster lacks.
     if body.len() <= SMALL
         && transaction.fault().is_none()
+        && transaction.level() == FIRST
         && let Some((lane, Routed { seen, accounts })) = lane_of(inner, transaction)
     {
         match together(inner, (lane, seen), Small(body.clone(), accounts), deadline).await {
@@ -168,11 +170,14 @@ async fn alone(
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
         };
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
-        let ended = settle(&mut retries, group, &call).await;
+        let ended = settle(&mut retries, group, &call, transaction.level()).await;
         attempts += retries.attempts();
         is_first &= if ended.is_some() { retries.has_one_attempt() } else { retries.has_no_attempt() };
         match ended {
             Some(denied) if denied.status == Status::Denied && !is_first && is_of_books(transaction) => {
+                return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
+            }
+            Some(early) if early.is_too_early && !is_first => {
                 return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
             }
             Some(transacted) => {
@@ -201,6 +206,7 @@ async fn settle(
     retries: &mut RetryLoop<'_>,
     group: GroupId,
     call: &(impl Fn(drachma_types::time::Span) -> Call + Sync),
+    level: u8,
 ) -> Option<TransactionAnswer> {
     let mut unavailable = false;
     loop {
@@ -225,6 +231,9 @@ async fn settle(
             },
             AttemptResult::Answer(_) => wrong_answer(retries, group),
             AttemptResult::Refused(Why::Moved) => return None,
+            AttemptResult::Refused(Why::Malformed) if level > FIRST => {
+                return Some(TransactionAnswer { is_too_early: true, ..TransactionAnswer::without(Status::Unknown) });
+            }
             AttemptResult::Refused(Why::Malformed) => {
                 tracing::error!(%group, "a node rejected a transaction as malformed");
                 return Some(TransactionAnswer::without(Status::Unknown));
@@ -241,11 +250,11 @@ async fn settle(
 impl TransactionAnswer {
     fn of(outcome: Outcome, done: TransactionDone) -> TransactionAnswer {
         let TransactionDone { replayed, replies, decision, .. } = done;
-        TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 }
+        TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0, is_too_early: false }
     }
 
     pub(crate) fn without(status: Status) -> TransactionAnswer {
-        TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0 }
+        TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0, is_too_early: false }
     }
 
     fn unsent(reason: Reason) -> TransactionAnswer {

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use drachma_client::books::{Action, Books, Cancellation, Error, Hold, Leg, Paging, Payment, Period, Receipt};
+use drachma_client::books::{Action, Amounts, Books, Cancellation, Error, Hold, Leg, Paging, Payment, Period, Receipt};
 use drachma_client::{Client, Options, Outcome};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -63,7 +63,8 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
     let Ok(name) = text(&line["key"]).parse() else { return Ok(json!({"outcome": "refused"})) };
     let (body, of) = (&line["body"], text(&line["of"]).parse().unwrap());
     let deadline = line["timeout_ms"].as_u64().map(Duration::from_millis);
-    let amounts = body.get("amounts").map(|all| items(all).map(|it| text(it).parse().unwrap()).collect());
+    let each = || Amounts::Each(items(&body["amounts"]).map(|it| text(it).parse().unwrap()).collect());
+    let amounts = if body["full"] == true { Amounts::Full } else { each() };
     let action = match text(&line["call"]) {
         "pay" => Action::Pay,
         "capture" => Action::Capture { of, amounts },
@@ -78,10 +79,19 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         }
         _ => return statement(books, name.as_str()).await,
     };
-    let leg = |it: &Value| Leg::parse(text(&it["ledger"]), text(&it["from"]), text(&it["to"]), text(&it["amount"]));
+    let leg = |it: &Value| {
+        let [ledger, from, to] = ["ledger", "from", "to"].map(|member| text(&it[member]));
+        if it["sweep"] == true {
+            Leg::sweep(ledger, from, to)
+        } else {
+            Leg::parse(ledger, from, to, text(&it["amount"]))
+        }
+    };
+    let Ok(transfers) = items(&body["transfers"]).map(leg).collect() else { return Ok(json!({"outcome": "refused"})) };
+    let seconds = |hold: &Value| Hold::Seconds(serde_json::from_value(hold["seconds"].clone()).unwrap_or(0));
     let payment = Payment {
-        transfers: items(&body["transfers"]).map(|it| leg(it).unwrap()).collect(),
-        hold: body.get("hold").map(|hold| Hold { seconds: serde_json::from_value(hold["seconds"].clone()).unwrap() }),
+        transfers,
+        hold: body.get("hold").map(|hold| if hold["expires"] == false { Hold::Forever } else { seconds(hold) }),
         reference: body["reference"].as_str().map(str::to_owned),
         metadata: serde_json::from_value(body["metadata"].clone()).unwrap_or_default(),
         ..action.into()

@@ -99,7 +99,7 @@ export function account(ledger, name) {
   const entries = statement(ledger, name);
   const resources = [own, holds, entries.resource];
   const balances = it => figures([
-    { label: 'Available', value: amount(it.available), unit: ledger, note: 'the balance, less what is held' },
+    { label: 'Available', value: amount(it.available), unit: ledger, note: it.rule === 'no_credit_balance' ? 'the balance, plus what is held for it' : 'the balance, less what is held' },
     { label: 'Held', value: amount(it.held), unit: ledger, note: isZero(it.incoming) ? 'reserved by open holds' : `and ${amount(it.incoming)} is held for this account` },
     { label: 'Balance', value: amount(it.balance), unit: ledger, note: `${amount(it.credits)} in, ${amount(it.debits)} out` },
   ]);

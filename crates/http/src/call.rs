@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use drachma_client::Grant;
-use drachma_client::books::{Books, TxnName};
+use drachma_client::books::{Books, Refusal, TxnName};
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -145,6 +145,25 @@ impl Call {
         preferred_seconds(&self.headers).is_some_and(|seconds| seconds > 0)
     }
 
+    pub(crate) fn has_strict_token(&self) -> bool {
+        self.session.is_strict()
+    }
+
+    /// Whether the token is strict, or the request asks to be treated so (RFC 7240, section 4.4).
+    pub(crate) fn is_strict(&self) -> bool {
+        self.has_strict_token() || preferences(&self.headers, "handling").any(|value| value == "strict")
+    }
+
+    /// Returns the refusal of an old form if the caller is strict, and otherwise logs the caller.
+    pub(crate) fn judge(&self, old_form: Option<Refusal>) -> Option<Refusal> {
+        let refusal = old_form?;
+        if self.is_strict() {
+            return Some(refusal);
+        }
+        self.session.log_old_form(self.grant.as_ref(), &refusal.detail);
+        None
+    }
+
     /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
     pub(crate) fn key(&self) -> Result<TxnName, Problem> {
         let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
@@ -172,10 +191,13 @@ impl Call {
         if self.body.is_empty() { strict::body(b"{}") } else { self.body() }
     }
 
-    /// The same where `{}` means all the money, so a body that is declared must be there: `curl --json "$UNSET"` sends none.
+    /// The same where `{}` means all the money to a lenient caller, whose body must be there if it is declared:
+    /// `curl --json "$UNSET"` sends none.
     pub(crate) fn body_if_declared<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        if self.body.is_empty() && self.headers.contains_key(CONTENT_TYPE) {
-            return Err(kinds::MALFORMED_JSON.because("the request has a Content-Type, but no body; `{}` means all"));
+        if self.body.is_empty() && self.headers.contains_key(CONTENT_TYPE) && !self.is_strict() {
+            return Err(
+                kinds::MALFORMED_JSON.because("the request has a Content-Type, but no body; send `amounts`, or `full`")
+            );
         }
         self.optional_body()
     }
@@ -305,13 +327,18 @@ async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
     Ok(pairs)
 }
 
-/// The time in `Prefer: wait=SECONDS`. RFC 7240 has a server ignore preferences that it does not understand.
-fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
+/// The values of a preference in `Prefer`. RFC 7240 has a server ignore those that it does not understand.
+fn preferences<'a>(headers: &'a HeaderMap, wanted: &'a str) -> impl Iterator<Item = &'a str> {
     let values = headers.get_all(PREFER).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split([',', ';'])).find_map(|preference| {
+    values.flat_map(|value| value.split([',', ';'])).filter_map(move |preference| {
         let (name, value) = preference.split_once('=')?;
-        name.trim().eq_ignore_ascii_case("wait").then(|| value.trim().trim_matches('"').parse::<u64>().ok())?
+        name.trim().eq_ignore_ascii_case(wanted).then(|| value.trim().trim_matches('"'))
     })
+}
+
+/// The time in `Prefer: wait=SECONDS`.
+fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
+    preferences(headers, "wait").find_map(|value| value.parse().ok())
 }
 
 fn wait(headers: &HeaderMap) -> Duration {

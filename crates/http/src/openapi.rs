@@ -77,7 +77,8 @@ fn shared_parameters() -> Value {
         },
         "Prefer": {
             "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
-            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30.",
+            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30. \
+                `handling=strict` treats the request as if its token were strict.",
         },
         "Cluster": {
             "name": "Drachma-Cluster", "in": "header", "required": false, "schema": {"type": "string"},

@@ -26,7 +26,7 @@ pub enum Error {
 pub enum Code {
     /// The request is malformed, or exceeds a limit.
     Invalid,
-    /// An amount does not fit its ledger's scale, is negative or too large, or is `all` where that is not allowed.
+    /// An amount does not fit its ledger's scale, is negative or too large, or is a sweep where that is not allowed.
     InvalidAmount,
     /// The user lacks a right.
     Denied,

@@ -8,12 +8,14 @@
 //! | file | content |
 //! |---|---|
 //! | `request`, `amount`, `cursor` | what callers ask for |
+//! | `caution` | which valid requests are refused as likely mistakes |
 //! | `view`, `error` | what they get back |
 //! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
 //! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
 
 mod amount;
+mod caution;
 mod cursor;
 mod error;
 mod lookup;
@@ -29,6 +31,7 @@ mod tests;
 mod view;
 
 pub use amount::Amount;
+pub use caution::Caution;
 pub use cursor::{Cursor, Of};
 pub use error::{Code, Error, Refusal};
 pub use lookup::Lookup;
@@ -37,8 +40,9 @@ pub use payer::Payer;
 pub use plan::check_reference;
 pub use question::{Answer, Question, Titles};
 pub use request::{
-    AccountRef, Action, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT, METADATA_LIMIT,
-    Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write, with_home,
+    AccountRef, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT,
+    METADATA_LIMIT, Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write,
+    with_home,
 };
 pub use slots::REVERSALS_LIMIT;
 pub use stored::{Stored, preview, reference, title};

@@ -180,7 +180,7 @@ pub(crate) fn parts(kind: &Kind) -> (u8, Option<&TxnName>, Option<Effect>) {
 
 /// A hold as it is encoded: its seconds, or 0 for no limit.
 pub(crate) fn seconds(hold: Option<Hold>) -> Option<u32> {
-    hold.map(|hold| hold.seconds.unwrap_or(0))
+    hold.map(|hold| hold.seconds().unwrap_or(0))
 }
 
 impl Note {
@@ -223,7 +223,7 @@ impl Note {
                 Operation::Transfer(Transfer { id: reversal_id(earlier?, step.leg, step.slot), ..transfer })
             }
             Effect::Held => {
-                let timeout = self.hold?.seconds.map(|seconds| Span(u64::from(seconds) * 1_000_000));
+                let timeout = self.hold?.seconds().map(|seconds| Span(u64::from(seconds) * 1_000_000));
                 Operation::Pend(Pend { transfer: Transfer { id: step.hold(name).id, ..transfer }, timeout })
             }
         })
@@ -274,7 +274,8 @@ impl Decode for Note {
             digest,
             kind,
             steps: Decode::decode(reader)?,
-            hold: Option::<u32>::decode(reader)?.map(|seconds| Hold { seconds: Some(seconds).filter(|it| *it > 0) }),
+            hold: Option::<u32>::decode(reader)?
+                .map(|seconds| if seconds > 0 { Hold::Seconds(seconds) } else { Hold::Forever }),
             reference: Decode::decode(reader)?,
             metadata: Vec::<(String, String)>::decode(reader)?.into_iter().collect(),
             effective_at: Decode::decode(reader)?,

@@ -7,6 +7,7 @@ use drachma_types::ids::AccountId;
 use drachma_types::model::{Decision, Outcome, Reason, Record, RecordReply, Status, Transaction, TxnName};
 use drachma_types::planted::{Bug, planted};
 
+use crate::caution::Caution;
 use crate::error::{Code, Error};
 use crate::note::{NOT_HELD, Note};
 use crate::plan::{self, Facts, Plan};
@@ -30,6 +31,7 @@ pub struct Payer<'a> {
 struct Call<'a> {
     name: TxnName,
     payment: Cow<'a, Payment>,
+    caution: Caution,
     ledgers: Ledgers,
 }
 
@@ -57,8 +59,10 @@ enum Phase {
     Bound(usize, AccountId),
     /// Earlier reversals.
     Slots(SlotScan),
-    /// The accounts of the transfers with `all`.
+    /// The accounts of the sweeps.
     Swept,
+    /// The accounts of the conditions on held amounts, because the cluster is at format level 1.
+    Held,
     /// The result of this transaction.
     Sent(Transaction, Note),
     /// The record of its own name. Without one, it ends with this refusal, or else tries again.
@@ -89,13 +93,21 @@ fn in_doubt(error: Error) -> Error {
 }
 
 impl<'a> Payer<'a> {
-    /// Begins a payment.
+    /// Begins a payment of a [lenient](Caution::Lenient) caller.
     ///
     /// # Errors
     /// [`Error::Refused`] if the request is invalid, as far as that shows without a question.
     pub fn new(name: &TxnName, payment: Cow<'a, Payment>) -> Result<Payer<'a>, Error> {
+        Payer::with(name, payment, Caution::Lenient)
+    }
+
+    /// Begins a payment.
+    ///
+    /// # Errors
+    /// As [`Payer::new`].
+    pub fn with(name: &TxnName, payment: Cow<'a, Payment>, caution: Caution) -> Result<Payer<'a>, Error> {
         plan::check(name, &payment)?;
-        let call = Call { name: name.clone(), payment, ledgers: Ledgers::default() };
+        let call = Call { name: name.clone(), payment, caution, ledgers: Ledgers::default() };
         Ok(Payer { stage: call.resolve()?, call })
     }
 
@@ -109,6 +121,9 @@ impl<'a> Payer<'a> {
             Stage::Planned(_, Phase::Bound(_, account)) => Question::Accounts(vec![*account]),
             Stage::Planned(attempt, Phase::Slots(scan)) => Question::Outcomes(scan.ids(&attempt.facts.slots)),
             Stage::Planned(attempt, Phase::Swept) => Question::Accounts(attempt.plan.sweeps().collect()),
+            Stage::Planned(attempt, Phase::Held) => {
+                Question::Accounts(attempt.plan.held_bounds().map(|it| it.1).collect())
+            }
             Stage::Planned(_, Phase::Sent(transaction, _)) => Question::Transact(transaction),
             Stage::Planned(_, Phase::Rival(_)) => Question::Rival(&self.call.name),
             Stage::Planned(_, Phase::Pause) | Stage::Ended => Question::Pause,
@@ -174,8 +189,12 @@ impl Call<'_> {
 
     fn plan(&self, original: Option<&Stored>) -> Result<Stage, Error> {
         let plan = Plan::new(&self.name, &self.payment, &self.ledgers, original)?;
-        let attempt = Attempt { facts: plan.facts(), plan };
-        let phase = attempt.check_bounds(self, 0)?;
+        let bounds_pending_debits = plan.held_bounds().next().is_some();
+        let attempt = Attempt { facts: Facts { bounds_pending_debits, ..plan.facts() }, plan };
+        let phase = match self.caution.objection(&self.payment, original) {
+            None => attempt.check_bounds(self, 0)?,
+            refusal => Phase::Rival(refusal),
+        };
         Ok(Stage::Planned(attempt, phase))
     }
 
@@ -220,6 +239,12 @@ impl Attempt {
                 // The state may have been another when the name got its outcome, so a refusal needs a free name.
                 self.send().unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
             }
+            (Phase::Sent(..), Ok(Answer::TooEarly)) if self.facts.bounds_pending_debits => Phase::Held,
+            (Phase::Held, Ok(Answer::Accounts(found))) if found.len() == self.plan.held_bounds().count() => {
+                self.facts.bounds_pending_debits = false;
+                let sent = self.plan.check_held_bounds(&found).and_then(|()| self.send());
+                sent.unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
+            }
             (Phase::Sent(transaction, note), Ok(Answer::Transacted { status, replayed, decision })) => {
                 return match decision.and_then(|decision| decided(&transaction, note, decision)) {
                     Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
@@ -228,9 +253,10 @@ impl Attempt {
             }
             (Phase::Rival(refusal), Ok(Answer::Record(reply))) => match reply {
                 RecordReply::Found(record, _) => return self.show(call, Box::new(Stored::from(*record))),
-                RecordReply::Hidden => return Err(Error::Conflict(None)),
+                RecordReply::Hidden => return Err(refusal.unwrap_or(Error::Conflict(None))),
                 RecordReply::Absent => refusal.map_or_else(|| self.lose_race(), Err)?,
             },
+            (Phase::Rival(Some(refusal)), Err(Error::Refused(_))) => return Err(refusal),
             (Phase::Rival(_), Err(error)) => return Err(in_doubt(error)),
             (Phase::RivalLedger(_, stored), Ok(Answer::Ledger(ledger))) => {
                 call.ledgers.0.push(ledger);

@@ -18,8 +18,8 @@ use crate::amount::Amount;
 use crate::error::{Code, Error};
 use crate::note::{Fields, NOT_HELD, Note, Party, Step, parts, seconds, sha256};
 use crate::request::{
-    Action, Bound, Check, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment, Quantity,
-    REFERENCE_LIMIT, Write,
+    Action, Amounts, Bound, Check, Hold, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment,
+    Quantity, REFERENCE_LIMIT, Rule, Write,
 };
 use crate::slots::{REVERSALS_LIMIT, Slots};
 use crate::stored::Stored;
@@ -35,6 +35,9 @@ pub(crate) struct Facts {
     pub(crate) round: u32,
     /// The slot of its holds: 0 at first, and a random one after each such attempt.
     pub(crate) slot: u32,
+    /// Whether conditions on held amounts are sent as conditions on pending debits, which need format level 2. The digest
+    /// always has the older form.
+    pub(crate) bounds_pending_debits: bool,
 }
 
 /// A reason to reject, and the step that has it.
@@ -45,7 +48,7 @@ pub(crate) struct Plan {
     name: TxnName,
     // The amounts that depend on the state are 0 here.
     note: Note,
-    // The indexes of the steps with `all`.
+    // The indexes of the steps that sweep.
     sweeps: Vec<usize>,
     is_full_reversal: bool,
     slots: Vec<Slots>,
@@ -79,8 +82,8 @@ pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
     if hold.is_some() && transfers.is_empty() {
         return Err(invalid("/hold", "a hold needs transfers to reserve"));
     }
-    if hold.is_some_and(|hold| hold.seconds == Some(0)) {
-        return Err(invalid("/hold/seconds", "a hold lasts at least 1 second; leave it out for no limit"));
+    if *hold == Some(Hold::Seconds(0)) {
+        return Err(invalid("/hold/seconds", "a hold lasts at least 1 second"));
     }
     if let Some(index) = conditions.iter().position(|it| matches!(it, Check::Committed(other) if other == name)) {
         return Err(invalid(format_args!("/conditions/{index}"), "a transaction cannot depend on its own name"));
@@ -128,9 +131,9 @@ impl Plan {
     ) -> Result<Plan, Error> {
         let (kind, amounts) = match &payment.action {
             Action::Pay => (Kind::Payment, None),
-            Action::Capture { of, amounts } => (Kind::Capture(of.clone()), amounts.as_deref()),
+            Action::Capture { of, amounts } => (Kind::Capture(of.clone()), amounts.each()),
             Action::Release { of } => (Kind::Release(of.clone()), None),
-            Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), amounts.as_deref()),
+            Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), amounts.each()),
         };
         let inherited = || original?.note.as_ref()?.reference.clone();
         let note = Note {
@@ -148,7 +151,7 @@ impl Plan {
             name: name.clone(),
             note,
             sweeps: Vec::new(),
-            is_full_reversal: matches!(payment.action, Action::Reverse { amounts: None, .. }),
+            is_full_reversal: matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. }),
             slots: Vec::new(),
             creations: Vec::new(),
             labels: Vec::new(),
@@ -219,10 +222,10 @@ impl Plan {
             let (from, to) = (Party::new(it.from.clone(), ledger), Party::new(it.to.clone(), ledger));
             let amount = match it.amount {
                 Quantity::Exactly(amount) => amount.units(scale).map_err(bad)?,
-                Quantity::All if self.sweeps().any(|account| account == from.id) => {
-                    return Err(bad(format!("only one transfer from {} can have the amount `all`", it.from)));
+                Quantity::Sweep if self.sweeps().any(|account| account == from.id) => {
+                    return Err(bad(format!("only one transfer from {} can be a sweep", it.from)));
                 }
-                Quantity::All => {
+                Quantity::Sweep => {
                     self.sweeps.push(leg);
                     0
                 }
@@ -292,9 +295,24 @@ impl Plan {
         is_late.then(|| invalid("/effective_at", "an effective date must be before the year 9999"))
     }
 
+    /// The index and the account of each condition on a held amount.
+    pub(crate) fn held_bounds(&self) -> impl Iterator<Item = (usize, AccountId)> {
+        self.conditions.iter().enumerate().filter_map(|(index, it)| Some((index, it.on_pending_debits()?.0)))
+    }
+
+    /// Refuses a condition of [`Plan::held_bounds`] that format level 1 would apply to the holds *for* its account. (An account
+    /// that is always zero has no holds in either direction.)
+    pub(crate) fn check_held_bounds(&self, accounts: &[Option<Account>]) -> Result<(), Error> {
+        let is_mirrored = |account: &Account| Rule::of(account.flags) == Rule::NeverPositive;
+        let detail = "a condition on the held amount of an account without a credit balance needs format level 2; \
+                      an operator enables it with `drachma upgrade finish`";
+        let found = self.held_bounds().zip(accounts).find(|(_, account)| account.as_ref().is_some_and(is_mirrored));
+        found.map_or(Ok(()), |((index, _), _)| Err(invalid(format_args!("/conditions/{index}/of"), detail)))
+    }
+
     /// The facts before anything is read.
     pub(crate) fn facts(&self) -> Facts {
-        Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0, slot: 0 }
+        Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0, slot: 0, bounds_pending_debits: false }
     }
 
     /// The transaction to send, and its note.
@@ -311,7 +329,10 @@ impl Plan {
             let moves = note.operations(&self.name).into_iter().map(|(_, operation)| operation);
             let creations = self.creations.iter().copied().map(Operation::Create);
             transaction.operations = creations.chain(moves).chain(self.writes.iter().cloned()).collect();
-            (transaction.conditions, transaction.labels) = (self.conditions.clone(), self.labels.clone());
+            let exact = |it: &Condition| it.on_pending_debits().filter(|_| facts.bounds_pending_debits);
+            transaction.conditions =
+                self.conditions.iter().map(|it| exact(it).map_or_else(|| it.clone(), |it| it.1)).collect();
+            transaction.labels = self.labels.clone();
         }
         let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into() };
         let transaction = transaction.named(naming);
@@ -338,7 +359,7 @@ impl Plan {
         doom.or((self.is_full_reversal && is_spent).then_some((Reason::ExceedsReversible, None)))
     }
 
-    /// Gives each step with `all` its amount.
+    /// Gives each sweep its amount.
     fn sweep(&self, steps: &mut [Step], accounts: &[Option<Account>]) -> Result<Option<Doom>, Error> {
         let mut doom = None;
         for (&index, account) in self.sweeps.iter().zip(accounts) {
@@ -353,7 +374,7 @@ impl Plan {
             if !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
                 let own = index - (steps.len() - self.note.own().len());
                 let detail = format!(
-                    "`all` needs an account without overdraft, or two sweeps could both pay; {} allows it",
+                    "a sweep needs an account without overdraft, or two sweeps could both pay; {} allows it",
                     from.name
                 );
                 return Err(bad_amount(format!("/transfers/{own}/amount"))(detail));

@@ -194,27 +194,19 @@ impl Create {
     }
 }
 
-/// The amount of a transfer. As text: a decimal number, or `all`.
+/// The amount of a transfer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Quantity {
     /// This amount. Zero is accepted, and posts nothing.
     Exactly(Amount),
     /// The available amount of the paying account, less the payment's other transfers from it. The account must have
     /// [`Rule::NoOverdraft`]. A concurrent debit may get the payment rejected.
-    All,
+    Sweep,
 }
 
 impl From<Amount> for Quantity {
     fn from(amount: Amount) -> Quantity {
         Quantity::Exactly(amount)
-    }
-}
-
-impl FromStr for Quantity {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Quantity, String> {
-        if text == "all" { Ok(Quantity::All) } else { text.parse().map(Quantity::Exactly) }
     }
 }
 
@@ -237,9 +229,33 @@ impl Leg {
     /// A transfer with code 1, from text: `Leg::parse("EUR", "customer:alice", "seller:bob", "20.00")`.
     ///
     /// # Errors
-    /// The expected form of the first malformed argument.
+    /// The expected form of a malformed argument. The amount is always a number, so it may come from a form.
     pub fn parse(ledger: &str, from: &str, to: &str, amount: &str) -> Result<Leg, String> {
-        Ok(Leg { ledger: ledger.parse()?, from: from.parse()?, to: to.parse()?, amount: amount.parse()?, code: 1 })
+        Ok(Leg { amount: Quantity::Exactly(amount.parse()?), ..Leg::sweep(ledger, from, to)? })
+    }
+
+    /// The same for everything that `from` has available: see [`Quantity::Sweep`].
+    ///
+    /// # Errors
+    /// The expected form of a malformed argument.
+    pub fn sweep(ledger: &str, from: &str, to: &str) -> Result<Leg, String> {
+        Ok(Leg { ledger: ledger.parse()?, from: from.parse()?, to: to.parse()?, amount: Quantity::Sweep, code: 1 })
+    }
+}
+
+/// How much a capture or a reversal takes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Amounts {
+    /// One amount for each transfer of the earlier payment, in its order. Zero skips a transfer.
+    Each(Vec<Amount>),
+    /// Everything that is held, or not yet reversed.
+    Full,
+}
+
+impl Amounts {
+    /// The amounts, if they are given one by one.
+    pub fn each(&self) -> Option<&[Amount]> {
+        if let Amounts::Each(amounts) = self { Some(amounts) } else { None }
     }
 }
 
@@ -253,8 +269,8 @@ pub enum Action {
     Capture {
         /// The payment with the hold.
         of: TxnName,
-        /// One amount for each of its held transfers; `None` for all in full.
-        amounts: Option<Vec<Amount>>,
+        /// How much of its held transfers.
+        amounts: Amounts,
     },
     /// Releases the held transfers of a payment.
     Release {
@@ -265,8 +281,8 @@ pub enum Action {
     Reverse {
         /// The payment or capture.
         of: TxnName,
-        /// One amount for each of its posted transfers; `None` for all that is not yet reversed.
-        amounts: Option<Vec<Amount>>,
+        /// How much of its posted transfers.
+        amounts: Amounts,
     },
 }
 
@@ -281,10 +297,19 @@ impl Action {
 }
 
 /// Reserves a payment's transfers instead of posting them.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Hold {
-    /// After how many seconds the hold expires, at least 1; `None` for never.
-    pub seconds: Option<u32>,
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Hold {
+    /// The hold expires after this many seconds, at least 1.
+    Seconds(u32),
+    /// Only a capture or a release ends the hold.
+    Forever,
+}
+
+impl Hold {
+    /// After how many seconds it expires, if it does.
+    pub fn seconds(self) -> Option<u32> {
+        if let Hold::Seconds(seconds) = self { Some(seconds) } else { None }
+    }
 }
 
 /// An amount of an account that a condition examines.
@@ -294,7 +319,7 @@ pub enum Measure {
     Balance,
     /// The balance after the account's holds.
     Available,
-    /// The amount in holds.
+    /// The amount that holds from the account have reserved. With [`Rule::NeverPositive`], this needs format level 2.
     Held,
 }
 
@@ -366,7 +391,7 @@ pub struct Payment {
     /// Your own data. It can never be changed or erased, so keep personal data out of it.
     pub metadata: BTreeMap<String, String>,
     /// The date for which the transfers count, if that is not the date of posting. Needs the role `importer`. Not for holds,
-    /// captures and releases.
+    /// captures and releases. Strict callers may date it at most a year ahead, and a reversal not before its payment.
     pub effective_at: Option<Date>,
 }
 

@@ -27,11 +27,14 @@ fn ledgers(names: &[&str]) -> Ledgers {
     Ledgers(all.map(|(name, number, scale)| Ledger { name: Some(parse(name)), number, scale }).collect())
 }
 
-/// Transfers in EUR, such as `alice bob 20.00, alice fees all`.
+/// Transfers in EUR, such as `alice bob 20.00, alice fees sweep`.
 fn legs(text: &str) -> Vec<Leg> {
     let leg = |text: &str| {
         let words = Vec::from_iter(text.split(' '));
-        Leg::parse("EUR", words[0], words[1], words[2]).unwrap()
+        match words[2] {
+            "sweep" => Leg::sweep("EUR", words[0], words[1]).unwrap(),
+            amount => Leg::parse("EUR", words[0], words[1], amount).unwrap(),
+        }
     };
     text.split(", ").map(leg).collect()
 }
@@ -41,11 +44,11 @@ fn pay(text: &str) -> Payment {
 }
 
 fn hold(text: &str) -> Payment {
-    Payment { hold: Some(Hold { seconds: Some(60) }), ..pay(text) }
+    Payment { hold: Some(Hold::Seconds(60)), ..pay(text) }
 }
 
-fn amounts(text: &str) -> Option<Vec<Amount>> {
-    (!text.is_empty()).then(|| text.split(' ').map(parse).collect())
+fn amounts(text: &str) -> Amounts {
+    if text.is_empty() { Amounts::Full } else { Amounts::Each(text.split(' ').map(parse).collect()) }
 }
 
 fn capture(of: &str, text: &str) -> Payment {
@@ -226,12 +229,12 @@ fn h4_every_spelling_is_a_replay_and_every_other_change_a_conflict() {
         change(&mut payment);
         plan("a", &payment, None).is_answered_by(&first)
     };
-    assert!(is_replay(&|it| it.transfers[0].amount = parse("20.0")));
+    assert!(is_replay(&|it| it.transfers[0].amount = parse::<Amount>("20.0").into()));
     assert!(is_replay(&|it| it.transfers[0] = Leg::parse("978", "alice", "bob", "2000").unwrap()));
     let changes: [&dyn Fn(&mut Payment); 12] = [
         &|it| it.transfers.swap(0, 2),
-        &|it| it.transfers[0].amount = parse("20.01"),
-        &|it| it.transfers[0].amount = Quantity::All,
+        &|it| it.transfers[0].amount = parse::<Amount>("20.01").into(),
+        &|it| it.transfers[0].amount = Quantity::Sweep,
         &|it| it.transfers[1].to = parse("7"),
         &|it| it.transfers[3].code = 1,
         &|it| it.create[0].history = false,
@@ -240,7 +243,7 @@ fn h4_every_spelling_is_a_replay_and_every_other_change_a_conflict() {
         &|it| it.reference = None,
         &|it| it.metadata.clear(),
         &|it| it.effective_at = None,
-        &|it| (it.effective_at, it.hold) = (None, Some(Hold::default())),
+        &|it| (it.effective_at, it.hold) = (None, Some(Hold::Forever)),
     ];
     for (index, change) in changes.into_iter().enumerate() {
         assert!(!is_replay(change), "change {index}");
@@ -284,7 +287,7 @@ fn no_damaged_note_panics() {
 
 #[test]
 fn h10_h22_a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
-    let plan = plan("a", &pay("bob fees 1.00, bob bank all, alice bob 5.00"), None);
+    let plan = plan("a", &pay("bob fees 1.00, bob bank sweep, alice bob 5.00"), None);
     let sweep = |account| stored(&sent(&plan, |facts| facts.swept = vec![account]));
     let swept =
         |balance, held| receipt(sweep(account("bob", Rule::NoOverdraft, balance, held))).transfers[1].amount.digits();
@@ -293,7 +296,7 @@ fn h10_h22_a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount
     assert_eq!(shown(sweep(None)), "no_such_account /transfers/1 bob");
     let overdraft = Facts { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.facts() };
     assert_eq!(refusal(plan.transaction(&overdraft)), "invalid_amount /transfers/1/amount");
-    assert_eq!(refusal(try_plan("a", &pay("bob a all, bob b all"), None)), "invalid_amount /transfers/1/amount");
+    assert_eq!(refusal(try_plan("a", &pay("bob a sweep, bob b sweep"), None)), "invalid_amount /transfers/1/amount");
 }
 
 #[test]
@@ -395,7 +398,7 @@ fn limits_are_refused_with_their_field_and_the_largest_payments_fit() {
     for (payment, field) in [
         (Payment::default(), "/transfers"),
         (Payment::of(vec![legs("a b 1.00").remove(0); LEGS_LIMIT + 1]), "/transfers"),
-        (Payment { hold: Some(Hold { seconds: Some(0) }), ..plain() }, "/hold/seconds"),
+        (Payment { hold: Some(Hold::Seconds(0)), ..plain() }, "/hold/seconds"),
         (Payment { effective_at: Some(Date(1)), ..hold("a b 1.00") }, "/effective_at"),
         (Payment { reference: Some("r".repeat(REFERENCE_LIMIT + 1)), ..plain() }, "/reference"),
         (Payment { metadata: metadata(METADATA_LIMIT + 1), ..plain() }, "/metadata"),
@@ -412,7 +415,7 @@ fn limits_are_refused_with_their_field_and_the_largest_payments_fit() {
         metadata: metadata(METADATA_LIMIT),
         ..Payment::of((0..LEGS_LIMIT).map(|index| Leg::parse("EUR", &long(index), &long(index + 1), "1.00").unwrap()))
     };
-    let held = made("h", &large(Action::Pay, Some(Hold::default())), None);
+    let held = made("h", &large(Action::Pay, Some(Hold::Forever)), None);
     let captured = made("c", &large(capture("h", "").action, None), Some(&held));
     assert_eq!(
         receipt(made("r", &large(reverse("c", "").action, None), Some(&captured))).transfers.len(),
@@ -440,7 +443,7 @@ fn the_vectors_are_current() {
         (
             "sweep",
             "bob pays fees 1.00 and bank all, with 100.00 of which 25.00 are held",
-            pay("bob fees 1.00, bob bank all"),
+            pay("bob fees 1.00, bob bank sweep"),
         ),
         ("hold", "alice holds 15.00 for bob and 0.00 for tip, for 60 s", hold("alice bob 15.00, alice tip 0.00")),
         (

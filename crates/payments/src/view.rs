@@ -107,9 +107,9 @@ pub struct Account {
     pub balance: Amount,
     /// The balance after its holds: see [`model::Account::available`].
     pub available: Amount,
-    /// Reserved by holds from this account; with [`Rule::NeverPositive`], by holds for it.
+    /// Reserved by holds from this account.
     pub held: Amount,
-    /// Reserved by holds in the other direction.
+    /// Reserved by holds for this account.
     pub incoming: Amount,
     /// Its number, code, flags and totals in smallest units.
     pub raw: model::Account,
@@ -120,9 +120,7 @@ impl Account {
     pub fn of(ledger: Ledger, name: AccountRef, raw: model::Account) -> Account {
         let (balance, available) =
             (Amount::signed(raw.balance(), ledger.scale), Amount::signed(raw.available(), ledger.scale));
-        let is_mirrored = raw.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
-        let incoming = if is_mirrored { raw.debits_pending } else { raw.credits_pending };
-        let (held, incoming) = (ledger.amount(raw.held()), ledger.amount(incoming));
+        let (held, incoming) = (ledger.amount(raw.debits_pending), ledger.amount(raw.credits_pending));
         Account { ledger, name, rule: Rule::of(raw.flags), balance, available, held, incoming, raw }
     }
 
@@ -176,7 +174,7 @@ pub struct Line {
     pub from: AccountRef,
     /// The credit account.
     pub to: AccountRef,
-    /// The amount, also for `all`.
+    /// The amount, also for a sweep.
     pub amount: Amount,
     /// Your own transfer type.
     pub code: u16,

@@ -7,12 +7,13 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::Args;
+use drachma_client::books::Rule;
 use drachma_client::{Answer, Status, TransactionAnswer, WithLevel};
 use drachma_formats::json;
 use drachma_formats::literals::{LedgerWord, read};
 use drachma_formats::transaction::{Draft, NameFields, fault, file};
 use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::{Reply, Subject, Transaction};
+use drachma_protocol::model::{Condition, Reply, Subject, Transaction};
 
 use super::level::{LevelArgs, Requests};
 use super::transfer::{self, explain_conflict};
@@ -109,11 +110,52 @@ async fn raw(context: &Context, requests: &Requests<'_>, mut transaction: Transa
     if transaction.id == TransferId(0) {
         transaction.id = drachma_client::new_id();
     }
-    let done = requests.transact(&transaction).await?;
+    let done = match with_pending_debits(context, &transaction).await? {
+        Some(exact) => send_exact(requests, &exact, &transaction).await?,
+        None => requests.transact(&transaction).await?,
+    };
     super::rights::explain(context, done.answer.status, &transaction.operations).await;
     let exit = outcome(context, requests, (&transaction, &done), None).await?;
     replies(context, &transaction, done.answer.replies.as_deref().unwrap_or_default())?;
     Ok(exit)
+}
+
+/// `held` means the holds from an account. For an account without a credit balance, the wire's condition means those for it.
+/// Returns the transaction with conditions on the pending debits of such accounts, if it has any.
+async fn with_pending_debits(context: &Context, transaction: &Transaction) -> Result<Option<Transaction>, Failure> {
+    let mut exact = None;
+    for (index, found) in transaction.conditions.iter().map(Condition::on_pending_debits).enumerate() {
+        let Some((id, condition)) = found else { continue };
+        match context.client.read(id, Some(context.timeout)).await.account {
+            Ok(Some(account)) if Rule::of(account.flags) == Rule::NeverPositive => {
+                exact.get_or_insert_with(|| transaction.clone()).conditions[index] = condition;
+            }
+            // The transaction itself gets the same answer.
+            Ok(_) | Err(Status::Denied) => {}
+            Err(_) => return Err(Failure::unavailable(format!("cannot read account {id}; nothing was sent"))),
+        }
+    }
+    Ok(exact)
+}
+
+/// Sends `exact`. If an older version has sent the transaction as it is `written`, its outcome is replayed.
+async fn send_exact(
+    requests: &Requests<'_>,
+    exact: &Transaction,
+    written: &Transaction,
+) -> Result<WithLevel<TransactionAnswer>, Failure> {
+    let (done, Context { client, timeout, .. }) = (requests.transact(exact).await?, requests.context);
+    if done.answer.is_too_early {
+        let outcomes = client.outcomes(&[written.txn(&client.map().map)], Some(*timeout)).await;
+        if !matches!(outcomes.as_deref(), Ok([Some(_)])) {
+            let message = "a condition on the held amount of an account without a credit balance needs format level 2";
+            return Err(Failure::usage(message).hint("an operator enables it with `drachma upgrade finish`"));
+        }
+    } else if !matches!(done.answer.status, Status::IdConflict(Some(_))) {
+        return Ok(done);
+    }
+    // The id has an outcome, so this takes no effect.
+    requests.transact(written).await
 }
 
 /// The given id, or a new one.

@@ -207,7 +207,9 @@ const NAMED: &[(&str, &str)] = &[
     ("transfer = { debit = '1', credit = '~2', amount = '3.00', code = 4 }", "transfer 1 ~2 3.00 --code 4"),
     ("transfer = { debit = 'a', credit = 'b', amount = 'all', ledger = 'USD' }", "transfer a b all --ledger USD"),
     ("pend = { debit = 'a', credit = 'b', amount = '1.0', timeout = '1m' }", "transfer a b 1.0 --hold --expires 60s"),
-    ("capture = { of = 'h' }", "transfer capture h"),
+    ("transfer = { debit = 'a', credit = 'b', sweep = true }", "transfer a b --sweep|transfer a b all"),
+    ("capture = { of = 'h' }", "transfer capture h|transfer capture h --full"),
+    ("reverse = { of = 'p', full = true }", "transfer reverse p --full|transfer reverse p"),
     ("capture = { of = 'h', amounts = ['1.00', '0.0'] }", "transfer capture h 1.00 0.0"),
     ("release = 'h'", "transfer release h"),
     ("reverse = { of = 'p', amounts = ['1.00'] }", "transfer reverse p 1.00"),
@@ -331,10 +333,7 @@ fn the_ledger_decides_what_accounts_and_amounts_mean() {
     assert_eq!(named("--name n", "transfer 1 2 300"), ("n".to_owned(), payment("1", "~1", "~2", "300")));
     assert_eq!(named("--name n", "transfer 1 ~2 3.00 --ledger EUR").1, payment("EUR", "1", "~2", "3.00"));
     assert_eq!(named("--ledger EUR", "transfer 1 2 300 --ledger 978").1, payment("978", "~1", "~2", "300"));
-    assert_eq!(
-        named("--ledger EUR", "transfer a b 1.0 --pending --expires 1m").1.hold,
-        Some(books::Hold { seconds: Some(60) })
-    );
+    assert_eq!(named("--ledger EUR", "transfer a b 1.0 --pending --expires 1m").1.hold, Some(books::Hold::Seconds(60)));
     assert_ne!(named("", "transfer release h").0, named("", "transfer release h").0, "each gets a new name");
     assert!(matches!(of_block("--ledger 978 --effective-at 2020-01-01", "transfer 1 2 3"), Ok(Request::Raw(it))
         if matches!(it.operations[..], [Operation::Transfer(it)] if it.ledger == 978 && it.effective_at.0 > 0)));

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::str::FromStr;
 
 use drachma_client::books::{
-    Action, Amount, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, Error, Found, Hold, Kind,
+    Action, Amounts, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, Error, Found, Hold, Kind,
     LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, Receipt, Rule, Write,
 };
 use drachma_client::{Key, Operation, Outcome, PendingState, Put, Reason, Status, Transaction, TransferId, Value};
@@ -18,20 +18,23 @@ fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
 
-/// Transfers in EUR, such as `alice bob 20.00, alice fees all`.
+/// Transfers in EUR, such as `alice bob 20.00, alice fees sweep`.
 fn pay(text: &str) -> Payment {
     Payment::of(text.split(", ").map(|leg| {
         let words = Vec::from_iter(leg.split(' '));
-        Leg::parse("EUR", words[0], words[1], words[2]).unwrap()
+        match words[2] {
+            "sweep" => Leg::sweep("EUR", words[0], words[1]).unwrap(),
+            amount => Leg::parse("EUR", words[0], words[1], amount).unwrap(),
+        }
     }))
 }
 
 fn hold(text: &str, seconds: u32) -> Payment {
-    Payment { hold: Some(Hold { seconds: Some(seconds) }), ..pay(text) }
+    Payment { hold: Some(Hold::Seconds(seconds)), ..pay(text) }
 }
 
-fn amounts(text: &str) -> Option<Vec<Amount>> {
-    (!text.is_empty()).then(|| text.split(' ').map(parse).collect())
+fn amounts(text: &str) -> Amounts {
+    if text.is_empty() { Amounts::Full } else { Amounts::Each(text.split(' ').map(parse).collect()) }
 }
 
 fn capture(of: &str, text: &str) -> Payment {
@@ -155,7 +158,7 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
     };
     // Every second name has its home with its payer.
     let name = |what, n: u32| if n.is_multiple_of(2) { format!("{what}-{n}") } else { format!("{what}-{n}@~{n}") };
-    let held = |n| Payment { hold: Some(Hold { seconds: None }), ..legs(n) };
+    let held = |n| Payment { hold: Some(Hold::Forever), ..legs(n) };
     let first = Vec::from_iter((1..=COUNT).flat_map(|n| [(name("pay", n), legs(n)), (name("hold", n), held(n))]));
     let captures = Vec::from_iter((1..=COUNT).map(|n| (name("capture", n), capture(&name("hold", n), ""))));
     for payments in [first.clone(), captures, first] {
@@ -207,7 +210,7 @@ fn ledgers_and_accounts(desk @ Desk { rig, books }: &Desk<'_>) {
     desk.open("shut");
     let close = |closed| rig.block_on(books.set_closed(&parse("EUR"), &parse("shut"), closed, None));
     assert_eq!(code(close(true)), Some(Code::NotEmpty));
-    desk.expect("shut-1", &pay("shut bank all"), "100.00");
+    desk.expect("shut-1", &pay("shut bank sweep"), "100.00");
     desk.expect("shut-2", &hold("bank shut 1.00", 600), "1.00");
     assert_eq!(code(close(true)), Some(Code::NotEmpty));
     desk.expect("shut-3", &Action::Release { of: parse("shut-2") }.into(), "1.00");
@@ -276,14 +279,14 @@ fn a_name_has_one_outcome(desk @ Desk { rig, books }: &Desk<'_>) {
 fn sweeps(desk: &Desk<'_>) {
     desk.open("seller till");
     desk.expect("reserve", &hold("seller till 30.00", 600), "30.00");
-    desk.expect("payout", &pay("seller till 1.00, seller bank all"), "1.00 69.00");
+    desk.expect("payout", &pay("seller till 1.00, seller bank sweep"), "1.00 69.00");
     desk.expect("more", &pay("bank seller 10.00"), "10.00");
-    desk.expect("payout", &pay("seller till 1.00, seller bank all"), "1.00 69.00");
-    let results = desk.race((0..6).map(|index| (format!("sweep-{index}"), pay("seller till all"))));
+    desk.expect("payout", &pay("seller till 1.00, seller bank sweep"), "1.00 69.00");
+    let results = desk.race((0..6).map(|index| (format!("sweep-{index}"), pay("seller till sweep"))));
     assert_eq!(results.iter().filter(|it| *it == "10.00").count(), 1, "{results:?}");
     assert_eq!(desk.available("seller till"), "0.00 11.00");
-    desk.expect("unlimited", &pay("bank till all"), "refused invalid_amount");
-    desk.expect("unknown", &pay("sellr till all"), "no_such_account /transfers/0 sellr");
+    desk.expect("unlimited", &pay("bank till sweep"), "refused invalid_amount");
+    desk.expect("unknown", &pay("sellr till sweep"), "no_such_account /transfers/0 sellr");
 }
 
 /// A capture covers all legs of a hold, and only posted transfers can be reversed (hazards H11 and H23).
@@ -324,7 +327,7 @@ fn reversals(desk @ Desk { rig, books }: &Desk<'_>) {
     desk.expect("through-again", &reverse("through", ""), "exceeds_reversible");
 
     desk.expect("sale", &pay("buyer vendor 20.00"), "20.00");
-    desk.expect("spent", &pay("vendor bank all"), "20.00");
+    desk.expect("spent", &pay("vendor bank sweep"), "20.00");
     desk.expect("refund-broke", &reverse("sale", "3.00"), "exceeds_credits /amounts/0 vendor");
     desk.expect("refill", &pay("bank vendor 500.00"), "500.00");
     // The rejected reversal shows the id of the first slot. A raw client cancels that.
@@ -433,7 +436,7 @@ fn moves(desk @ Desk { rig, books }: &Desk<'_>) {
     let after = rig.block_on(books.get(&parse("sale"), None)).unwrap();
     assert_eq!((after.receipt, after.reversed, after.reversals), (before.receipt, before.reversed, before.reversals));
     desk.expect("refund-moved", &reverse("sale", "0.01"), "exceeds_reversible /amounts/0");
-    desk.expect("payout", &pay("seller till 1.00, seller bank all"), "1.00 69.00");
+    desk.expect("payout", &pay("seller till 1.00, seller bank sweep"), "1.00 69.00");
     desk.expect("reserve-end", &capture("reserve", ""), "30.00");
     desk.expect("auth-again", &capture("auth", ""), "pending_already_posted /amounts/0");
     assert_eq!(desk.all(async |paging| books.search(Some("inv-88"), paging, None).await).len(), 3);

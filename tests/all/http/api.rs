@@ -18,9 +18,12 @@ pub(crate) struct Api {
     is_strict: bool,
 }
 
-/// A transfer in EUR.
+/// A transfer in EUR. The amount may be `sweep`.
 pub(crate) fn leg(from: &str, to: &str, amount: &str) -> Value {
-    json!({"ledger": "EUR", "from": from, "to": to, "amount": amount})
+    match amount {
+        "sweep" => json!({"ledger": "EUR", "from": from, "to": to, "sweep": true}),
+        _ => json!({"ledger": "EUR", "from": from, "to": to, "amount": amount}),
+    }
 }
 
 /// A payment of one such transfer.

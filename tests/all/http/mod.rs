@@ -10,6 +10,7 @@ mod failures;
 mod payments;
 mod resources;
 pub(crate) mod schema;
+pub(crate) mod strict;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

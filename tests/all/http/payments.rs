@@ -6,6 +6,10 @@ use drachma_protocol::model::{AccountName, Naming, RecordReply};
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, count, leg, one};
+use super::strict::{
+    a_strict_caller_cannot_misdate, a_strict_caller_writes_out_what_takes_everything,
+    held_is_what_leaves_an_account_under_every_rule,
+};
 use super::{checks, run, start};
 use crate::rig::{Rig, until};
 
@@ -37,6 +41,9 @@ fn payments_over_http_never_pay_twice() {
             a_name_with_a_home_pays_once,
             names_with_a_home_hold_capture_and_refund,
             a_malformed_home_shows_the_right_form,
+            a_strict_caller_writes_out_what_takes_everything,
+            a_strict_caller_cannot_misdate,
+            held_is_what_leaves_an_account_under_every_rule,
         ],
     );
     api.get("/v1/ledgers/EUR/trial-balance").is(200).has(json!({"balance": "0.00"}));
@@ -76,17 +83,17 @@ fn h4_a_reused_key_is_a_conflict_on_every_path(_: &Rig, api: &Api) {
     api.open(&[("h4:a", "10.00"), ("h4:b", "10.00")]);
     let legs = [leg("h4:a", "bank", "1.00"), leg("h4:b", "bank", "1.00")];
     let first = api.pay("h4", &json!({"transfers": legs})).is(201);
-    api.pay("h4:hold", &json!({"transfers": legs, "hold": {}})).is(201);
+    api.pay("h4:hold", &json!({"transfers": legs, "hold": {"expires": false}})).is(201);
     for reply in [
         api.pay("h4", &json!({"transfers": [legs[1], legs[0]]})),
         api.pay("h4", &json!({"transfers": legs, "metadata": {"a": "b"}})),
-        api.pay("h4", &json!({"transfers": legs, "hold": {}})),
+        api.pay("h4", &json!({"transfers": legs, "hold": {"expires": false}})),
         api.pay("h4", &json!({"transfers": legs, "writes": [{"key": "h4", "put": "1"}]})),
         api.pay("h4", &one("h4:missing", "bank", "1.00")),
-        api.follow("h4", "h4:hold/capture", json!({})),
+        api.follow("h4", "h4:hold/capture", json!({"full": true})),
         api.follow("h4", "h4:hold/release", json!({})),
         api.follow("h4", "open:h4:a/reverse", json!({"amounts": ["1.00", "1.00"]})),
-        api.follow("h4", "h4/reverse", json!({})),
+        api.follow("h4", "h4/reverse", json!({"full": true})),
     ] {
         reply.fails(422, "idempotency_conflict").has(json!({"id": "h4", "existing": first.json}));
     }
@@ -143,13 +150,12 @@ fn h8_racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
     assert_eq!((count(&replies, 201), count(&replies, 402)), (2, 4), "{replies:?}");
     replies.iter().enumerate().for_each(|(index, first)| refund(api, index).replays(first));
 
-    let rest = api.follow("h8:rest", "h8/reverse", json!({})).is(201);
+    let rest = api.follow("h8:rest", "h8/reverse", json!({"full": true})).is(201);
     let rest =
         rest.has(json!({"reverses": "h8", "transfers": [{"from": "h8:b", "amount": "2.00", "effect": "reversed"}]}));
     let again = api.with("Idempotency-Key", "h8:rest");
     again.without("Content-Type").ask("POST", "/v1/transactions/h8/reverse", "").replays(&rest);
-    again.ask("POST", "/v1/transactions/h8/reverse", "").fails(400, "malformed_json");
-    api.follow("h8:more", "h8/reverse", json!({})).fails(402, "exceeds_reversible");
+    api.follow("h8:more", "h8/reverse", json!({"full": true})).fails(402, "exceeds_reversible");
     let payment = api.transaction("h8").has(json!({"transfers": [{"reversed": "10.00"}]}));
     assert_eq!((payment.json["reversals"].as_array().unwrap().len(), api.balance("h8:a")), (3, json!("10.00")));
 }
@@ -159,14 +165,14 @@ fn h9_a_reversal_passes_through_an_empty_account(_: &Rig, api: &Api) {
     api.pay("h9", &json!({"transfers": [leg("h9:a", "h9:middle", "5.00"), leg("h9:middle", "h9:b", "5.00")]})).is(201);
     let half = api.follow("h9:half", "h9/reverse", json!({"amounts": ["5.00", "0.00"]}));
     half.fails(402, "exceeds_credits").has(json!({"pointer": "#/amounts/0", "account": "h9:middle"}));
-    api.follow("h9:back", "h9/reverse", json!({})).is(201);
+    api.follow("h9:back", "h9/reverse", json!({"full": true})).is(201);
     assert_eq!(api.balance("h9:a"), "5.00");
 }
 
 fn h10_a_repeated_sweep_is_a_replay_and_zero_is_nothing(_: &Rig, api: &Api) {
     api.open(&[("h10:a", "7.00"), ("h10:b", "0.00")]);
     api.pay("h10:zero", &one("h10:a", "h10:b", "0.00")).is(201).has(json!({"transfers": [{"amount": "0.00"}]}));
-    let body = json!({"transfers": [leg("h10:a", "h10:b", "all"), leg("h10:a", "bank", "0.50")]});
+    let body = json!({"transfers": [leg("h10:a", "h10:b", "sweep"), leg("h10:a", "bank", "0.50")]});
     let first = api.pay("h10", &body).is(201).has(json!({"transfers": [{"amount": "6.50"}, {"amount": "0.50"}]}));
     api.pay("h10", &body).replays(&first);
     api.pay("h10:top-up", &one("bank", "h10:a", "3.00")).is(201);
@@ -217,24 +223,24 @@ fn h12_no_spelling_of_an_amount_pays_a_hundredfold(_: &Rig, api: &Api) {
 
 fn h22_only_an_account_with_a_rule_can_be_swept(_: &Rig, api: &Api) {
     api.open(&[("h22:a", "100.00"), ("h22:b", "0.00")]);
-    api.pay("h22", &one("bank", "h22:b", "all")).fails(400, "invalid_amount");
+    api.pay("h22", &one("bank", "h22:b", "sweep")).fails(400, "invalid_amount");
     // A rejection stays the answer, although the account now exists without a rule.
-    let early = api.pay("h22:early", &one("h22:late", "h22:b", "all")).fails(402, "no_such_account");
+    let early = api.pay("h22:early", &one("h22:late", "h22:b", "sweep")).fails(402, "no_such_account");
     api.put("/v1/ledgers/EUR/accounts/h22:late", json!({"rule": "none"})).is(201);
-    api.pay("h22:early", &one("h22:late", "h22:b", "all")).replays(&early);
-    let replies = api.race(6, |api, index| api.pay(&format!("h22:{index}"), &one("h22:a", "h22:b", "all")));
+    api.pay("h22:early", &one("h22:late", "h22:b", "sweep")).replays(&early);
+    let replies = api.race(6, |api, index| api.pay(&format!("h22:{index}"), &one("h22:a", "h22:b", "sweep")));
     assert_eq!(count(&replies, 201) + count(&replies, 402), 6, "{replies:?}");
     assert_eq!([api.balance("h22:a"), api.balance("h22:b")], ["0.00", "100.00"]);
 }
 
 fn h23_only_what_was_posted_can_be_reversed(_: &Rig, api: &Api) {
     api.open(&[("h23:a", "10.00"), ("h23:b", "50.00")]);
-    api.pay("h23", &json!({"hold": {}, "transfers": [leg("h23:a", "h23:b", "10.00")]})).is(201);
-    api.follow("h23:capture", "h23/capture", json!({})).is(201);
-    api.follow("h23:1", "h23/reverse", json!({})).fails(402, "not_reversible");
-    api.follow("h23:2", "h23:capture/reverse", json!({})).is(201);
-    api.follow("h23:3", "h23:capture/capture", json!({})).fails(402, "not_a_hold");
-    api.follow("h23:4", "h23:missing/reverse", json!({})).fails(404, "no_such_transaction");
+    api.pay("h23", &json!({"hold": {"expires": false}, "transfers": [leg("h23:a", "h23:b", "10.00")]})).is(201);
+    api.follow("h23:capture", "h23/capture", json!({"full": true})).is(201);
+    api.follow("h23:1", "h23/reverse", json!({"full": true})).fails(402, "not_reversible");
+    api.follow("h23:2", "h23:capture/reverse", json!({"full": true})).is(201);
+    api.follow("h23:3", "h23:capture/capture", json!({"full": true})).fails(402, "not_a_hold");
+    api.follow("h23:4", "h23:missing/reverse", json!({"full": true})).fails(404, "no_such_transaction");
     assert_eq!(api.balance("h23:a"), "10.00");
 }
 
@@ -340,7 +346,8 @@ fn names_with_a_home_hold_capture_and_refund(_: &Rig, api: &Api) {
     api.open(&[("card@a.example", "20.00"), ("card:shop", "0.00")]);
     let [auth, capture] = ["auth", "capture"].map(|name| format!("card:{name}@978:card@a.example"));
     let refund = "card:refund@978:card:shop";
-    api.pay(&auth, &json!({"transfers": [leg("card@a.example", "card:shop", "15.00")], "hold": {}})).is(201);
+    api.pay(&auth, &json!({"transfers": [leg("card@a.example", "card:shop", "15.00")], "hold": {"expires": false}}))
+        .is(201);
     api.follow(&capture, &format!("{auth}/capture"), json!({"amounts": ["12.00"]}))
         .is(201)
         .has(json!({"captures": auth}));

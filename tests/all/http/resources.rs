@@ -125,9 +125,9 @@ fn a_search_finds_each_transaction_once(_: &Rig, api: &Api) {
     api.open(&[("f:a", "10.00"), ("f:b", "0.00"), ("f:c", "0.00")]);
     let legs = [leg("f:a", "f:b", "1.00"), leg("f:a", "f:c", "1.00"), leg("bank", "f:c", "1.00")];
     api.pay("f:1", &json!({"transfers": legs, "reference": "inv 88/ä"})).is(201);
-    api.pay("f:2", &json!({"transfers": legs, "reference": "inv 88/ä", "hold": {}})).is(201);
+    api.pay("f:2", &json!({"transfers": legs, "reference": "inv 88/ä", "hold": {"expires": false}})).is(201);
     api.pay("f:3", &json!({"transfers": legs, "reference": "inv 88"})).is(201);
-    api.follow("f:4", "f:1/reverse", json!({})).is(201);
+    api.follow("f:4", "f:1/reverse", json!({"full": true})).is(201);
     for limit in [1, 100] {
         assert_eq!(
             column(&api.list("/v1/transactions", "reference=inv+88%2F%C3%A4", limit), "id"),
@@ -198,7 +198,7 @@ fn keys_change_with_money_and_are_read_with_it(_: &Rig, api: &Api) {
 
 fn a_hold_is_raised_and_released(_: &Rig, api: &Api) {
     api.open(&[("r:a", "10.00")]);
-    let hold = |amount| json!({"hold": {}, "transfers": [leg("r:a", "bank", amount)]});
+    let hold = |amount| json!({"hold": {"expires": false}, "transfers": [leg("r:a", "bank", amount)]});
     api.pay("r:1", &hold("6.00")).is(201);
     let raised = api.follow("r:2", "r:1/release", hold("9.00")).is(201);
     raised.has(json!({"releases": "r:1", "transfers": [{"effect": "released"}, {"effect": "held"}]}));

@@ -19,6 +19,7 @@ use drachma_protocol::ids::NodeId;
 use serde_json::Value;
 
 use crate::http::api::Api;
+use crate::http::strict;
 use crate::rig::{Rig, Scratch, configuration, until};
 use step::Step;
 
@@ -102,10 +103,12 @@ impl Release {
         await_expiry(&api, OVERDUE);
         rig.says(0, "audit");
         self.replay(ANSWERS, &rig, &api);
+        let after_the_raise = strict::held_before_the_raise(&rig, &api);
         // Old rows must also survive the newest format level, and a move.
         for line in ["upgrade finish", "shard move all g2"] {
             rig.says(0, line);
         }
+        after_the_raise();
         self.replay(ANSWERS, &rig, &api);
         self.replay(SEQUEL, &rig, &api);
         rig.says(0, "audit");
@@ -132,8 +135,10 @@ impl Release {
         rig.says(0, &format!("restore {url} --key {key}"));
         let api = Api::new(&rig);
         await_expiry(&api, OVERDUE);
+        // A strict token gets the stored outcomes of old forms, but new requests in these forms need a lenient one.
         self.replay(ANSWERS, &rig, &api);
-        self.replay(SEQUEL, &rig, &api);
+        let [lenient] = rig.tokens(["owner --lenient"]);
+        self.replay(SEQUEL, &rig, &api.as_user(&lenient));
         rig.says(0, "audit");
     }
 }

@@ -137,9 +137,9 @@ fn named_writes(n: u32) -> Vec<Step> {
         Step::new(200, format!("POST /v1/transactions/cancelled-{n}/cancel")),
         pay(402, "cancelled", one(alice, bob, "1.00")),
         Step::named(201, &format!("home-{n}@978:{alice}"), "", one(alice, bob, "2.00")),
-        pay(201, "captured", hold("9.00", json!({}))),
+        pay(201, "captured", hold("9.00", json!({"expires": false}))),
         follow("capture", "captured", "capture", json!({"amounts": ["7.00"]})),
-        pay(201, "released", hold("8.00", json!({}))),
+        pay(201, "released", hold("8.00", json!({"expires": false}))),
         follow("release", "released", "release", json!({})),
         // For 95 years.
         pay(201, "open", hold("3.00", json!({"seconds": 3_000_000_000u32}))),
@@ -182,8 +182,8 @@ fn totals(cursor: &str) -> Vec<Step> {
 fn sequel(n: u32) -> Vec<Step> {
     let follow = |status, name: &str, action: String, body| Step::named(status, &format!("{name}-{n}"), &action, body);
     vec![
-        follow(201, "late-capture", format!("/open-{n}/capture"), json!({})),
-        follow(402, "second-capture", format!("/captured-{n}/capture"), json!({})),
+        follow(201, "late-capture", format!("/open-{n}/capture"), json!({"full": true})),
+        follow(402, "second-capture", format!("/captured-{n}/capture"), json!({"full": true})),
         follow(402, "excess", format!("/order-{n}/reverse"), json!({"amounts": ["15.01", "0.00"]})),
         follow(201, "rest", format!("/order-{n}/reverse"), json!({"amounts": ["15.00", "0.00"]})),
         command(0, format!("transfer post {n}09 {} {} --id {n}20", 10 + n, 20 + n)),

@@ -2,7 +2,7 @@
 //!
 //! ```no_run
 //! use drachma_client::Client;
-//! use drachma_client::books::{Action, Books, Create, Error, LedgerDefinition, Leg, Payment, Rule};
+//! use drachma_client::books::{Action, Amounts, Books, Create, Error, LedgerDefinition, Leg, Payment, Rule};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let books = Books::new(Client::connect("127.0.0.1:7101").await?);
@@ -18,7 +18,7 @@
 //!     Err(error) => println!("{error}"),
 //! }
 //!
-//! let refund = Action::Reverse { of: "deposit-1".parse()?, amounts: Some(vec!["40.00".parse()?]) };
+//! let refund = Action::Reverse { of: "deposit-1".parse()?, amounts: Amounts::Each(vec!["40.00".parse()?]) };
 //! books.pay(&"refund-1".parse()?, &refund.into(), None).await?;
 //! # Ok(())
 //! # }
@@ -34,13 +34,18 @@
 //! With several groups, let the name say its home: [`with_home`] makes `order-4711@978:customer:alice`, which needs no group
 //! besides those of the payment's accounts.
 //!
+//! # Nothing missing means "everything"
+//!
+//! Text never stands for more than its number: [`Leg::sweep`], [`Amounts::Full`] and [`Hold::Forever`] must be written out. An
+//! effective date more than a year ahead is refused, and so is a reversal that is dated before its payment; see [`Books::lenient`].
+//!
 //! # Deadlines
 //!
 //! `deadline` bounds the whole call; `None` stands for the client's own. It ends the wait, not the payment.
 //!
 //! # Costs
 //!
-//! A payment takes one request, once its ledgers are cached. `all` first reads the account. A capture or release first reads the
+//! A payment takes one request, once its ledgers are cached. A sweep first reads the account. A capture or release first reads the
 //! hold's record, and a reversal also the earlier reversals.
 
 mod accounts;
@@ -59,10 +64,11 @@ pub use drachma_types::model::{AccountName, LedgerDefinition, LedgerName, NameEr
 pub use drachma_types::time::Date;
 
 pub use drachma_payments::{
-    Account, AccountRef, Action, Amount, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details, Effect,
-    Entry, Error, Found, Hold, HoldState, Kind, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line, METADATA_ENTRIES_LIMIT,
-    METADATA_LIMIT, Made, Measure, OpenHold, PAGE_LIMIT, Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT,
-    REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sums, TrialBalance, Write, reference, with_home,
+    Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details,
+    Effect, Entry, Error, Found, Hold, HoldState, Kind, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line,
+    METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Made, Measure, OpenHold, PAGE_LIMIT, Page, Paging, Payment, Period,
+    Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sums, TrialBalance, Write,
+    reference, with_home,
 };
 
 use crate::Client;
@@ -77,12 +83,23 @@ pub struct Books {
     ledgers: Arc<Mutex<Cache>>,
     /// Limits the records that are read at once after conflicts: a small request may conflict with a large one.
     conflicts: Arc<Semaphore>,
+    is_strict: bool,
 }
 
 impl Books {
     /// The books that this client's user may see.
     pub fn new(client: Client) -> Books {
-        Books { client, ledgers: Arc::default(), conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)) }
+        Books {
+            client,
+            ledgers: Arc::default(),
+            conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
+            is_strict: true,
+        }
+    }
+
+    /// The same books, whose payments may have any effective date.
+    pub fn lenient(&self) -> Books {
+        Books { is_strict: false, ..self.clone() }
     }
 
     /// The client, for raw calls.

@@ -76,11 +76,11 @@ row! {
         closed: bool,
         /// Posted credits less posted debits.
         balance: Decimal,
-        /// The balance less holds.
+        /// The balance less `held`; with the rule `no-credit-balance`, plus `incoming`.
         available: Decimal,
-        /// Reserved by holds in the direction that its rule limits: normally those from it.
+        /// Reserved by holds from it.
         held: Decimal,
-        /// Reserved by holds in the other direction.
+        /// Reserved by holds for it.
         incoming: Decimal,
         /// Its number, for raw requests; not in the table of a list.
         number: Optional<AccountId>,

@@ -73,6 +73,9 @@ pub(super) enum WrittenOperation {
 /// Stands for no id within a transaction.
 pub const NO_ID: TransferId = TransferId(0);
 
+/// The error for a transfer without an amount in a ledger that is written as a number.
+pub const SWEEP_NEEDS_NAME: &str = "a sweep needs a ledger with a name, such as `--ledger EUR`";
+
 /// The default if nothing is written.
 pub(super) fn or<T>(written: Option<Written<T>>, default: T) -> T {
     written.map_or(default, |written| written.0)
@@ -130,9 +133,12 @@ pub struct EarlierFields {
     /// The earlier transaction's name
     #[arg(value_name = "NAME", value_parser = |text: &str| name_argument(text).map(Written), allow_hyphen_values = true)]
     pub of: Written<TxnName>,
-    /// One decimal amount for each of its transfers [default: everything that is left]
+    /// One decimal amount for each of its transfers
     #[arg(value_name = "AMOUNT")]
     pub amounts: Option<Vec<Word>>,
+    /// Take everything that is left [default without amounts]
+    #[arg(long, conflicts_with = "amounts", num_args = 0, default_missing_value = "true")]
+    pub full: Option<bool>,
 }
 
 /// An account and a balance to compare with.
@@ -162,7 +168,7 @@ pub enum Measure {
     Balance,
     /// The balance less holds
     Available,
-    /// The amount in holds
+    /// The amount in holds from the account
     Held,
 }
 
@@ -233,8 +239,13 @@ pub struct TransferFields {
     pub debit: Word,
     /// Account to credit
     pub credit: Word,
-    /// Amount: decimal or `all` in a ledger with a name, otherwise smallest units, such as cents
-    pub amount: Word,
+    /// Amount: decimal in a ledger with a name, otherwise smallest units, such as cents
+    #[arg(required_unless_present = "sweep")]
+    pub amount: Option<Word>,
+    /// Instead of an amount: pay everything that the debit account has available. Only in a ledger with a name
+    #[arg(long, conflicts_with = "amount")]
+    #[serde(default)]
+    sweep: bool,
     /// The ledger (currency) of both accounts. With a name, such as EUR, accounts are names and amounts are decimal; with a
     /// number, both are whole numbers [default: 1]
     #[arg(long)]
@@ -283,11 +294,12 @@ impl TransferFields {
 
     /// The raw operation.
     pub(super) fn operation(&self, usual: &LedgerWord, effective_at: Option<Date>) -> Result<Operation, String> {
+        let amount = self.amount.as_ref().ok_or(SWEEP_NEEDS_NAME)?;
         let transfer = Transfer {
             id: or(self.id, NO_ID),
             debit: self.debit.raw()?,
             credit: self.credit.raw()?,
-            amount: self.amount.raw::<Amount>()?.0,
+            amount: amount.raw::<Amount>()?.0,
             ledger: number(self.ledger(usual))?,
             code: self.code(),
             user_data_128: or(self.user_data_128, 0),
@@ -312,7 +324,7 @@ fn number(ledger: &LedgerWord) -> Result<u32, String> {
 
 /// Checked here, where the format knows the position.
 fn transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Error> {
-    let fields = TransferFields::deserialize(table)?;
+    let fields = with_amount(table)?;
     match fields.expires {
         Some(_) => Err(D::Error::custom("only a pending transfer (`pend`) can have a timeout")),
         None => Ok(fields),
@@ -320,7 +332,16 @@ fn transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Er
 }
 
 fn pending_transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Error> {
-    TransferFields::deserialize(table).map(|fields| TransferFields { pending: true, ..fields })
+    with_amount(table).map(|fields| TransferFields { pending: true, ..fields })
+}
+
+fn with_amount<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Error> {
+    let fields = TransferFields::deserialize(table)?;
+    match (&fields.amount, fields.sweep) {
+        (None, false) => Err(D::Error::missing_field("amount")),
+        (Some(_), true) => Err(D::Error::custom("a transfer has either an `amount`, or `sweep`")),
+        _ => Ok(fields),
+    }
 }
 
 /// Posts a pending transfer.

@@ -56,7 +56,8 @@ pub(crate) async fn get_cluster(With(call, Recent { activity }): With<Recent>) -
     responses((status = 200, description = "The token's user.", body = Whoami)),
 ))]
 pub(crate) async fn whoami(With(call, Nothing {}): With<Nothing>) -> Answer {
-    let whoami = Whoami::new(&call.grant().await?, call.shared.cluster.clone(), call.shared.users.is_read_only());
+    let (cluster, is_read_only) = (call.shared.cluster.clone(), call.shared.users.is_read_only());
+    let whoami = Whoami::new(&call.grant().await?, cluster, is_read_only, call.has_strict_token());
     call.ok(&whoami)
 }
 

@@ -1,10 +1,13 @@
 //! Payments, holds, captures, releases, reversals, cancels and batches.
 
+use std::borrow::Cow;
+
 use axum::http::header::LOCATION;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use drachma_client::books::{self, Action, Error, Payment, Receipt, TxnName};
+use drachma_client::books::{self, Action, Amounts, Books, Error, Payment, Receipt, Refusal, TxnName};
+use futures_util::future::{join, join_all};
 use serde::Deserialize;
 
 use crate::call::{Answer, Call, Nothing, With, to_json};
@@ -31,12 +34,12 @@ pub(crate) struct Named {
     responses((status = 201, description = "It has committed.", body = Transaction)),
 ))]
 pub(crate) async fn pay(With(call, Nothing {}): With<Nothing>) -> Answer {
-    execute(call, |call| call.body::<TransactionRequest>()?.payment(Action::Pay)).await
+    execute(call, |call| parsed(call.body()?, Action::Pay)).await
 }
 
 /// Capture a hold
 ///
-/// Posts the held transfers, in full or by `amounts`, and releases the rest. To capture in parts, reserve the rest again with
+/// Posts the held transfers, in `full` or by `amounts`, and releases the rest. To capture in parts, reserve the rest again with
 /// `transfers` and `hold`.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/transactions/{id}/capture", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
@@ -55,12 +58,12 @@ pub(crate) async fn capture(With(call, Named { id }): With<Named>) -> Answer {
     responses((status = 201, description = "The release has committed.", body = Transaction)),
 ))]
 pub(crate) async fn release(With(call, Named { id }): With<Named>) -> Answer {
-    execute(call, |call| call.optional_body::<TransactionRequest>()?.payment(Action::Release { of: id.0 })).await
+    execute(call, |call| parsed(call.optional_body()?, Action::Release { of: id.0 })).await
 }
 
 /// Refund a payment or a capture
 ///
-/// Pays back posted transfers, in full or by `amounts`. All reversals of a transfer together never exceed it.
+/// Pays back posted transfers, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
     responses((status = 201, description = "The reversal has committed.", body = Transaction)),
@@ -69,17 +72,37 @@ pub(crate) async fn reverse(With(call, Named { id }): With<Named>) -> Answer {
     execute(call, |call| with_amounts(call, |amounts| Action::Reverse { of: id.0, amounts })).await
 }
 
-fn with_amounts(call: &Call, action: impl FnOnce(Option<Vec<books::Amount>>) -> Action) -> Result<Payment, Problem> {
-    let mut request: AmountsRequest = call.body_if_declared()?;
-    let amounts = request.amounts.take().map(|amounts| amounts.into_iter().map(|amount| amount.0).collect());
-    request.payment(action(amounts))
+/// A request, and what a strict caller gets for it if it has an old form.
+type Parsed = Result<(Option<Refusal>, Payment), Problem>;
+
+fn parsed(request: TransactionRequest, action: Action) -> Parsed {
+    Ok((request.old_form(), request.payment(action)?))
 }
 
-async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Problem>) -> Answer {
+fn with_amounts(call: &Call, action: impl FnOnce(Amounts) -> Action) -> Parsed {
+    let mut request: AmountsRequest = call.body_if_declared()?;
+    let (amounts, old_form) = request.take_amounts()?;
+    Ok((old_form.or_else(|| request.old_form()), request.payment(action(amounts))?))
+}
+
+/// The caller's books, which check effective dates if it is strict.
+async fn books_of(call: &Call) -> Result<Cow<'_, Books>, Problem> {
+    let books = call.books().await?;
+    Ok(if call.is_strict() { Cow::Borrowed(books) } else { Cow::Owned(books.lenient()) })
+}
+
+async fn execute(call: Call, parse: impl FnOnce(&Call) -> Parsed) -> Answer {
     let name = call.key()?;
     let about = |problem: Problem| problem.about(&name);
-    let payment = parse(&call).map_err(about)?;
-    let result = call.books().await.map_err(about)?.pay(&name, &payment, Some(call.time_left())).await;
+    let (old_form, payment) = parse(&call).map_err(about)?;
+    let result = {
+        let (books, deadline) = (books_of(&call).await.map_err(about)?, Some(call.time_left()));
+        match call.judge(old_form) {
+            None => books.pay(&name, &payment, deadline).await,
+            // A retry must get its outcome, also if the token was replaced by a strict one meanwhile.
+            Some(refusal) => Box::pin(books.replay(&name, &payment, refusal, deadline)).await,
+        }
+    };
     let (result, is_replay) = render(&name, result);
     let mut response = match result {
         Ok(transaction) => {
@@ -121,14 +144,34 @@ fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction
 pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
     let named = |problem: Problem| problem.in_batch(|index| call.name_in_batch(index));
     let items = call.body::<BatchRequest>().map_err(named)?.transactions;
-    let mut payments = Vec::with_capacity(items.len());
+    let (mut payments, mut refused) = (Vec::with_capacity(items.len()), Vec::new());
     for (index, item) in items.into_iter().enumerate() {
         let within = |problem: Problem| named(problem.within(&format!("/transactions/{index}")));
-        payments.push((item.id.0.clone(), item.payment(Action::Pay).map_err(within)?));
+        let (refusal, name) = (call.judge(item.old_form()), item.id.0.clone());
+        let payment = item.payment(Action::Pay).map_err(within)?;
+        match refusal {
+            None => payments.push((name, payment)),
+            Some(refusal) => refused.push((index, name, payment, refusal)),
+        }
     }
-    let results = call.books().await?.pay_all(&payments, Some(call.time_left())).await;
+    let results = {
+        let (books, deadline) = (&*books_of(&call).await?, Some(call.time_left()));
+        let replays = Vec::from_iter(refused.into_iter().map(|(index, name, payment, refusal)| async move {
+            let result = books.replay(&name, &payment, refusal, deadline).await;
+            // As in `pay_all`: the other transaction may be far larger than the request.
+            (
+                index,
+                name,
+                result.map_err(|error| if let Error::Conflict(_) = error { Error::Conflict(None) } else { error }),
+            )
+        }));
+        let (paid, replayed) = join(books.pay_all(&payments, deadline), join_all(replays)).await;
+        let mut results = Vec::from_iter(payments.into_iter().map(|(name, _)| name).zip(paid));
+        replayed.into_iter().for_each(|(index, name, result)| results.insert(index, (name, result)));
+        results
+    };
     let mut response = BatchResponse::default();
-    for ((name, _), result) in payments.into_iter().zip(results) {
+    for (name, result) in results {
         let (result, is_replay) = render(&name, result);
         response.push(TransactionId(name), result, is_replay);
     }

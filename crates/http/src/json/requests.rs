@@ -5,7 +5,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use drachma_client::books::{
-    self, Action, Bound, Check, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read,
+    self, Action, Amounts, Bound, Check, Code, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read, Refusal,
 };
 use drachma_client::{Add, Key, KeyIs, Put, Scan, Value};
 use drachma_formats::bytes::{from_hex, key_of, value_of};
@@ -51,17 +51,23 @@ macro_rules! payment_request {
             /// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
             #[serde(default, deserialize_with = "metadata")]
             metadata: BTreeMap<String, String>,
-            /// The date for which the transfers count, if that is not today. Needs the role `importer`.
+            /// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it is
+            /// at most a year ahead, and a reversal is not dated before its payment.
             effective_at: Option<DateTime>,
         }
 
         impl $name {
+            /// What a strict caller gets for these members, if one of them has a form that only lenient callers may use.
+            pub(crate) fn old_form(&self) -> Option<Refusal> {
+                old_form(&self.transfers, self.hold.as_ref())
+            }
+
             pub(crate) fn payment(self, action: Action) -> Result<Payment, Problem> {
                 Ok(Payment {
                     action,
-                    transfers: self.transfers.into_iter().map(Leg::from).collect(),
+                    transfers: each("transfers", self.transfers, NewTransfer::leg)?,
                     create: self.create.into_iter().map(Create::from).collect(),
-                    hold: self.hold.map(|hold| books::Hold { seconds: hold.seconds.map(NonZeroU32::get) }),
+                    hold: self.hold.map(NewHold::hold).transpose()?,
                     conditions: each("conditions", self.conditions, Condition::check)?,
                     writes: each("writes", self.writes, Write::write)?,
                     reference: self.reference.map(|reference| reference.0),
@@ -79,14 +85,44 @@ payment_request! {
 }
 
 payment_request! {
-    /// A capture or a reversal. The other members commit together with it.
+    /// A capture or a reversal, with either `amounts` or `full`. The other members commit together with it.
     AmountsRequest {
-        /// One amount for each held transfer to capture, or for each posted transfer to reverse. Without this member: everything
-        /// that is held, or not yet reversed.
+        /// One amount for each held transfer to capture, or for each posted transfer to reverse.
         #[serde(default, deserialize_with = "amounts")]
         #[cfg_attr(test, schema(max_items = 1000))]
-        pub(crate) amounts: Option<Vec<Amount>>,
+        amounts: Option<Vec<Amount>>,
+        /// `true` takes everything that is held, or not yet reversed. Only a lenient token may leave out both this and `amounts`.
+        full: Option<bool>,
     }
+}
+
+impl AmountsRequest {
+    /// Takes out the amounts, and says what a strict caller gets if the request leaves them open.
+    pub(crate) fn take_amounts(&mut self) -> Result<(Amounts, Option<Refusal>), Problem> {
+        const ADVICE: &str = "a capture or a reversal has either `amounts`, or `\"full\": true` for everything";
+        // Generated clients send an empty list for one that was never set.
+        match (self.amounts.take().filter(|amounts| !amounts.is_empty() || self.full != Some(true)), self.full) {
+            (Some(amounts), None | Some(false)) => {
+                Ok((Amounts::Each(amounts.into_iter().map(|it| it.0).collect()), None))
+            }
+            (None, Some(true)) => Ok((Amounts::Full, None)),
+            (None, None) => Ok((Amounts::Full, Some(refusal(Code::Invalid, "/amounts".to_owned(), ADVICE)))),
+            _ => Err(kinds::INVALID_REQUEST.because(ADVICE).at("/full")),
+        }
+    }
+}
+
+fn refusal(code: Code, field: String, detail: &str) -> Refusal {
+    Refusal { code, field: Some(field), detail: detail.to_owned() }
+}
+
+fn old_form(transfers: &[NewTransfer], hold: Option<&NewHold>) -> Option<Refusal> {
+    if let Some(index) = transfers.iter().position(|it| matches!(it.amount, Some(Quantity(books::Quantity::Sweep)))) {
+        let advice = "an amount is a number; to pay everything that is available, write `\"sweep\": true` instead";
+        return Some(refusal(Code::InvalidAmount, format!("/transfers/{index}/amount"), advice));
+    }
+    let is_open = hold.is_some_and(|hold| hold.seconds.is_none() && hold.expires.is_none());
+    is_open.then(|| refusal(Code::Invalid, "/hold".to_owned(), NewHold::ADVICE))
 }
 
 payment_request! {
@@ -146,7 +182,7 @@ pub(crate) struct BatchRequest {
     pub(crate) transactions: Vec<BatchItem>,
 }
 
-/// A transfer between two accounts of a ledger.
+/// A transfer between two accounts of a ledger, with either `amount` or `sweep`.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -156,15 +192,26 @@ struct NewTransfer {
     from: AccountName,
     /// The account to credit.
     to: AccountName,
-    amount: Quantity,
+    amount: Option<Quantity>,
+    /// `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must have the rule
+    /// `no_overdraft`.
+    sweep: Option<bool>,
     /// Your own transfer type; 1 by default.
     #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
 }
 
-impl From<NewTransfer> for Leg {
-    fn from(NewTransfer { ledger, from, to, amount, code }: NewTransfer) -> Leg {
-        Leg { ledger: ledger.0.into(), from: from.0, to: to.0, amount: amount.0, code: code.unwrap_or(1) }
+impl NewTransfer {
+    fn leg(self) -> Result<Leg, String> {
+        let NewTransfer { ledger, from, to, amount, sweep, code } = self;
+        let amount = match (amount, sweep) {
+            (Some(Quantity(amount)), None) | (Some(Quantity(amount @ books::Quantity::Exactly(_))), Some(false)) => {
+                amount
+            }
+            (None, Some(true)) => books::Quantity::Sweep,
+            _ => return Err("a transfer has either an `amount`, or `\"sweep\": true`".to_owned()),
+        };
+        Ok(Leg { ledger: ledger.0.into(), from: from.0, to: to.0, amount, code: code.unwrap_or(1) })
     }
 }
 
@@ -274,17 +321,31 @@ pub(crate) struct LedgerRequest {
     pub(crate) scale: u8,
 }
 
-/// The terms of a hold.
+/// The terms of a hold: either `seconds`, or `"expires": false`. Only a lenient token may leave out both.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewHold {
-    /// The hold is released after this many seconds; by default never.
+    /// The hold is released after this many seconds.
     #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 4294967295u32, example = 604800))]
     seconds: Option<NonZeroU32>,
+    /// `false` keeps the hold until it is captured or released.
+    expires: Option<bool>,
 }
 
-/// The amount of an account that a condition examines; `balance` by default.
+impl NewHold {
+    const ADVICE: &str = "a hold has either `seconds`, at least 1, or `\"expires\": false`";
+
+    fn hold(self) -> Result<books::Hold, Problem> {
+        match (self.seconds, self.expires) {
+            (Some(seconds), None | Some(true)) => Ok(books::Hold::Seconds(seconds.get())),
+            (None, None | Some(false)) => Ok(books::Hold::Forever),
+            _ => Err(kinds::INVALID_REQUEST.because(NewHold::ADVICE).at("/hold")),
+        }
+    }
+}
+
+/// The amount of an account that a condition examines, as in its `Account`; `balance` by default.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]

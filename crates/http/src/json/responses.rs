@@ -132,7 +132,7 @@ impl From<Receipt> for Transaction {
             transfers: receipt.transfers.into_iter().map(Transfer::from).collect(),
             created: receipt.created.into_iter().map(created).collect(),
             hold: receipt.hold.map(|it| HoldTerms {
-                seconds: it.seconds,
+                seconds: it.seconds(),
                 state: None,
                 expires_at: None,
                 ended_by: None,
@@ -406,7 +406,7 @@ pub(crate) struct Account {
     closed: bool,
     /// Credits less debits.
     balance: Amount,
-    /// What it can pay: the balance after its holds.
+    /// The balance less `held`: what it can pay. With the rule `no_credit_balance`, the balance plus `incoming`.
     #[serde(skip_serializing_if = "Option::is_none")]
     available: Option<Amount>,
     /// Reserved by holds from this account.
@@ -636,10 +636,12 @@ pub(crate) struct Whoami {
     cluster: String,
     /// Whether this server refuses all changes, as `drachma console` does.
     read_only: bool,
+    /// Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are checked.
+    strict: bool,
 }
 
 impl Whoami {
-    pub(crate) fn new(grant: &Grant, cluster: String, read_only: bool) -> Whoami {
+    pub(crate) fn new(grant: &Grant, cluster: String, read_only: bool, strict: bool) -> Whoami {
         Whoami {
             user: grant.user().map(ToString::to_string),
             roles: grant.roles().iter().map(ToString::to_string).collect(),
@@ -648,6 +650,7 @@ impl Whoami {
             names: grant.names().map(Vec::from),
             cluster,
             read_only,
+            strict,
         }
     }
 }

@@ -1,4 +1,4 @@
-use drachma_client::books::{Action, Check, Payment, Write};
+use drachma_client::books::{Action, Amount, Check, Payment, Write};
 use serde_json::{Value, json};
 
 use super::requests::{AmountsRequest, BatchRequest, TransactionRequest};
@@ -28,7 +28,10 @@ fn with_amount(amount: &str) -> String {
 
 #[test]
 fn h12_an_amount_is_a_decimal_string() {
-    assert_eq!(payment(&with_amount("\"20.00\"")).ok().unwrap().transfers[0].amount, "20.00".parse().unwrap());
+    assert_eq!(
+        payment(&with_amount("\"20.00\"")).ok().unwrap().transfers[0].amount,
+        "20.00".parse::<Amount>().unwrap().into()
+    );
     for amount in
         ["20", "20.0", "1e3", "9007199254740993", "null", "\"\"", "\"-1.00\"", "\"1e3\"", "\"1,00\"", "\" 1\"", "[]"]
     {
@@ -49,6 +52,12 @@ fn a_body_has_only_one_reading() {
         (r#"{"hold":null}"#, "invalid_request #/hold"),
         (r#"{"hold":[5]}"#, "invalid_request #/hold"),
         (r#"{"hold":{"seconds":0}}"#, "invalid_request #/hold/seconds"),
+        (r#"{"hold":{"expires":true}}"#, "invalid_request #/hold"),
+        (r#"{"hold":{"seconds":5,"expires":false}}"#, "invalid_request #/hold"),
+        (r#"{"transfers":[{"ledger":"E","from":"a","to":"b"}]}"#, "invalid_request #/transfers/0"),
+        (r#"{"transfers":[{"ledger":"E","from":"a","to":"b","sweep":false}]}"#, "invalid_request #/transfers/0"),
+        (&with_amount(r#""1","sweep":true"#), "invalid_request #/transfers/0"),
+        (&with_amount(r#""all","sweep":false"#), "invalid_request #/transfers/0"),
         (r#"{"reference":"a","reference":"b"}"#, "invalid_request #"),
         (r#"{"metadata":{"a":"1","\u0061":"2"}}"#, "invalid_request #/metadata"),
         (r#"{"metadata":{"a/b ~":1}}"#, "invalid_request #/metadata/a~1b%20~0"),

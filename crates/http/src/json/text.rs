@@ -115,14 +115,17 @@ pub(crate) struct AccountName(pub(crate) AccountRef);
 #[cfg_attr(test, schema(value_type = String, pattern = "^-?[0-9]+(\\.[0-9]+)?$", example = "20.00"))]
 pub(crate) struct Amount(pub(crate) books::Amount);
 
-/// An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other transfers
-/// from it. Only accounts with the rule `no_overdraft` allow `all`.
+/// An amount that is not negative. Only a lenient token may write `all` instead of `sweep`.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(value_type = String, pattern = "^(all|[0-9]+(\\.[0-9]+)?)$", example = "20.00"))]
 pub(crate) struct Quantity(pub(crate) books::Quantity);
 
 fn quantity(text: &str) -> Result<books::Quantity, String> {
-    if text.starts_with('-') { Err("a transfer's amount cannot be negative".to_owned()) } else { text.parse() }
+    match text {
+        "all" => Ok(books::Quantity::Sweep),
+        _ if text.starts_with('-') => Err("a transfer's amount cannot be negative".to_owned()),
+        _ => text.parse().map(books::Quantity::Exactly),
+    }
 }
 
 /// A date and time by RFC 3339, from 1970 on. Responses are in UTC, with microseconds.

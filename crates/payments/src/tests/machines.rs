@@ -81,7 +81,7 @@ fn only_a_decision_is_final() {
 
 #[test]
 fn h10_h26_the_record_tells_a_replay_from_a_reused_name() {
-    let sweep = |cents| payer("s", pay("bob bank all"), [euros(), balance(cents, Rule::NoOverdraft)]);
+    let sweep = |cents| payer("s", pay("bob bank sweep"), [euros(), balance(cents, Rule::NoOverdraft)]);
     let conflicted = || {
         let mut payer = sweep(0);
         assert_eq!(payer.on_answer(Ok(CONFLICT)), None);
@@ -105,9 +105,9 @@ fn h10_h26_the_record_tells_a_replay_from_a_reused_name() {
 
 #[test]
 fn a_sweep_is_only_refused_if_its_name_is_free() {
-    let refused = || payer("s", pay("bob bank all"), [euros(), balance(500, Rule::None)]);
+    let refused = || payer("s", pay("bob bank sweep"), [euros(), balance(500, Rule::None)]);
     assert_eq!(refusal(end(refused(), Answer::Record(RecordReply::Absent))), "invalid_amount /transfers/0/amount");
-    let early = stored(&sending(&payer("s", pay("bob bank all"), [euros(), Answer::Accounts(vec![None])])));
+    let early = stored(&sending(&payer("s", pay("bob bank sweep"), [euros(), Answer::Accounts(vec![None])])));
     assert!(matches!(end(refused(), found(&early)), Err(Error::Rejected(_))));
 }
 
@@ -177,7 +177,7 @@ fn a_raw_account_in_a_condition_must_be_in_its_ledger() {
 #[test]
 fn an_answer_that_does_not_fit_decides_nothing() {
     assert_eq!(end(payer("p", pay("a b 1.00"), []), ended(Outcome::Committed)), Err(UNKNOWN));
-    assert_eq!(end(payer("s", pay("a b all"), [euros()]), Answer::Accounts(Vec::new())), Err(UNKNOWN));
+    assert_eq!(end(payer("s", pay("a b sweep"), [euros()]), Answer::Accounts(Vec::new())), Err(UNKNOWN));
     let reversal = payer("r", reverse("p", ""), [found(&made("p", &pay("a b 1.00"), None)), euros()]);
     assert_eq!(end(reversal, Answer::Outcomes(Vec::new())), Err(UNKNOWN));
     assert_eq!(Lookup::new(&parse("p")).on_answer(Ok(Answer::Paused(7))), Some(Err(UNKNOWN)));
@@ -216,4 +216,55 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
     assert_eq!((hold, reversals), (Some(state), vec![parse("r")]));
     assert_eq!(captured, [None, Some(parse("0.00")), Some(parse("4.00"))]);
     assert_eq!(reversed, [Some(parse("2.00")), None, None]);
+}
+
+#[test]
+fn a_strict_caller_is_refused_a_mistaken_date_unless_the_name_has_an_outcome() {
+    const DAY: u64 = 86_400_000_000;
+    let dated = |payment, day| Payment { effective_at: Some(Date(day * DAY)), ..payment };
+    let (paid, imported) = (made("p", &pay("a b 1.00"), None), made("p", &dated(pay("a b 1.00"), 50), None));
+    let paid =
+        Stored::from(Record { decision: Decision { at: Date(90 * DAY), ..paid.record.decision }, ..paid.record });
+    let start = |payment: &Payment, original: Option<&Stored>| {
+        let caution = Caution::Strict(Date(100 * DAY));
+        let mut payer = Payer::with(&parse("n"), Cow::Owned(payment.clone()), caution).unwrap();
+        original.map(found).into_iter().chain([euros()]).for_each(|it| assert_eq!(payer.on_answer(Ok(it)), None));
+        payer
+    };
+    for (payment, original, [right, wrong]) in [
+        (pay("a b 1.00"), None, [466, 467]),
+        (reverse("p", "1.00"), Some(&paid), [90, 89]),
+        (reverse("p", "1.00"), Some(&imported), [50, 49]),
+    ] {
+        let mut payer = start(&dated(payment.clone(), right), original);
+        if original.is_some() {
+            assert_eq!(payer.on_answer(Ok(Answer::Outcomes(vec![None; 2]))), None);
+        }
+        sending(&payer);
+        let wrong = dated(payment, wrong);
+        for reply in [RecordReply::Absent, RecordReply::Hidden] {
+            assert_eq!(refusal(end(start(&wrong, original), Answer::Record(reply))), "invalid /effective_at");
+        }
+        assert!(end(start(&wrong, original), found(&made("n", &wrong, original))).unwrap().replayed);
+    }
+}
+
+#[test]
+fn a_held_amount_is_that_of_the_holds_from_an_account_at_every_level() {
+    let bound = Bound { ledger: parse("EUR"), account: parse("bob"), measure: Measure::Held, amount: parse("0.00") };
+    let payment = Payment { conditions: vec![Check::AtMost(bound)], ..hold("bob shop 7.00") };
+    let start = |answers: Vec<Answer>| payer("h", payment.clone(), [euros()].into_iter().chain(answers));
+    assert!(matches!(sending(&start(vec![])).conditions[..], [Condition::PendingDebitsAtMost(_)]));
+
+    let early = |rule| start(vec![Answer::TooEarly, balance(0, rule)]);
+    let old = sending(&early(Rule::NoOverdraft));
+    assert!(matches!(old.conditions[..], [Condition::HeldAtMost(_)]));
+    assert_eq!(
+        refusal(end(early(Rule::NeverPositive), Answer::Record(RecordReply::Absent))),
+        "invalid /conditions/0/of"
+    );
+    // Version 0.2.0 has sent the old condition for every rule.
+    for retry in [early(Rule::NeverPositive), start(vec![CONFLICT])] {
+        assert!(end(retry, found(&stored(&old))).unwrap().replayed);
+    }
 }

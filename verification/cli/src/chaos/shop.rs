@@ -307,11 +307,11 @@ impl Service {
     /// Holds several legs without an expiry, and then races their capture against their release.
     async fn hold(&mut self) {
         let legs = self.legs();
-        let (key, body) = (self.key(legs[0].0), json!({ "transfers": transfers(&legs), "hold": {} }));
+        let (key, body) = (self.key(legs[0].0), json!({ "transfers": transfers(&legs), "hold": { "expires": false } }));
         if self.fork().post("/v1/transactions", &key, body.to_string(), &[]).await {
             let [capture, release] = ENDS.map(|end| (format!("/v1/transactions/{key}/{end}"), related(&key, end)));
             tokio::join!(
-                self.fork().post(&capture.0, &capture.1, "{}".to_owned(), &legs),
+                self.fork().post(&capture.0, &capture.1, json!({ "full": true }).to_string(), &legs),
                 self.fork().post(&release.0, &release.1, "{}".to_owned(), &[]),
             );
             self.books().holds.push(key);

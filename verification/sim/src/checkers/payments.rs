@@ -11,7 +11,8 @@
 use std::collections::BTreeMap;
 
 use drachma_payments::{
-    AccountRef, Action, Amount, Cancellation, Code, Details, Effect, Error, Kind, Line, Payment, Quantity, Receipt,
+    AccountRef, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Kind, Line, Payment, Quantity,
+    Receipt,
 };
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
@@ -208,7 +209,8 @@ impl<'a> Books<'a> {
         }
         let is_spent = left.iter().all(|left| *left == 0);
         for reversal in self.of_kind([Kind::Reversal(of.clone())]) {
-            let is_full = reversal.owners().any(|it| matches!(it.action, Action::Reverse { amounts: None, .. }));
+            let is_full =
+                reversal.owners().any(|it| matches!(it.action, Action::Reverse { amounts: Amounts::Full, .. }));
             let is_true = match reversal.receipt.outcome {
                 Outcome::Rejected(Reason::NotReversible) => left.is_empty(),
                 _ if left.is_empty() => false,
@@ -271,14 +273,14 @@ impl<'a> Books<'a> {
         let (receipt, original) = (name.receipt, payment.action.of().and_then(|of| self.0.get(&of.id())));
         let (holds, reversible) = original.map(|it| (it.holds(), it.reversible())).unwrap_or_default();
         let (kind, effect, earlier, amounts) = match &payment.action {
-            Action::Pay => (Kind::Payment, Effect::Posted, Vec::new(), &None),
+            Action::Pay => (Kind::Payment, Effect::Posted, Vec::new(), &Amounts::Full),
             Action::Capture { of, amounts } => (Kind::Capture(of.clone()), Effect::Captured, holds, amounts),
-            Action::Release { of } => (Kind::Release(of.clone()), Effect::Released, holds, &None),
+            Action::Release { of } => (Kind::Release(of.clone()), Effect::Released, holds, &Amounts::Full),
             Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), Effect::Reversed, reversible, amounts),
         };
         let Some((derived, own)) = receipt.transfers.split_at_checked(earlier.len()) else { return false };
         let follows = |(index, (line, earlier)): (usize, (&Line, &Line))| {
-            let asked = amounts.as_ref().and_then(|amounts| amounts.get(index).copied());
+            let asked = amounts.each().and_then(|amounts| amounts.get(index).copied());
             let (from, to, amount) = match effect {
                 Effect::Reversed => (&earlier.to, &earlier.from, asked.unwrap_or(line.amount)),
                 _ => (&earlier.from, &earlier.to, asked.unwrap_or(earlier.amount)),
@@ -292,7 +294,7 @@ impl<'a> Books<'a> {
             && own.iter().zip(&payment.transfers).all(|(line, leg)| {
                 let is_amount = match leg.amount {
                     Quantity::Exactly(amount) => line.amount == amount,
-                    Quantity::All => swept(name, payment, &leg.from).any(|amount| amount == units(line)),
+                    Quantity::Sweep => swept(name, payment, &leg.from).any(|amount| amount == units(line)),
                 };
                 is_amount && (line.effect, &line.from, &line.to) == (own_effect, &leg.from, &leg.to)
             })
@@ -328,7 +330,7 @@ impl<'a> Books<'a> {
     }
 }
 
-/// What a request may take with `all`: the available amount in any read of its calls, less its other transfers from the account.
+/// What a request may take with a sweep: the available amount in any read of its calls, less its other transfers from the account.
 fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> impl Iterator<Item = u128> + use<'a> {
     let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
     let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();

@@ -393,10 +393,10 @@ fn answer_of(question: &Question<'_>, replies: Vec<Reply>) -> Answer {
     }
 }
 
-/// Which of [`COMMITS`] a receipt is, if any. Only a call that has asked for `all` can tell a sweep.
+/// Which of [`COMMITS`] a receipt is, if any. Only a call that has asked for a sweep can tell one.
 fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
     let moved = receipt.transfers.iter().rfind(|line| line.amount.digits() > 0)?;
-    let is_sweep = matches!(asked, Asked::Pay(it) if it.transfers.iter().any(|leg| leg.amount == Quantity::All));
+    let is_sweep = matches!(asked, Asked::Pay(it) if it.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
     let what = match receipt.kind {
         Kind::Capture(_) => "capture",
         Kind::Release(_) => "release",

@@ -1,7 +1,8 @@
 //! What the shop asks for, and what it does about a receipt. Most orders race each other.
 
 use drachma_payments::{
-    AccountRef, Action, Amount, Create, Effect, Hold, Kind, Ledger, Leg, Payment, Quantity, Receipt, Rule, with_home,
+    AccountRef, Action, Amount, Amounts, Create, Effect, Hold, Kind, Ledger, Leg, Payment, Quantity, Receipt, Rule,
+    with_home,
 };
 use drachma_protocol::model::{NewAccount, Outcome, TxnName};
 use drachma_protocol::rng::Rng;
@@ -86,8 +87,11 @@ impl Orders {
                 self.issue(0, payment);
             }
             35..62 => {
-                let seconds = pick(&mut self.rng, &[None, Some(1), Some((LONGEST_TIMEOUT / SECOND) as u32)]);
-                let payment = Payment { hold: Some(Hold { seconds }), ..self.purchase() };
+                let hold = pick(
+                    &mut self.rng,
+                    &[Hold::Forever, Hold::Seconds(1), Hold::Seconds((LONGEST_TIMEOUT / SECOND) as u32)],
+                );
+                let payment = Payment { hold: Some(hold), ..self.purchase() };
                 self.issue(0, payment);
             }
             62..85 => self.sweep(),
@@ -115,8 +119,8 @@ impl Orders {
         }
         // Whatever it is: most of these must be rejected.
         match self.rng.below(if held.is_empty() { 60 } else { 15 }) {
-            0 => self.issue(0, Action::Capture { of: of(), amounts: None }.into()),
-            1 | 2 => self.issue(0, Action::Reverse { of: of(), amounts: None }.into()),
+            0 => self.issue(0, Action::Capture { of: of(), amounts: Amounts::Full }.into()),
+            1 | 2 => self.issue(0, Action::Reverse { of: of(), amounts: Amounts::Full }.into()),
             _ => {}
         }
         std::mem::take(&mut self.drawn)
@@ -135,7 +139,7 @@ impl Orders {
         let wallet = pick(&mut self.rng, &WALLETS);
         for _ in 0..pick(&mut self.rng, &[1, 1, 2]) {
             let fee = self.rng.chance(30).then(|| leg(wallet, FEES, cents(1)));
-            self.issue(0, Payment::of(fee.into_iter().chain([leg(wallet, BANK, Quantity::All)])));
+            self.issue(0, Payment::of(fee.into_iter().chain([leg(wallet, BANK, Quantity::Sweep)])));
             let (name, payment) = self.issued[self.issued.len() - 1].clone();
             if self.rng.chance(40) {
                 self.soon(500_000, &name, Asked::Pay(Box::new(payment)));
@@ -158,16 +162,16 @@ impl Orders {
 
     /// Captures and releases a hold at once, often just as it expires.
     fn end_hold(&mut self, receipt: &Receipt, held: &[u64]) {
-        let expiry = receipt.hold.and_then(|hold| hold.seconds).filter(|_| self.rng.chance(35));
+        let expiry = receipt.hold.and_then(Hold::seconds).filter(|_| self.rng.chance(35));
         let after = expiry.map_or(0, |seconds| u64::from(seconds) * SECOND - self.rng.below(100_000));
         let of = || receipt.name.clone();
         for _ in 0..between(&mut self.rng, 1, 3) {
             let payment = match self.rng.below(10) {
-                0..3 => Action::Capture { of: of(), amounts: None }.into(),
-                3..7 => Action::Capture { of: of(), amounts: Some(self.parts(held)) }.into(),
+                0..3 => Action::Capture { of: of(), amounts: Amounts::Full }.into(),
+                3..7 => Action::Capture { of: of(), amounts: Amounts::Each(self.parts(held)) }.into(),
                 // In parts: something is held again.
                 7 => Payment {
-                    action: Action::Capture { of: of(), amounts: Some(self.parts(held)) },
+                    action: Action::Capture { of: of(), amounts: Amounts::Each(self.parts(held)) },
                     hold: receipt.hold,
                     ..self.purchase()
                 },
@@ -184,7 +188,7 @@ impl Orders {
     fn refund(&mut self, of: &TxnName, posted: &[u64]) {
         let later = exponential(&mut self.rng, 500_000);
         for after in [0, 0, later, 0].into_iter().take(between(&mut self.rng, 1, 4) as usize) {
-            let amounts = self.rng.chance(70).then(|| self.parts(posted));
+            let amounts = if self.rng.chance(70) { Amounts::Each(self.parts(posted)) } else { Amounts::Full };
             self.issue(after, Action::Reverse { of: of.clone(), amounts }.into());
         }
         if self.rng.chance(40) {
