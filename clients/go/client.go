@@ -9,7 +9,7 @@
 // Every method retries until it has an answer or its context ends. Only a nil error and [ErrRejected] end a payment.
 //
 // Amounts are decimal strings, with a point if their ledger has a scale. An optional field with its zero value is not
-// sent, so that its default applies.
+// sent, so that its default applies. No default means "everything": set Sweep, Full or Expires for that.
 package drachma
 
 import (

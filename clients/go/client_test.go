@@ -218,7 +218,7 @@ func TestAGroupThatIsDownOccupiesSlotsBrieflyAndTurnsNoCallAwayFromItsNode(t *te
 	}
 	var visits []string
 	for _, r := range seen() {
-		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1"))
+		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1, handling=strict"))
 	}
 	// The retry shows that the other node can do better. A node that has not even waited is at fault itself.
 	equal(t, visits, []string{"a true", "a true", "b false", "b true", "a true"})
@@ -269,17 +269,39 @@ func TestAKeyCanSayItsHome(t *testing.T) {
 		_, err := client.Pay(t.Context(), key, payment)
 		equal(t, strings.Contains(fmt.Sprint(err), "@978:alice"), true)
 	}
-	equal(t, result(client.Reverse(t.Context(), "refund@978:b", "order@~42", AmountsRequest{})), "committed")
+	equal(t, result(client.Reverse(t.Context(), "refund@978:b", "order@~42", AmountsRequest{Full: true})), "committed")
 	equal(t, len(seen()), 1)
 	equal(t, seen()[0].RequestURI, "/a/v1/transactions/order@~42/reverse")
 	equal(t, seen()[0].Header.Get("Idempotency-Key"), "refund@978:b")
 }
 
-func TestOnlyMissingAmountsMeanEverything(t *testing.T) {
+func TestZeroValuesAndBadTextAreRefusedOrKeepTheirMeaning(t *testing.T) {
 	client, seen := fake(t, Config{}, named("committed"))
-	client.Reverse(t.Context(), "k", "x", AmountsRequest{})
-	client.Reverse(t.Context(), "k", "x", AmountsRequest{Amounts: []string{}})
-	equal(t, []string{seen()[0].body, seen()[1].body}, []string{`{}`, `{"amounts":[]}`})
+	for _, request := range []AmountsRequest{
+		{},
+		{Full: true, Hold: &NewHold{}},
+		{Full: true, Transfers: []NewTransfer{{Amount: "all"}}},
+		{Full: true, Writes: []Write{{Key: "\xe4"}}},
+		{Full: true, Writes: []Write{{Key: "k", Put: Ptr("\xe4")}}},
+		{Full: true, Metadata: map[string]string{"\xe4": ""}},
+		{Full: true, Reference: "\xe4"},
+	} {
+		equal(t, result(client.Reverse(t.Context(), "k", "x", request)), "refused")
+	}
+	_, inBatch := client.Batch(t.Context(), []BatchItem{{ID: "k", Hold: &NewHold{}}})
+	_, inQuery := client.Search("\xe4").Page(t.Context(), "")
+	equal(t, []string{result(nil, inBatch), result(nil, inQuery)}, []string{"refused", "refused"})
+	equal(t, len(seen()), 0)
+
+	client.Reverse(t.Context(), "k", "x", AmountsRequest{
+		Amounts:     []string{},
+		Create:      []NewAccount{{Code: Ptr(0)}},
+		EffectiveAt: time.Unix(1, 0).UTC(),
+		Hold:        &NewHold{Expires: Ptr(false)},
+		Writes:      []Write{{Key: "a", Add: 0}, {Key: "b", Delete: Ptr(false)}},
+	})
+	equal(t, seen()[0].body, `{"amounts":[],"create":[{"code":0,"ledger":"","name":""}],"effective_at":"1970-01-01T00:00:01Z",`+
+		`"hold":{"expires":false},"writes":[{"key":"a","add":0},{"delete":false,"key":"b"}]}`)
 }
 
 func TestABatchRepeatsOnlyWhatHasNoFinalAnswer(t *testing.T) {
@@ -361,9 +383,9 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c, seen := fake(t, Config{}, bodies(`{"id":"x","outcome":"committed"}`))
 	ctx := t.Context()
 	c.Pay(ctx, "x", payment)
-	c.Capture(ctx, "x", "x", AmountsRequest{})
+	c.Capture(ctx, "x", "x", AmountsRequest{Full: true})
 	c.Release(ctx, "x", "x", TransactionRequest{})
-	c.Reverse(ctx, "x", "x", AmountsRequest{})
+	c.Reverse(ctx, "x", "x", AmountsRequest{Full: true})
 	c.Cancel(ctx, "x")
 	c.Batch(ctx, []BatchItem{{ID: "x"}})
 	c.Transaction(ctx, "x")

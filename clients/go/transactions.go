@@ -25,8 +25,8 @@ func (c *Client) Pay(ctx context.Context, key string, payment TransactionRequest
 	return c.transact(ctx, key, path("/transactions"), payment)
 }
 
-// Capture posts the hold with the key of, or Amounts of it, and releases the rest. It has its own key, and fails like
-// [Client.Pay].
+// Capture posts the hold with the key of, in Full or by Amounts, and releases the rest. It has its own key, and fails
+// like [Client.Pay].
 func (c *Client) Capture(ctx context.Context, key, of string, capture AmountsRequest) (*Receipt, error) {
 	return c.transact(ctx, key, path("/transactions/%s/capture", of), capture)
 }
@@ -36,8 +36,8 @@ func (c *Client) Release(ctx context.Context, key, of string, release Transactio
 	return c.transact(ctx, key, path("/transactions/%s/release", of), release)
 }
 
-// Reverse pays back the payment or capture with the key of, or Amounts of it. All reversals of a transfer together
-// never exceed it. It has its own key, and fails like [Client.Pay].
+// Reverse pays back the payment or capture with the key of, in Full or by Amounts. All reversals of a transfer
+// together never exceed it. It has its own key, and fails like [Client.Pay].
 func (c *Client) Reverse(ctx context.Context, key, of string, reversal AmountsRequest) (*Receipt, error) {
 	return c.transact(ctx, key, path("/transactions/%s/reverse", of), reversal)
 }

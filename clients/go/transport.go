@@ -109,15 +109,11 @@ func send[T any](c *call, r request) (*T, http.Header, error) {
 	if r.path.err != nil {
 		return nil, nil, r.path.err
 	}
-	var body []byte
-	if r.body != nil {
-		var err error
-		if body, err = json.Marshal(r.body); err != nil {
-			return nil, nil, invalid("%v", err)
-		}
+	body, err := encode(r.body, r.query)
+	if err != nil {
+		return nil, nil, err
 	}
 	var got answer
-	var err error
 	for c.enter(r) {
 		result := new(T)
 		var isFinal bool
@@ -277,7 +273,7 @@ func (c *call) exchange(r request, body []byte, result any) (answer, error) {
 		wait = 1
 	}
 	out.Header.Set("Authorization", "Bearer "+c.client.token())
-	out.Header.Set("Prefer", fmt.Sprintf("wait=%d", wait))
+	out.Header.Set("Prefer", fmt.Sprintf("wait=%d, handling=strict", wait))
 	if cluster := c.client.cluster.Load(); cluster != nil {
 		out.Header.Set("Drachma-Cluster", *cluster)
 	}

@@ -60,7 +60,7 @@ type AccountRead struct {
 // The properties of a new account. They never change.
 type AccountRequest struct {
 	// Your own account type; 1 by default.
-	Code int `json:"code,omitzero"`
+	Code *int `json:"code,omitzero"`
 	// Whether it stores its past balances, which makes statements of old periods fast; true by default.
 	History *bool `json:"history,omitzero"`
 	Rule    Rule  `json:"rule,omitzero"`
@@ -99,6 +99,7 @@ type AmountsRequest struct {
 	Create []NewAccount `json:"create,omitzero"`
 	// The date for which the transfers count, if that is not today. Needs the role `importer`.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	Full        bool      `json:"full,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
 	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
@@ -651,7 +652,7 @@ const (
 // An account that a transaction creates.
 type NewAccount struct {
 	// Your own account type; 1 by default.
-	Code int `json:"code,omitzero"`
+	Code *int `json:"code,omitzero"`
 	// Whether it stores its past balances, which makes statements of old periods fast; true by default.
 	History *bool `json:"history,omitzero"`
 	// The name of a ledger. It is not all digits.
@@ -663,6 +664,7 @@ type NewAccount struct {
 
 // The terms of a hold.
 type NewHold struct {
+	Expires *bool `json:"expires,omitzero"`
 	// The hold is released after this many seconds; by default never.
 	Seconds int64 `json:"seconds,omitzero"`
 }
@@ -671,13 +673,14 @@ type NewHold struct {
 type NewTransfer struct {
 	// An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other
 	// transfers from it. Only accounts with the rule `no_overdraft` allow `all`.
-	Amount string `json:"amount"`
+	Amount string `json:"amount,omitzero"`
 	// Your own transfer type; 1 by default.
-	Code int `json:"code,omitzero"`
+	Code *int `json:"code,omitzero"`
 	// The account to debit.
 	From string `json:"from"`
 	// The name of a ledger. It is not all digits.
 	Ledger string `json:"ledger"`
+	Sweep  bool   `json:"sweep,omitzero"`
 	// The account to credit.
 	To string `json:"to"`
 }
@@ -784,9 +787,9 @@ type ScanRead struct {
 	// Whether the keys, and the response, are in hexadecimal digits.
 	Hex bool `json:"hex,omitzero"`
 	// Maximum number of keys; 100 by default.
-	Limit int `json:"limit,omitzero"`
+	Limit *int `json:"limit,omitzero"`
 	// The end, exclusive; by default that of the part.
-	To string `json:"to,omitzero"`
+	To *string `json:"to,omitzero"`
 }
 
 // A page of an account's statement.
@@ -923,7 +926,8 @@ type Whoami struct {
 	// Whether this server refuses all changes, as `drachma console` does.
 	ReadOnly bool `json:"read_only"`
 	// `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes.
-	Roles []string `json:"roles"`
+	Roles  []string `json:"roles"`
+	Strict bool     `json:"strict,omitzero"`
 	// Missing in a cluster without users.
 	User string `json:"user,omitzero"`
 }
@@ -935,7 +939,7 @@ type Write struct {
 	// Appends to the value.
 	Append *string `json:"append,omitzero"`
 	// `true` deletes the key.
-	Delete bool `json:"delete,omitzero"`
+	Delete *bool `json:"delete,omitzero"`
 	// Whether key and value are written in hexadecimal digits.
 	Hex bool `json:"hex,omitzero"`
 	// 1 to 1,024 bytes. Keys with the same part before the first `/` are stored together, and can be scanned.

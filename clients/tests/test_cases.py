@@ -55,7 +55,8 @@ class Run:
 
     def legs(self, legs: list[str]) -> list[Json]:
         return [
-            {"ledger": "EUR", "from": self.prefix + debit, "to": self.prefix + credit, "amount": amount}
+            {"ledger": "EUR", "from": self.prefix + debit, "to": self.prefix + credit}
+            | ({"sweep": True} if amount == "sweep" else {"amount": amount})
             for debit, credit, amount in map(str.split, legs)
         ]
 
@@ -84,7 +85,7 @@ class Run:
 
     def step(self, step: Json, client: str) -> None:
         name, *keys = step["call"].split()
-        body = {member: step[member] for member in ["amounts", "hold", "reference", "metadata"] if member in step}
+        body = {it: step[it] for it in ["amounts", "full", "hold", "reference", "metadata"] if it in step}
         body |= {"transfers": self.legs(step["legs"])} if "legs" in step else {}
         call = {"call": name, "key": self.key(keys[0]), "of": self.key(keys[-1]), "body": body}
         user = step.get("user", "owner").replace("poster", f"poster-{client}")

@@ -23,7 +23,7 @@ CREATE = [{"ledger": "STREAM", "name": "bank", "rule": "none"}, {"ledger": "STRE
 STEPS = [
     ("", {"create": CREATE}, ["account_created ", "account_created "]),
     ("", {"transfers": leg("bank", "alice", "1" + "0" * 20 + ".00")}, ["transfer_posted 1" + "0" * 22]),
-    ("", {"transfers": leg("alice", "bank", "3.00"), "hold": {}}, ["hold_begun 300"]),
+    ("", {"transfers": leg("alice", "bank", "3.00"), "hold": {"expires": False}}, ["hold_begun 300"]),
     ("/stream-2/capture", {"amounts": ["2.00"]}, ["hold_posted 300", "transfer_posted 200"]),
     ("", {"writes": [{"key": "stream/a", "put": ""}]}, ["key_set "]),
     ("", {"transfers": leg("alice", "bank", "9" * 22 + ".00")}, ["rejected "]),

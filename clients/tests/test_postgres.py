@@ -145,7 +145,9 @@ def load(cluster: Cluster, node: int, stop: threading.Event) -> dict[str, int]:
         key = f"load-{node}-{number}"
         legs = [leg(*dice.sample(CUSTOMERS, 2), dice.randint(1, 20_000)) for _ in range(dice.randint(1, 3))]
         kind = dice.choice(["pay", "pay", "reverse", "capture", "release", "expire", "keep"])
-        hold = {} if kind in ("pay", "reverse") else {"hold": {"seconds": 1} if kind == "expire" else {}}
+        hold = (
+            {} if kind in ("pay", "reverse") else {"hold": {"seconds": 1} if kind == "expire" else {"expires": False}}
+        )
         # Holds that stay open must not use up the money.
         legs = [leg("bank", dice.choice(CUSTOMERS), dice.randint(1, 999))] if kind == "keep" else legs
         if send("", key, {"transfers": legs} | hold) and kind in ("reverse", "capture", "release"):

@@ -106,7 +106,7 @@ class Till {
 
   async hold(held) {
     const of = this.key(held.from);
-    await this.send('pay', of, { transfers: [transfer(held)], hold: {} });
+    await this.send('pay', of, { transfers: [transfer(held)], hold: { expires: false } });
     books.get(held.from).held += held.cents;
     this.holds.push({ of, ...held });
   }
@@ -119,7 +119,7 @@ class Till {
     else await this.send('capture', this.key(from), { of, amounts: [euros(taken.cents)] });
     books.get(from).held -= cents;
     post(taken);
-    if (!isReleased) await this.send('capture', this.key(from), { of }, 'pending_already_posted');
+    if (!isReleased) await this.send('capture', this.key(from), { of, full: true }, 'pending_already_posted');
   }
 
   /** The second transfer is one cent too much, so the first must not be posted either. */

@@ -46,7 +46,7 @@ def main(endpoints: str) -> None:
         except PaymentRejected as rejected:
             print(rejected)
 
-        payout = books.pay("wallet:payout-1", [Leg("EUR", SHOP, BANK, "all")])
+        payout = books.pay("wallet:payout-1", [Leg("EUR", SHOP, BANK, sweep=True)])
         print("paid out:", payout.transfers[0].amount)
 
         statement = books.statement("EUR", ALICE)

@@ -15,7 +15,7 @@ import pytest
 
 import drachma
 from conftest import ROOT, Fake
-from drachma.books import BlockingBooks, Books, Leg, Payment, PaymentRejected, Refused, with_home
+from drachma.books import BlockingBooks, Books, Hold, Leg, Payment, PaymentRejected, Refused, with_home
 from drachma.changes import AsyncChangeStream, ChangeStream
 
 HOMES = json.loads((ROOT / "clients/tests/homes.json").read_text())
@@ -28,9 +28,18 @@ def paying(amount: Any) -> Callable[[Any], object]:
 @pytest.mark.parametrize(
     "call",
     [
-        *map(paying, [1.5, True, None, Decimal("NaN"), Decimal("1e999999999"), 10**5000]),
+        *map(paying, ["all", 1.5, True, None, Decimal("NaN"), Decimal("1e999999999"), 10**5000]),
         *(lambda books, name=name: books.pay(name) for name in [" k", '"k"', "k\n", "é", 7, *HOMES["malformed"]]),
-        lambda books: books.reverse("k", None),
+        lambda books: books.reverse("k", None, full=True),
+        lambda books: books.reverse("k", "order"),
+        lambda books: books.reverse("k", "order", ["1.00"], full=True),
+        lambda books: books.capture("k", "hold", None, full="false"),
+        lambda books: books.capture("k", "hold", b"12"),
+        lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00", sweep=True)]),
+        lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00")], hold=Hold(None)),
+        lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00")], hold=0),
+        lambda books: books.pay("k", writes=[drachma.Delete("\udce4")]),
+        lambda books: books.pay("k", writes=[drachma.Delete("k")], reference="\udce4"),
         lambda books: books.capture("k", "hold", "12"),
         lambda books: books.cancel("a/../b"),
         lambda books: books.create("EUR", ".."),

@@ -41,7 +41,10 @@ async def books(node: Node) -> AsyncIterator[Books]:
 
 
 def legs(text: str) -> list[Leg]:
-    return [Leg("CHF", words[0], words[1], words[2]) for words in map(str.split, text.split(", "))]
+    return [
+        Leg("CHF", debit, credit, sweep=True) if amount == "sweep" else Leg("CHF", debit, credit, amount)
+        for debit, credit, amount in map(str.split, text.split(", "))
+    ]
 
 
 def shown(*values: object) -> str:
@@ -73,7 +76,7 @@ async def test_a_name_has_one_outcome(books: Books) -> None:
     assert (first.replayed, again.replayed, again.at) == (False, True, first.at)
     assert (await books.get("order")).receipt == first
     assert await told(books.pay("order", legs("bob fees 0.20, alice bob 20.00"))) == "conflict"
-    assert await told(books.reverse("order", "order")) == "conflict"
+    assert await told(books.reverse("order", "order", full=True)) == "conflict"
     assert await told(books.pay("typo", legs("alice bobb 1.00"))) == "no_such_account /transfers/0 bobb"
     rich = Bound("CHF", "alice", at_least="80.01", of="available")
     assert await told(books.pay("if", legs("alice bob 1.00"), conditions=[rich])) == "condition /conditions/0"
@@ -91,9 +94,9 @@ async def test_a_sweep_is_replayed_and_an_empty_account_closes(books: Books) -> 
     with pytest.raises(Refused, match="has a balance"):
         await books.set_closed("CHF", "seller", True)
     for _ in range(2):
-        assert await told(books.pay("payout", legs("seller bank 1.00, seller bank all"))) == "1.00 99.00"
+        assert await told(books.pay("payout", legs("seller bank 1.00, seller bank sweep"))) == "1.00 99.00"
     assert (await books.set_closed("CHF", "seller", True)).closed
-    assert await told(books.pay("unlimited", legs("bank seller all"))) == "refused invalid_amount"
+    assert await told(books.pay("unlimited", legs("bank seller sweep"))) == "refused invalid_amount"
 
 
 async def test_holds_and_racing_refunds(books: Books) -> None:
@@ -101,7 +104,7 @@ async def test_holds_and_racing_refunds(books: Books) -> None:
     await books.pay("auth", legs("guest hotel 50.00, guest tax 5.00"), hold=Hold(600))
     held = [(one.transaction, one.transfer.to) async for one in books.holds("CHF", "guest")]
     assert held == [("auth", "hotel"), ("auth", "tax")]
-    assert await told(books.reverse("undo-hold", "auth")) == "not_reversible"
+    assert await told(books.reverse("undo-hold", "auth", full=True)) == "not_reversible"
     assert await told(books.capture("night", "auth", ["20.00", "0.00"], legs("bank hotel 80.00"))) == "20.00 0.00 80.00"
     details = await books.get("auth")
     assert details.hold is not None
@@ -114,7 +117,7 @@ async def test_holds_and_racing_refunds(books: Books) -> None:
     for _ in range(2):
         refunds = (told(books.reverse(f"refund-{one}", "night", ["6.00", "0.00", "0.00"])) for one in range(6))
         assert Counter(await asyncio.gather(*refunds)) == {"6.00 0.00 0.00": 3, "exceeds_reversible /amounts/0": 3}
-    assert await told(books.reverse("refund-rest", "night")) == "2.00 0.00 80.00"
+    assert await told(books.reverse("refund-rest", "night", full=True)) == "2.00 0.00 80.00"
     details = await books.get("night")
     assert (shown(*details.reversed), len(details.reversals)) == ("20.00 0.00 80.00", 4)
     assert (await books.account("CHF", "guest")).available == Decimal("100.00")
@@ -123,7 +126,7 @@ async def test_holds_and_racing_refunds(books: Books) -> None:
 async def test_lists(books: Books) -> None:
     await open_accounts(books, "payer", "a", "b")
     since = (await books.pay("inv-1", legs("payer a 1.00, payer b 2.00"), reference="inv-88")).at
-    await books.pay("inv-2", legs("payer b 5.00"), hold=Hold(), reference="inv-88")
+    await books.pay("inv-2", legs("payer b 5.00"), hold=Hold(expires=False), reference="inv-88")
     await books.capture("inv-3", "inv-2", [Decimal("4.00")])
     old = datetime(2020, 1, 1, tzinfo=timezone.utc)
     until = (await books.pay("old", legs("payer a 10.00"), effective_at=old)).at

@@ -95,7 +95,8 @@ async def test_later_calls_keep_the_endpoint_and_the_connection_that_worked(fake
         await it.pay()
         await it.pay()
     first, second, third = fake.seen
-    assert (first.headers["Prefer"], third.path, third.port) == ("wait=5", "/b/v1/transactions", second.port)
+    assert first.headers["Prefer"] == "wait=5, handling=strict"
+    assert (third.path, third.port) == ("/b/v1/transactions", second.port)
     with pytest.raises(Refused, match="client_closed"):
         await it.pay()
 
@@ -112,7 +113,7 @@ async def test_a_group_that_is_down_does_not_turn_new_calls_away_from_a_node(fak
         with pytest.raises(drachma.Unavailable):
             await it.pay("down")
         await it.pay(timeout=1.5)
-    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1")] * 2
+    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1, handling=strict")] * 2
 
 
 async def test_waiting_calls_share_one_back_off_and_few_connections(fake: Fake, connect: Connect) -> None:

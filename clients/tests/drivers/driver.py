@@ -66,7 +66,7 @@ async def call(client: Client, line: Json) -> Json:
     if "hold" in body:
         body["hold"] = Hold(**body["hold"])
     if line["call"] == "pay":
-        legs = [Leg(it["ledger"], it["from"], it["to"], it["amount"]) for it in body.pop("transfers")]
+        legs = [Leg(from_=it.pop("from"), **it) for it in map(dict, body.pop("transfers"))]
         return shown(await books.pay(key, legs, **body, timeout=timeout))
     return shown(await getattr(books, line["call"])(key, line["of"], **body, timeout=timeout))
 

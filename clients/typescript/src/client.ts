@@ -1,6 +1,7 @@
 // The client: one method for each request of the HTTP API.
 
 import { ChangeStream, type ChangesOptions } from "./changes.js";
+import { checkForms, unchanged, withAmounts } from "./check.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
 import { checkKey } from "./keys.js";
 import { List } from "./list.js";
@@ -70,9 +71,9 @@ export class Drachma {
     return this.#transact(key, "/transactions", request, options);
   }
 
-  /** Posts a hold, or `amounts` of it, and releases the rest. `key` is the capture's own. Throws like `pay`. */
+  /** Posts a hold, in `full` or by `amounts`, and releases the rest. `key` is the capture's own. Throws like `pay`. */
   async capture(key: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(key, path`/transactions/${of}/capture`, request, options);
+    return this.#transact(key, path`/transactions/${of}/capture`, withAmounts(request), options);
   }
 
   /** Releases a hold. `key` is the release's own. Throws like `pay`. */
@@ -81,11 +82,11 @@ export class Drachma {
   }
 
   /**
-   * Pays back a payment or a capture, or `amounts` of it. All reversals of a transfer together never exceed it. `key` is
-   * the reversal's own. Throws like `pay`.
+   * Pays back a payment or a capture, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
+   * `key` is the reversal's own. Throws like `pay`.
    */
   async reverse(key: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(key, path`/transactions/${of}/reverse`, request, options);
+    return this.#transact(key, path`/transactions/${of}/reverse`, withAmounts(request), options);
   }
 
   /**
@@ -104,6 +105,7 @@ export class Drachma {
    * @throws `RefusedError` if the batch is refused as a whole, so that none of it had an effect.
    */
   async batch(transactions: readonly api.BatchItem[], options?: CallOptions): Promise<BatchOutcome[]> {
+    transactions.forEach(checkForms);
     const call = new Call(this.#transport, options);
     const outcomes: BatchOutcome[] = [];
     let open = structuredClone(transactions).map((item, index) => ({ item, index }));
@@ -232,7 +234,7 @@ export class Drachma {
    */
   changes(options: ChangesOptions = {}): ChangeStream {
     const { ledger, account, code, keys, limit } = options;
-    const page = (from?: string) => {
+    const page = async (from?: string) => {
       const path = "/changes" + query({ from, ledger, account, code, keys, limit });
       return this.#send<api.ChangePage>({ method: "GET", path, polls: true }, options);
     };
@@ -254,9 +256,10 @@ export class Drachma {
     return this.#get("/health", {}, options);
   }
 
-  async #transact(key: string, path: string, body: object, options?: CallOptions): Promise<Receipt> {
+  async #transact(key: string, path: string, body: api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
     // A header would lose the spaces or quotes around a key, and so name another transaction.
     checkKey(key);
+    checkForms(body);
     const call = new Call(this.#transport, options);
     const answer = await call.send<Receipt>({ method: "POST", path, body, key, writes: true });
     return { ...answer.body, replayed: answer.headers.get("Idempotent-Replayed") === "true" };
@@ -266,7 +269,7 @@ export class Drachma {
     return (await new Call(this.#transport, options).send<Body>(request)).body;
   }
 
-  #get<Body>(path: string, filter: Query, options?: CallOptions): Promise<Body> {
+  async #get<Body>(path: string, filter: Query, options?: CallOptions): Promise<Body> {
     return this.#send({ method: "GET", path: path + query(filter) }, options);
   }
 
@@ -303,6 +306,7 @@ function account(ledger: string, name: string): string {
 function query(values: Query): string {
   const parameters = new URLSearchParams();
   for (const [name, value] of Object.entries(values)) {
+    unchanged(name, value);
     if (value !== undefined) parameters.set(name, value instanceof Date ? value.toISOString() : String(value));
   }
   return `?${parameters}`.replace(/^\?$/, "");

@@ -1,5 +1,6 @@
 // Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules.
 
+import { unchanged } from "./check.js";
 import { NotFinalError, errorOf } from "./errors.js";
 import { Backoff, type Pool, Slots } from "./slots.js";
 import type { Problem } from "./types.js";
@@ -129,7 +130,7 @@ export class Call {
   /** Repeats a request until a node answers it or the time is up. Throws a `DrachmaError` unless it succeeds. */
   async send<Body>(request: Request): Promise<Answer<Body>> {
     // Serialised once, so that every attempt has the same body even if the caller changes its object.
-    const body = request.body === undefined ? undefined : JSON.stringify(request.body);
+    const body = request.body === undefined ? undefined : JSON.stringify(request.body, unchanged);
     const { slots, endpoints } = this.#transport;
     const foreign = new Set<number>();
     let problem: Problem | undefined, cause: unknown;
@@ -238,7 +239,7 @@ export class Call {
     const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), LONGEST_WAIT_SECONDS);
     const headers: Record<string, string> = {
       Authorization: authorization,
-      Prefer: `wait=${this.#isHurried ? 1 : wait}`,
+      Prefer: `wait=${this.#isHurried ? 1 : wait}, handling=strict`,
     };
     if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
     if (request.key !== undefined) headers["Idempotency-Key"] = request.key;

@@ -97,6 +97,7 @@ export interface AmountsRequest {
   create?: NewAccount[];
   /** The date for which the transfers count, if that is not today. Needs the role `importer`. */
   effective_at?: string;
+  full?: boolean;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
   /** Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. */
@@ -647,6 +648,7 @@ export interface NewAccount {
 
 /** The terms of a hold. */
 export interface NewHold {
+  expires?: boolean;
   /** The hold is released after this many seconds; by default never. */
   seconds?: number;
 }
@@ -657,13 +659,14 @@ export interface NewTransfer {
    * An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other
    * transfers from it. Only accounts with the rule `no_overdraft` allow `all`.
    */
-  amount: string;
+  amount?: string;
   /** Your own transfer type; 1 by default. */
   code?: number;
   /** The account to debit. */
   from: string;
   /** The name of a ledger. It is not all digits. */
   ledger: string;
+  sweep?: boolean;
   /** The account to credit. */
   to: string;
 }
@@ -903,6 +906,7 @@ export interface Whoami {
   read_only: boolean;
   /** `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes. */
   roles: string[];
+  strict?: boolean;
   /** Missing in a cluster without users. */
   user?: string;
 }

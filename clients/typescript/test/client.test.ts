@@ -101,7 +101,10 @@ test("later calls begin at the endpoint that worked", async (t) => {
   const { drachma, seen } = await fake(t, named("cut", "committed"), { attemptTimeoutMs: undefined });
   await drachma.pay("k", payment);
   await drachma.pay("k", payment);
-  assert.deepEqual([seen.at(-1)?.request.url, seen[0]?.request.headers.prefer], ["/b/v1/transactions", "wait=5"]);
+  assert.deepEqual(
+    [seen.at(-1)?.request.url, seen[0]?.request.headers.prefer],
+    ["/b/v1/transactions", "wait=5, handling=strict"],
+  );
   assert.equal(seen.length, 3);
 });
 
@@ -135,7 +138,7 @@ test("a group that is down occupies slots briefly, and turns no call away from i
   }
   // The retry shows that the other node can do better. A node that has not even waited is at fault itself.
   assert.deepEqual(
-    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1"}`),
+    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1, handling=strict"}`),
     ["a true", "a true", "b false", "b true", "a true"],
   );
 });
@@ -171,11 +174,34 @@ test("a key can say its home", async (t) => {
 
   const { drachma, seen } = await fake(t, [{ body: { id: "refund@978:b", outcome: "committed" } }]);
   for (const key of malformed) await assert.rejects(drachma.pay(key, payment), /@978:alice/);
-  await drachma.reverse("refund@978:b", { of: "order@~42" });
+  await drachma.reverse("refund@978:b", { of: "order@~42", full: true });
   assert.deepEqual(
     seen.map(({ request }) => [request.url, request.headers["idempotency-key"]]),
     [["/a/v1/transactions/order%40~42/reverse", "refund@978:b"]],
   );
+});
+
+test("nothing missing means everything, and no value arrives as another", async (t) => {
+  const { drachma, seen } = await fake(t, named("committed"));
+  const leg = { ledger: "EUR", from: "a", to: "b" };
+  for (const call of [
+    () => drachma.pay("k", { transfers: [{ ...leg, amount: "all" }] }),
+    () => drachma.pay("k", { ...payment, hold: { seconds: undefined } }),
+    () => drachma.pay("k", { ...payment, hold: { seconds: NaN } }),
+    () => drachma.batch([{ id: "k", ...payment, hold: {} }]),
+    () => drachma.capture("k", { of: "x", full: false }),
+    () => drachma.reverse("k", { of: "x", amounts: undefined }),
+    () => drachma.pay("k", { writes: [{ key: "k", add: 2 ** 53 }] }),
+    () => drachma.pay("k", { writes: [{ key: "\ud83d", delete: true }] }),
+    () => drachma.pay("k", { ...payment, metadata: new Map([["a", "b"]]) as never }),
+    () => drachma.search("\ud83d").page(),
+    () => drachma.account("EUR", "a", { at: new Date(NaN) }),
+  ]) {
+    await assert.rejects(call, RefusedError, String(call));
+  }
+  assert.equal(seen.length, 0);
+  await drachma.pay("k", { transfers: [{ ...leg, sweep: true }], hold: { expires: false }, reference: "\u{1f600}" });
+  assert.match(String(seen[0]?.request.headers.prefer), /handling=strict/);
 });
 
 test("a batch repeats only what has no final answer", async (t) => {
@@ -254,7 +280,8 @@ test("every request of the OpenAPI document has a method", async (t) => {
   const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x"), d.changes()];
   await Promise.all([
     ...lists.map((list) => list.page()),
-    ...[d.capture, d.release, d.reverse].map((method) => method.call(d, "x", { of: "x" })),
+    ...[d.capture, d.reverse].map((method) => method.call(d, "x", { of: "x", full: true })),
+    d.release("x", { of: "x" }),
     ...[d.pay("x", {}), d.cancel("x"), d.transaction("x"), d.batch([{ id: "x" }]), d.read({}), d.whoami(), d.cluster()],
     ...[d.defineLedger("x", { number: 1, scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
     ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x")],

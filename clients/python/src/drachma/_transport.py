@@ -308,7 +308,8 @@ class Call:
     ) -> _Answer[R] | DrachmaError | _Failure:
         transport = self._transport
         limit = max(min(self._limit, self._deadline - time.monotonic()), 0.001)
-        headers = {"Authorization": transport.authorization, "Prefer": f"wait={min(max(int(limit) - 1, 1), wait)}"}
+        prefer = f"wait={min(max(int(limit) - 1, 1), wait)}, handling=strict"
+        headers = {"Authorization": transport.authorization, "Prefer": prefer}
         if transport.cluster is not None:
             headers["Drachma-Cluster"] = transport.cluster
         if request.key is not None:

@@ -51,6 +51,7 @@ class AmountsRequest(TypedDict):
     conditions: NotRequired[list[Condition]]
     create: NotRequired[list[NewAccount]]
     effective_at: NotRequired[str]
+    full: NotRequired[bool]
     hold: NotRequired[NewHold]
     metadata: NotRequired[dict[str, str]]
     reference: NotRequired[str]
@@ -252,14 +253,16 @@ class NewAccount(TypedDict):
 
 
 class NewHold(TypedDict):
+    expires: NotRequired[bool]
     seconds: NotRequired[int]
 
 
 NewTransfer = TypedDict("NewTransfer", {
-    "amount": "str",
+    "amount": "NotRequired[str]",
     "code": "NotRequired[int]",
     "from": "str",
     "ledger": "str",
+    "sweep": "NotRequired[bool]",
     "to": "str",
 })
 
@@ -389,6 +392,7 @@ class Whoami(TypedDict):
     names: NotRequired[list[str]]
     read_only: bool
     roles: list[str]
+    strict: NotRequired[bool]
     user: NotRequired[str]
 
 

@@ -75,11 +75,13 @@ class Books:
         amounts: Sequence[Amount] | None = None,
         transfers: Sequence[Leg] = (),
         *,
+        full: bool = False,
         timeout: Timeout = None,
         **extras: Unpack[Extras],
     ) -> Receipt:
-        """Posts the hold `of`, in full or with one amount for each held transfer, and releases the rest. As `pay`."""
-        return await self._pay(name, "capture", of, requests.payment(transfers, extras, amounts), timeout)
+        """Posts the hold `of`, in `full` or by one amount for each held transfer, and releases the rest. As `pay`."""
+        body = requests.with_amounts(requests.payment(transfers, extras), amounts, full)
+        return await self._pay(name, "capture", of, body, timeout)
 
     async def release(
         self, name: str, of: str, transfers: Sequence[Leg] = (), *, timeout: Timeout = None, **extras: Unpack[Extras]
@@ -94,14 +96,16 @@ class Books:
         amounts: Sequence[Amount] | None = None,
         transfers: Sequence[Leg] = (),
         *,
+        full: bool = False,
         timeout: Timeout = None,
         **extras: Unpack[Extras],
     ) -> Receipt:
-        """Pays back the payment or capture `of`: all that is left, or one amount for each posted transfer. As `pay`.
+        """Pays back the payment or capture `of`, by one amount for each posted transfer. As `pay`.
 
-        All reversals of a transfer together never exceed it.
+        `full=True` pays back all that is left instead. All reversals of a transfer together never exceed it.
         """
-        return await self._pay(name, "reversal", of, requests.payment(transfers, extras, amounts), timeout)
+        body = requests.with_amounts(requests.payment(transfers, extras), amounts, full)
+        return await self._pay(name, "reversal", of, body, timeout)
 
     async def _pay(self, name: str, kind: str, of: Any, body: api.AmountsRequest, timeout: Timeout) -> Receipt:
         path = "/transactions" + (f"/{checked_name(of, 'of')}/{_ACTIONS[kind]}" if kind in _ACTIONS else "")

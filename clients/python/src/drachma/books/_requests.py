@@ -10,7 +10,23 @@ from decimal import Decimal
 from .. import api
 from .._errors import Refused
 from .._transport import encode
-from ._types import Add, Amount, Append, Bound, Data, Delete, Extras, HasCommitted, Is, IsNot, Leg, Payment, Put, Scan
+from ._types import (
+    Add,
+    Amount,
+    Append,
+    Bound,
+    Data,
+    Delete,
+    Extras,
+    HasCommitted,
+    Hold,
+    Is,
+    IsNot,
+    Leg,
+    Payment,
+    Put,
+    Scan,
+)
 
 _NAME = re.compile(r"[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
 _SEGMENT = re.compile(r"[\w~-][\w.:=@-]{0,254}", re.ASCII)
@@ -77,9 +93,9 @@ def date(moment: datetime | None, field: str) -> str | None:
     return moment.astimezone(timezone.utc).isoformat()
 
 
-def _amount(amount: Amount, field: str) -> str:
+def _amount(amount: Amount | None, field: str) -> str:
     """Nothing is ever rounded. The bounds keep the text short; nodes have tighter ones."""
-    if isinstance(amount, str):
+    if isinstance(amount, str) and amount != "all":
         return amount
     if type(amount) is int and amount.bit_length() <= 256:
         return str(amount)
@@ -137,29 +153,51 @@ def _write(it: Put | Append | Add | Delete, field: str) -> api.Write:
 def _transfer(it: Leg, field: str) -> api.NewTransfer:
     if not isinstance(it, Leg):
         raise _invalid("a transfer is a Leg", it, field)
-    amount = _amount(it.amount, f"{field}/amount")
-    return {"ledger": it.ledger, "from": it.from_, "to": it.to, "amount": amount, "code": it.code}
+    transfer: api.NewTransfer = {"ledger": it.ledger, "from": it.from_, "to": it.to, "code": it.code}
+    if it.sweep is False:
+        transfer["amount"] = _amount(it.amount, f"{field}/amount")
+    elif it.sweep is True and it.amount is None:
+        transfer["sweep"] = True
+    else:
+        raise _invalid("a Leg has either an amount, or sweep=True", it, field)
+    return transfer
 
 
-def payment(transfers: Sequence[Leg], extras: Extras, amounts: Sequence[Amount] | None = None) -> api.AmountsRequest:
-    """The body of a payment, capture, release or reversal."""
+def _hold(it: Hold) -> api.NewHold:
+    match it:
+        case Hold(seconds=None, expires=False):
+            return {"expires": False}
+        case Hold(seconds=int(seconds), expires=True):
+            return {"seconds": seconds}
+    raise _invalid("a Hold has either seconds, or expires=False", it, "/hold")
+
+
+def with_amounts(body: api.AmountsRequest, amounts: Sequence[Amount] | None, full: bool) -> api.AmountsRequest:
+    """The body of a capture or reversal."""
+    if full is True and amounts is None:
+        body["full"] = True
+    elif full is False and amounts is not None and not isinstance(amounts, str | bytes | bytearray):
+        body["amounts"] = [_amount(it, f"/amounts/{index}") for index, it in enumerate(amounts)]
+    else:
+        raise _invalid("expected either a list with one amount for each transfer, or full=True", amounts, "/amounts")
+    return body
+
+
+def payment(transfers: Sequence[Leg], extras: Extras) -> api.AmountsRequest:
+    """The body of a payment or release."""
     # A misspelt `hold` or `conditions` must not pay without them.
     if unknown := extras.keys() - Extras.__annotations__.keys():
         raise TypeError(f"unknown argument {min(unknown)}; expected any of {', '.join(Extras.__annotations__)}")
     body: api.AmountsRequest = {}
     if transfers:
         body["transfers"] = [_transfer(it, f"/transfers/{index}") for index, it in enumerate(transfers)]
-    if isinstance(amounts, str):
-        raise _invalid("expected a list with one amount for each transfer", amounts, "/amounts")
-    if amounts is not None:
-        body["amounts"] = [_amount(it, f"/amounts/{index}") for index, it in enumerate(amounts)]
     if create := extras.get("create"):
         body["create"] = [
             {"ledger": it.ledger, "name": it.name, "rule": it.rule, "code": it.code, "history": it.history}
             for it in create
         ]
     if (hold := extras.get("hold")) is not None:
-        body["hold"] = {} if hold.seconds is None else {"seconds": hold.seconds}
+        body["hold"] = _hold(hold)
     if conditions := extras.get("conditions"):
         body["conditions"] = [_condition(it, f"/conditions/{index}") for index, it in enumerate(conditions)]
     if writes := extras.get("writes"):

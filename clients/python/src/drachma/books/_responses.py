@@ -77,7 +77,7 @@ def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:
             for leg in it["transfers"]
         ),
         created=tuple((new["ledger"], new["name"]) for new in it.get("created", ())),
-        hold=Hold(it["hold"].get("seconds")) if "hold" in it else None,
+        hold=Hold(it["hold"].get("seconds"), expires="seconds" in it["hold"]) if "hold" in it else None,
         reference=it.get("reference"),
         metadata=it.get("metadata", {}),
         effective_at=_date_or_none(it.get("effective_at")),

@@ -39,15 +39,17 @@ class PendingState(Word):
 class Leg:
     """One transfer of a payment. `"42"` is an account's name, and `"~42"` the account with that number.
 
-    The amount `"all"` is the available amount of `from_`, less the payment's other transfers from it. That account must
-    have the rule `no_overdraft`. An amount of zero is accepted, and posts nothing.
+    Give either `amount` or `sweep=True`. A sweep pays the available amount of `from_`, less the payment's other
+    transfers from it; that account must have the rule `no_overdraft`. An amount of zero posts nothing.
     """
 
     ledger: str
     from_: str
     to: str
-    amount: Amount
+    amount: Amount | None = None
     code: int = 1
+    _: KW_ONLY
+    sweep: bool = False
 
 
 @dataclass(frozen=True)
@@ -63,9 +65,11 @@ class Create:
 
 @dataclass(frozen=True)
 class Hold:
-    """Reserves a payment's transfers for so many seconds, or without a limit, instead of posting them."""
+    """Reserves a payment's transfers instead of posting them: for so many `seconds`, or with `expires=False`."""
 
     seconds: int | None = None
+    _: KW_ONLY
+    expires: bool = True
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,35 @@
+// Refuses what would lose its meaning on the way to a node, or take more money than the caller has written.
+
+import { RefusedError } from "./errors.js";
+import type * as api from "./types.js";
+
+function refuse(rule: string, code = "invalid_request"): never {
+  throw new RefusedError(`${code}: ${rule}`, code);
+}
+
+/** Refuses the forms that mean everything to a node of version 0.2.0, which has no strict tokens. */
+export function checkForms({ transfers, hold }: api.TransactionRequest): void {
+  if (Array.isArray(transfers) && transfers.some((transfer) => transfer?.amount === "all")) {
+    refuse("an amount is a number; to pay everything that is available, write `sweep: true` instead", "invalid_amount");
+  }
+  if (hold && hold.seconds === undefined && hold.expires === undefined) {
+    refuse("a hold needs `seconds`, at least 1, or `expires: false`");
+  }
+}
+
+/** The same for the amounts of a capture or a reversal. Returns the request. */
+export function withAmounts(request: api.AmountsRequest): api.AmountsRequest {
+  if (request.amounts !== undefined || request.full === true) return request;
+  refuse("a capture or a reversal needs `amounts`, or `full: true` for everything");
+}
+
+/** Returns a value of a body or a query, unless it would arrive as another one. Fits `JSON.stringify`. */
+export function unchanged(name: string, value: unknown): unknown {
+  if (typeof value === "number" && !Number.isSafeInteger(value)) {
+    refuse(`\`${name}\` cannot be ${value}: numbers are whole and below 2^53, and amounts are strings`);
+  }
+  if (typeof value === "string" && /\p{Surrogate}/u.test(value)) refuse(`\`${name}\` has half of a surrogate pair`);
+  if (value instanceof Date && Number.isNaN(value.getTime())) refuse(`\`${name}\` is an invalid date`);
+  if (value instanceof Map) refuse(`\`${name}\` must be a plain object; a Map would be sent empty`);
+  return value;
+}
