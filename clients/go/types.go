@@ -8,7 +8,7 @@ import "time"
 type Account struct {
 	// The date that was asked for.
 	At time.Time `json:"at,omitzero"`
-	// What it can pay: the balance after its holds.
+	// The balance less `held`: what it can pay. With the rule `no_credit_balance`, the balance plus `incoming`.
 	Available string `json:"available,omitzero"`
 	// Credits less debits.
 	Balance string `json:"balance"`
@@ -88,18 +88,20 @@ type ActivityPeriod struct {
 	Rejected int64 `json:"rejected"`
 }
 
-// A capture or a reversal. The other members commit together with it.
+// A capture or a reversal, with either `amounts` or `full`. The other members commit together with it.
 type AmountsRequest struct {
-	// One amount for each held transfer to capture, or for each posted transfer to reverse. Without this member:
-	// everything that is held, or not yet reversed.
+	// One amount for each held transfer to capture, or for each posted transfer to reverse.
 	Amounts []string `json:"amounts,omitzero"`
 	// Conditions that must all hold before the transaction.
 	Conditions []Condition `json:"conditions,omitzero"`
 	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`.
+	// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
+	// is at most a year ahead, and a reversal is not dated before its payment.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
-	Full        bool      `json:"full,omitzero"`
+	// `true` takes everything that is held, or not yet reversed. Only a lenient token may leave out both this and
+	// `amounts`.
+	Full bool `json:"full,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
 	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
@@ -118,7 +120,8 @@ type BatchItem struct {
 	Conditions []Condition `json:"conditions,omitzero"`
 	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`.
+	// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
+	// is at most a year ahead, and a reversal is not dated before its payment.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
@@ -640,7 +643,7 @@ type LedgerRequest struct {
 	Scale int `json:"scale"`
 }
 
-// The amount of an account that a condition examines; `balance` by default.
+// The amount of an account that a condition examines, as in its `Account`; `balance` by default.
 type Measure string
 
 const (
@@ -662,17 +665,17 @@ type NewAccount struct {
 	Rule Rule   `json:"rule,omitzero"`
 }
 
-// The terms of a hold.
+// The terms of a hold: either `seconds`, or `"expires": false`. Only a lenient token may leave out both.
 type NewHold struct {
+	// `false` keeps the hold until it is captured or released.
 	Expires *bool `json:"expires,omitzero"`
-	// The hold is released after this many seconds; by default never.
+	// The hold is released after this many seconds.
 	Seconds int64 `json:"seconds,omitzero"`
 }
 
-// A transfer between two accounts of a ledger.
+// A transfer between two accounts of a ledger, with either `amount` or `sweep`.
 type NewTransfer struct {
-	// An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other
-	// transfers from it. Only accounts with the rule `no_overdraft` allow `all`.
+	// An amount that is not negative. Only a lenient token may write `all` instead of `sweep`.
 	Amount string `json:"amount,omitzero"`
 	// Your own transfer type; 1 by default.
 	Code *int `json:"code,omitzero"`
@@ -680,7 +683,9 @@ type NewTransfer struct {
 	From string `json:"from"`
 	// The name of a ledger. It is not all digits.
 	Ledger string `json:"ledger"`
-	Sweep  bool   `json:"sweep,omitzero"`
+	// `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must
+	// have the rule `no_overdraft`.
+	Sweep bool `json:"sweep,omitzero"`
 	// The account to credit.
 	To string `json:"to"`
 }
@@ -863,7 +868,8 @@ type TransactionRequest struct {
 	Conditions []Condition `json:"conditions,omitzero"`
 	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`.
+	// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
+	// is at most a year ahead, and a reversal is not dated before its payment.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
@@ -926,8 +932,10 @@ type Whoami struct {
 	// Whether this server refuses all changes, as `drachma console` does.
 	ReadOnly bool `json:"read_only"`
 	// `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes.
-	Roles  []string `json:"roles"`
-	Strict bool     `json:"strict,omitzero"`
+	Roles []string `json:"roles"`
+	// Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are
+	// checked.
+	Strict bool `json:"strict"`
 	// Missing in a cluster without users.
 	User string `json:"user,omitzero"`
 }

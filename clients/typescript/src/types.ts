@@ -4,7 +4,7 @@
 export interface Account {
   /** The date that was asked for. */
   at?: string;
-  /** What it can pay: the balance after its holds. */
+  /** The balance less `held`: what it can pay. With the rule `no_credit_balance`, the balance plus `incoming`. */
   available?: string;
   /** Credits less debits. */
   balance: string;
@@ -84,19 +84,23 @@ export interface ActivityPeriod {
   rejected: number;
 }
 
-/** A capture or a reversal. The other members commit together with it. */
+/** A capture or a reversal, with either `amounts` or `full`. The other members commit together with it. */
 export interface AmountsRequest {
-  /**
-   * One amount for each held transfer to capture, or for each posted transfer to reverse. Without this member:
-   * everything that is held, or not yet reversed.
-   */
+  /** One amount for each held transfer to capture, or for each posted transfer to reverse. */
   amounts?: string[];
   /** Conditions that must all hold before the transaction. */
   conditions?: Condition[];
   /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
   create?: NewAccount[];
-  /** The date for which the transfers count, if that is not today. Needs the role `importer`. */
+  /**
+   * The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
+   * is at most a year ahead, and a reversal is not dated before its payment.
+   */
   effective_at?: string;
+  /**
+   * `true` takes everything that is held, or not yet reversed. Only a lenient token may leave out both this and
+   * `amounts`.
+   */
   full?: boolean;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
@@ -116,7 +120,10 @@ export interface BatchItem {
   conditions?: Condition[];
   /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
   create?: NewAccount[];
-  /** The date for which the transfers count, if that is not today. Needs the role `importer`. */
+  /**
+   * The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
+   * is at most a year ahead, and a reversal is not dated before its payment.
+   */
   effective_at?: string;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
@@ -630,7 +637,7 @@ export interface LedgerRequest {
   scale: number;
 }
 
-/** The amount of an account that a condition examines; `balance` by default. */
+/** The amount of an account that a condition examines, as in its `Account`; `balance` by default. */
 export type Measure = "balance" | "available" | "held";
 
 /** An account that a transaction creates. */
@@ -646,19 +653,17 @@ export interface NewAccount {
   rule?: Rule;
 }
 
-/** The terms of a hold. */
+/** The terms of a hold: either `seconds`, or `"expires": false`. Only a lenient token may leave out both. */
 export interface NewHold {
+  /** `false` keeps the hold until it is captured or released. */
   expires?: boolean;
-  /** The hold is released after this many seconds; by default never. */
+  /** The hold is released after this many seconds. */
   seconds?: number;
 }
 
-/** A transfer between two accounts of a ledger. */
+/** A transfer between two accounts of a ledger, with either `amount` or `sweep`. */
 export interface NewTransfer {
-  /**
-   * An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other
-   * transfers from it. Only accounts with the rule `no_overdraft` allow `all`.
-   */
+  /** An amount that is not negative. Only a lenient token may write `all` instead of `sweep`. */
   amount?: string;
   /** Your own transfer type; 1 by default. */
   code?: number;
@@ -666,6 +671,10 @@ export interface NewTransfer {
   from: string;
   /** The name of a ledger. It is not all digits. */
   ledger: string;
+  /**
+   * `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must
+   * have the rule `no_overdraft`.
+   */
   sweep?: boolean;
   /** The account to credit. */
   to: string;
@@ -840,7 +849,10 @@ export interface TransactionRequest {
   conditions?: Condition[];
   /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
   create?: NewAccount[];
-  /** The date for which the transfers count, if that is not today. Needs the role `importer`. */
+  /**
+   * The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
+   * is at most a year ahead, and a reversal is not dated before its payment.
+   */
   effective_at?: string;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
@@ -906,7 +918,11 @@ export interface Whoami {
   read_only: boolean;
   /** `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes. */
   roles: string[];
-  strict?: boolean;
+  /**
+   * Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are
+   * checked.
+   */
+  strict: boolean;
   /** Missing in a cluster without users. */
   user?: string;
 }

@@ -392,7 +392,7 @@ class Whoami(TypedDict):
     names: NotRequired[list[str]]
     read_only: bool
     roles: list[str]
-    strict: NotRequired[bool]
+    strict: bool
     user: NotRequired[str]
 
 
