@@ -143,7 +143,8 @@ fn twins(level: u8, group: GroupId) -> ([World; 2], [AccountId; 2]) {
     let definition =
         definitions.find(|it| is_here(it.name.account()) && is_here(AccountId::of_ledger(it.number))).unwrap();
     let (mut with, mut without) = (at_level(level, group), at_level(level, group));
-    with.committed(&Transaction { labels, ..of(1, &[Operation::Create(NewAccount::new(account, 2))]) });
+    let creation = vec![Operation::Create(NewAccount::new(account, 2))];
+    with.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creation) });
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
     // The same slots and timestamps.
     (1..=2).for_each(|id| _ = without.committed(&of(id, &[keys::pay(own, own + 1, 1)])));
