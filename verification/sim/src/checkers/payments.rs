@@ -336,6 +336,7 @@ fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> imp
     let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
     let calls = || name.requests().filter(|(other, _)| *other == payment).map(|(_, call)| call);
     let amounts = calls().flat_map(|call| &call.read).map(|it| it.available().magnitude.saturating_sub(others));
-    // A user that lacked the ledger during its read has found no account, and so nothing to take.
-    Vec::from_iter(amounts.chain(calls().any(|call| call.misses_account).then_some(0))).into_iter()
+    // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a commit of nothing.
+    let is_missed = name.is_rejected(Reason::NoSuchAccount) && calls().any(|call| call.misses_account);
+    Vec::from_iter(amounts.chain(is_missed.then_some(0))).into_iter()
 }
