@@ -72,7 +72,7 @@ func checkForm(part any) error {
 	switch it := part.(type) {
 	case NewTransfer:
 		if it.Amount == "all" {
-			err := invalid("an amount is a number; to pay everything that is available, set Sweep instead")
+			err := invalid("`all` is not an amount; to pay everything that is available, set Sweep instead")
 			err.Code = "invalid_amount"
 			return err
 		}

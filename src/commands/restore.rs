@@ -61,7 +61,7 @@ pub struct RestoreArgs {
     /// Restore the ledger, but no keys
     #[arg(long)]
     without_keys: bool,
-    /// At a moment in a gap of the keys, restore those that the gap does not concern
+    /// If the backup has missed changes of some keys at that moment, restore only the other keys
     #[arg(long, conflicts_with = "without_keys")]
     without_lost_keys: bool,
 }

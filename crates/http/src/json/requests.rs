@@ -118,7 +118,7 @@ fn refusal(code: Code, field: String, detail: &str) -> Refusal {
 
 fn old_form(transfers: &[NewTransfer], hold: Option<&NewHold>) -> Option<Refusal> {
     if let Some(index) = transfers.iter().position(|it| matches!(it.amount, Some(Quantity(books::Quantity::Sweep)))) {
-        let advice = "an amount is a number; to pay everything that is available, write `\"sweep\": true` instead";
+        let advice = "`all` is not an amount; to pay everything that is available, write `\"sweep\": true` instead";
         return Some(refusal(Code::InvalidAmount, format!("/transfers/{index}/amount"), advice));
     }
     let is_open = hold.is_some_and(|hold| hold.seconds.is_none() && hold.expires.is_none());
