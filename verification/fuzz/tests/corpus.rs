@@ -4,6 +4,7 @@
 use std::fs;
 use std::panic::catch_unwind;
 use std::path::Path;
+use std::sync::Mutex;
 
 use drachma_protocol::planted::{AVAILABLE, Bug, plant};
 use drachma_protocol::rng::{Rng, rounds};
@@ -30,6 +31,9 @@ const TARGETS: [Target; 16] = [
     ("tls_files", drachma_fuzz::tls_files),
 ];
 
+/// One test runs at a time, because memory is measured, and bugs are planted, for the whole process.
+static ALONE: Mutex<()> = Mutex::new(());
+
 /// Enough for the choices of the longest history.
 const HISTORY_BYTES: usize = 2048;
 
@@ -54,8 +58,10 @@ fn random_history(seed: u64) -> Vec<u8> {
     (0..HISTORY_BYTES).map(|_| rng.next_u64() as u8).collect()
 }
 
-/// Random histories pass, but not with a bug about derived ids or dates. `DRACHMA_HISTORIES` sets their number.
-fn play_histories() {
+/// `DRACHMA_HISTORIES` sets their number.
+#[test]
+fn random_histories_pass_and_planted_bugs_do_not() {
+    let _alone = ALONE.lock();
     let count = std::env::var("DRACHMA_HISTORIES").map_or(rounds(400), |text| text.parse().expect("a number"));
     for seed in 0..count {
         println!("history {seed}");
@@ -76,9 +82,9 @@ fn play_histories() {
     }
 }
 
-// One test for all, because memory is measured, and bugs are planted, for the whole process.
 #[test]
 fn the_corpus_passes_as_it_is_and_changed() {
+    let _alone = ALONE.lock();
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     for (name, target) in TARGETS {
         let mut files: Vec<_> =
@@ -93,5 +99,4 @@ fn the_corpus_passes_as_it_is_and_changed() {
             target(&change(&bytes, &mut Rng::new(number as u64)));
         }
     }
-    play_histories();
 }
