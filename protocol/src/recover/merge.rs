@@ -11,7 +11,7 @@ use super::contest::{Claim, Contest, Place};
 use super::keys::Keys;
 use super::mend::Journal;
 use super::plan::{Owners, Plan, Source, plan};
-use crate::ids::{AccountId, ClusterId, ShardId, TxnId};
+use crate::ids::{AccountId, ClusterId, GroupId, ShardId, TxnId};
 use crate::ledger::salvage::Doubt;
 use crate::message::changes::StreamOrigin;
 use crate::message::command::{Bundle, Verdict};
@@ -182,6 +182,19 @@ impl<'a> Merge<'a> {
     /// # Errors
     /// If the salvages are of different clusters, or none has a state; if a suspense account has an impossible number.
     pub fn new(salvages: &'a [Salvage], suspense: BTreeMap<u32, AccountId>) -> Result<Merge<'a>, MergeError> {
+        Merge::after_going_back(salvages, suspense, &[])
+    }
+
+    /// The same if some groups were set back to copies of their disks. They are not healthy, so they get the sides that they have
+    /// forgotten. No backup may be among the salvages: it has payments that these groups may have made again.
+    ///
+    /// # Errors
+    /// As [`Merge::new`].
+    pub fn after_going_back(
+        salvages: &'a [Salvage],
+        suspense: BTreeMap<u32, AccountId>,
+        went_back: &[GroupId],
+    ) -> Result<Merge<'a>, MergeError> {
         let usable = salvages.iter().position(|it| it.contents.is_some()).ok_or(MergeError::Empty)?;
         let (Salvage { cluster, origin, .. }, layout) = (&salvages[usable], &salvages[usable].origin.layout);
         if let Some(other) = salvages.iter().find(|it| it.cluster != *cluster) {
@@ -194,7 +207,7 @@ impl<'a> Merge<'a> {
         if let Some(id) = suspense.values().find(|id| is_special(**id) || layout.shard_of(**id).is_none()) {
             return Err(MergeError::Suspense(*id, "is reserved, or outside the ranges of the layout"));
         }
-        let (plan, sources) = plan(layout, salvages);
+        let (plan, sources) = plan(layout, salvages, went_back);
         let (owners, end) = (Owners::new(layout, &sources), end_of(&sources).timestamp);
         let (keys, journal) = (Keys::new(layout, &sources, &owners), Journal::new(origin, suspense, end));
         let (cluster, (contest, doubts, open, unsettled, pending)) = (*cluster, Default::default());

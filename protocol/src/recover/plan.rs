@@ -40,6 +40,8 @@ pub struct GroupPlan {
     pub chosen: Option<NodeId>,
     /// Whether that state has everything that the group has acknowledged.
     pub is_healthy: bool,
+    /// Whether it was set back to a copy of its disks. It may have gone on since, so its mark does not tell what it lacks.
+    pub went_back: bool,
     /// The entry that could not be applied to its end.
     pub stopped: Option<Slot>,
     /// Up to here, the state is certain and complete.
@@ -54,7 +56,7 @@ pub(super) struct Source<'a> {
     /// `None` for a backup.
     pub(super) group: Option<GroupId>,
     pub(super) is_healthy: bool,
-    /// Whether its tail is as certain as the rest: the group is healthy, or the tail is the beginning of a chosen entry that panics.
+    /// Whether its tail is as certain as the rest: its replica could be elected, or the tail is the beginning of a chosen entry that panics.
     pub(super) is_tail_chosen: bool,
     pub(super) contents: &'a Contents,
 }
@@ -85,7 +87,7 @@ fn is_electable(best: &ReplicaLog, all: &[&ReplicaLog], members: &Members) -> bo
     !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())
 }
 
-fn choose(group: GroupId, salvages: &[Salvage]) -> (GroupPlan, Option<Source<'_>>) {
+fn choose(group: GroupId, salvages: &[Salvage], went_back: bool) -> (GroupPlan, Option<Source<'_>>) {
     let of_group = salvages.iter().enumerate().filter_map(|(index, it)| {
         Some((index, it.replica.as_ref().filter(|log| log.group == group)?, it.contents.as_ref()))
     });
@@ -109,10 +111,10 @@ fn choose(group: GroupId, salvages: &[Salvage]) -> (GroupPlan, Option<Source<'_>
     });
     let nodes = BTreeSet::from_iter(logs.iter().map(|log| log.node)).into_iter().collect();
     let mark = Moment::default();
-    let plan = GroupPlan { group, nodes, voters: 0, chosen: None, is_healthy: false, stopped: None, mark };
+    let plan = GroupPlan { group, nodes, voters: 0, chosen: None, is_healthy: false, went_back, stopped: None, mark };
     let Some((salvage, log, contents)) = best else { return (plan, None) };
-    let is_healthy = elected.is_some();
-    let is_tail_chosen = is_healthy || contents.stopped.is_some_and(|slot| slot < log.chosen);
+    let is_healthy = elected.is_some() && !went_back;
+    let is_tail_chosen = elected.is_some() || contents.stopped.is_some_and(|slot| slot < log.chosen);
     let source = Source { salvage, group: Some(group), is_healthy, is_tail_chosen, contents };
     let (voters, mark) = (contents.accepted.members.as_ref().map_or(0, |it| it.voters.len()), source.certain().mark);
     (GroupPlan { voters, chosen: Some(log.node), is_healthy, stopped: contents.stopped, mark, ..plan }, Some(source))
@@ -141,14 +143,16 @@ fn needs(stage: &Stage) -> impl Iterator<Item = (GroupId, Moment)> {
 }
 
 /// The plan for some salvages, and those of them that it uses.
-pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage]) -> (Plan, Vec<Source<'a>>) {
+pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage], went_back: &[GroupId]) -> (Plan, Vec<Source<'a>>) {
     let groups = BTreeSet::from_iter(salvages.iter().filter_map(|it| Some(it.replica?.group)));
-    let (groups, sources): (_, Vec<_>) = groups.into_iter().map(|group| choose(group, salvages)).unzip();
+    let (groups, sources): (_, Vec<_>) =
+        groups.into_iter().map(|group| choose(group, salvages, went_back.contains(&group))).unzip();
     let mut sources = Vec::from_iter(sources.into_iter().flatten());
     let (damaged, missing) = (uncovered(layout, &sources, |it| it.is_healthy), uncovered(layout, &sources, |_| true));
     // A mark speaks for the shards of its state, wherever they have gone since.
     let stale = sources.iter().filter(|it| !it.is_healthy && it.holdings().next().is_some());
-    let marks = stale.clone().map(|it| it.certain().mark).chain(missing.first().map(|_| Moment::default()));
+    let is_unbounded = !missing.is_empty() || !went_back.is_empty();
+    let marks = stale.clone().map(|it| it.certain().mark).chain(is_unbounded.then(Moment::default));
     let healthy = sources.iter().filter(|it| it.is_healthy);
     let covered = BTreeSet::from_iter(healthy.clone().chain(stale).filter_map(|it| it.group));
     let unmet = Vec::from_iter(healthy.flat_map(|it| needs(it.certain())).filter(|it| !covered.contains(&it.0)));

@@ -144,11 +144,16 @@ async fn accept_loss(context: &Context, lost: GroupId, is_confirmed: bool) -> Ou
         return Ok(Exit::Done);
     };
     if !is_confirmed {
-        let deed = format!("transfers that {lost} has forgotten will exist in the other groups only, for good");
+        let deed = format!(
+            "transfers that {lost} has forgotten will exist in the other groups only, and stop backups until `drachma recover \
+             --went-back {lost}` mends them"
+        );
         return Err(Failure::usage(deed).hint("see `group_went_back` in docs/guides/runbook.md; add --yes to confirm"));
     }
     acceptance.execute(admin).await?;
-    output::remark(format!("the other groups trade with {lost} again; run `drachma audit`"));
+    output::remark(format!(
+        "the other groups trade with {lost} again; run `drachma audit`, and check that backups continue"
+    ));
     Ok(Exit::Done)
 }
 

@@ -27,7 +27,10 @@ impl From<MergeError> for Failure {
         match error {
             MergeError::NoSuspense(_) => Failure::usage(error),
             MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
-                .hint("if any node has run since another was collected, stop all nodes, and collect them again"),
+                .hint(
+                "if any node has run since another was collected, stop all nodes, and collect them again. If a group was ever set \
+                 back to a copy of its disks, name it with --went-back",
+            ),
             _ => Failure::failed(error),
         }
     }
@@ -64,7 +67,10 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
     let salvages = Vec::from_iter(places.iter().map(|(file, index)| file.salvages[*index].0.clone()));
     salvages.iter().try_for_each(|it| drachma_backup::fits_memory(&it.origin))?;
-    let merge = Merge::new(&salvages, suspense)?;
+    let merge = Merge::after_going_back(&salvages, suspense, &args.went_back)?;
+    if let Some(group) = args.went_back.iter().find(|group| merge.plan().groups.iter().all(|it| it.group != **group)) {
+        return Err(Failure::usage(format!("--went-back: no replica of {group} was collected")));
+    }
     let (mut report, draft) = (Report::new(&report_path, merge.plan(), warnings)?, begin_directory(&result)?);
     report.show_plan(format)?;
 

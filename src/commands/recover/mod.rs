@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use drachma_actors::storage::private;
-use drachma_protocol::ids::AccountId;
+use drachma_protocol::ids::{AccountId, GroupId};
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
@@ -82,6 +82,9 @@ struct MergeArgs {
     /// The file with that backup's encryption key
     #[arg(long, value_name = "FILE", requires = "backup")]
     key: Option<PathBuf>,
+    /// A group that was set back to a copy of its disks; it gets its lost sides of transfers back. Can be repeated
+    #[arg(long, value_name = "GROUP", conflicts_with = "backup")]
+    went_back: Vec<GroupId>,
     /// Continue without asking; required without a terminal
     #[arg(long)]
     yes: bool,

@@ -126,6 +126,7 @@ fn group_row(group: &GroupPlan) -> Vec<Cell> {
     let state = match group {
         GroupPlan { chosen: None, .. } => "no usable replica",
         GroupPlan { stopped: Some(_), .. } => "an entry cannot be applied",
+        GroupPlan { went_back: true, .. } => "went back in time",
         GroupPlan { is_healthy: true, .. } => "healthy",
         _ if 2 * group.nodes.len() <= group.voters => "majority lost",
         _ => "too few intact replicas",

@@ -98,7 +98,7 @@ fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
 
 #[test]
 fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
-    let rig = g2_restored_alone("the_others_stop_trading_with_a_group", "transfer 54 55 1");
+    let mut rig = g2_restored_alone("the_others_stop_trading_with_a_group", "transfer 6 56 4");
     rig.says(3, "transfer 51 1 1");
     rig.says(3, "transfer 2 52 1");
     rig.expect(0, "transfer 3 4 1", "committed");
@@ -108,6 +108,16 @@ fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
     rig.says(0, "group accept-loss g2 --yes");
     rig.expect(0, "transfer 53 5 1", "committed");
     rig.expect(0, "group accept-loss g2 --yes", "Nothing to do");
+
+    // The transfer that g2 has forgotten stops a backup, until a recovery gives it its other side (hazard B32).
+    rig.expect(1, "backup stuck", "unreadable_change");
+    rig.cluster.stop_all().unwrap();
+    rig.says(0, "recover collect --data data/n1 --data data/n2 out --yes");
+    rig.expect(1, "recover merge out --yes", "--went-back");
+    rig.expect(2, "recover merge out --went-back g3 --yes", "no replica of g3");
+    rig.expect(0, "recover merge out --went-back g2 --yes", "went back in time");
+    let changes = rig.says(0, "changes --backup out/backup --account 56 --output json");
+    assert!(changes.contains(r#""amount":"4""#), "{changes}");
 }
 
 #[test]
