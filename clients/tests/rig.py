@@ -9,7 +9,8 @@ import re
 import socket
 import subprocess
 import time
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, IncompleteRead
 from pathlib import Path
 from typing import Any
@@ -114,11 +115,21 @@ class Cluster:
         self.nodes[node].wait()
         self.nodes[node] = self._spawn(node)
 
-    def stop(self) -> None:
-        """Kills the nodes. Their logs stay in the directory."""
+    def _kill(self) -> None:
         for node in self.nodes:
             node.kill()
             node.wait()
+
+    @contextmanager
+    def down(self) -> Iterator[None]:
+        """Kills all nodes, and starts them again after the block."""
+        self._kill()
+        yield
+        self.nodes = [self._spawn(node) for node in NODES]
+
+    def stop(self) -> None:
+        """Kills the nodes. Their logs stay in the directory."""
+        self._kill()
         self.proxy.close()
 
     def request(

@@ -1,10 +1,14 @@
-"""examples/postgres fills a real PostgreSQL exactly once, while it, the nodes and PostgreSQL are killed at random."""
+"""examples/postgres fills a real PostgreSQL exactly once, while it, the nodes and PostgreSQL are killed at random.
+
+Exports are loaded here, too, because that also needs PostgreSQL.
+"""
 
 from __future__ import annotations
 
 import os
 import pwd
 import random
+import re
 import runpy
 import shutil
 import signal
@@ -22,10 +26,11 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pytest
 from conftest import BINARY
 from drachma.changes import Change, Page, Transaction
-from rig import NODE, NODES, ROOT, TIMEOUT, Cluster, blocks
+from rig import NODE, NODES, ROOT, TIMEOUT, Cluster, blocks, run
 
 psycopg = pytest.importorskip("psycopg", reason="psycopg is missing (pip install './clients/python[dev]')")
 
@@ -34,6 +39,9 @@ SECONDS = float(os.environ.get("FILL_SECONDS") or 15)
 CUSTOMERS = [f"customer:{number}" for number in range(6)]
 ACCOUNTS = ["bank", "spare", *CUSTOMERS]
 FILL = ROOT / "examples/postgres/fill.py"
+EXPORT_GUIDE = "docs/guides/export.md"
+# A null character, the end of psql's data, separators, quotes, and what looks like an escape.
+WORST_TEXT = "a\0\n\\.\n'\"%s\U0001f4b8\r\t,\x01\x02\\u{41}\\"
 
 Json = dict[str, Any]
 
@@ -262,7 +270,7 @@ def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, 
 
 def post_extremes(cluster: Cluster) -> list[tuple[str, str, str]]:
     """Commits the largest values and the worst texts. Returns the balances of the named accounts."""
-    most, text, balances = str(2**128 - 1), "a\0\n\\.\n'\"%s\U0001f4b8", []
+    most, text, balances = str(2**128 - 1), WORST_TEXT, []
     for ledger, number, scale in [("WEI", 2**32 - 1, 18), ("_" + "x" * 250, 0, 38), ("JPY", 392, 0)]:
         assert cluster.request("PUT", f"/ledgers/{ledger}", {"number": number, "scale": scale})[0] in (200, 201)
         amount = f"{most[: 39 - scale]}.{most[39 - scale :]}".rstrip(".")
@@ -278,6 +286,27 @@ def post_extremes(cluster: Cluster) -> list[tuple[str, str, str]]:
     cluster.command("account", "create", debit, "1", "--ledger=5", "--rule=none")
     cluster.command("transfer", debit, "1", most, "--ledger=5", "--pending", "--expires=2900000d", f"--id={'f' * 31}e")
     return balances
+
+
+def load_exports(cluster: Cluster, postgres: Postgres) -> None:
+    """Loads the transfers of `post_extremes` into PostgreSQL as the guide says, and into DuckDB."""
+    cluster.command("export", "books", "--timeout=60s")
+    cluster.command("export", "books-json", "--as=jsonl", "--timeout=60s")
+    csv, jsonl = cluster.directory / "books/transfers.csv", cluster.directory / "books-json/transfers.jsonl"
+    columns = csv.read_bytes().partition(b"\n")[0].decode().replace(",", " text, ")
+    script = cluster.directory / "load.sql"
+    tables = f"CREATE TABLE transfers ({columns} text); CREATE TABLE documents (it jsonb);\n"
+    script.write_text("CREATE SCHEMA books; SET search_path = books; " + tables + blocks(EXPORT_GUIDE, "psql"))
+    run(postgres.programs / "psql", "-X", "--set=ON_ERROR_STOP=1", "-f", script, postgres.url, cwd=cluster.directory)
+
+    query = "SELECT name, debit_name, amount, reference FROM {} WHERE reference IS NOT NULL"
+    as_rows = "books.documents, jsonb_populate_record(NULL::books.transfers, it)"
+    files = [f"read_csv('{csv}', all_varchar = true)", f"read_json('{jsonl}')"]
+    loaded = [postgres.rows(query.format(it)) for it in ["books.transfers", as_rows]]
+    loaded += [duckdb.connect().execute(query.format(it)).fetchall() for it in files]
+    for rows in loaded:
+        original = [(*row[:3], eval(blocks(EXPORT_GUIDE, "python"), {"re": re, "reference": row[3]})) for row in rows]
+        assert original == [(f"-most-{scale}", "-a", str(2**128 - 1), WORST_TEXT) for scale in [18, 38, 0]]
 
 
 def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster, postgres: Postgres) -> None:
@@ -341,6 +370,22 @@ def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster
         assert standby.rows("SELECT debit, amount, expires_at > '9900-01-01' FROM holds") == [
             (2**127, 2**128 - 1, True)
         ]
+        load_exports(cluster, standby)
+
+        # The disks are set back, and the last payment is made again. The consumer must not count it twice.
+        data, copy = cluster.directory / "data", cluster.directory / "copy"
+        with cluster.down():
+            shutil.copytree(data, copy)
+        pay("made-twice")
+        until(lambda: has_copied(standby))
+        with cluster.down():
+            shutil.rmtree(data)
+            copy.rename(data)
+        pay(*paid.pop())
+        assert consumer.wait(TIMEOUT) == 1
+        assert fill(stack, cluster, cluster.http_ports, url).wait(TIMEOUT) == 1
+        assert log.read_text().count("error: cursor_diverged") == 2, log.read_text()
+        assert has_copied(standby)
 
 
 def test_transfers_and_holds_may_share_an_id(postgres: Postgres) -> None:
