@@ -10,19 +10,22 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs this process's command line as a child, and passes SIGTERM and SIGINT on. Returns its exit status, or 128 plus the signal
-/// that ended it; `None` if it cannot be started.
+/// Runs this process's command line as a child, and passes SIGTERM, SIGINT and SIGHUP on. Returns its exit status, or 128 plus
+/// the signal that ended it; `None` if it cannot be started.
 pub(super) fn supervise() -> Option<ExitCode> {
     let program = std::env::current_exe().ok()?;
     tokio::runtime::Builder::new_current_thread().enable_io().build().ok()?.block_on(async {
         let (mut terminate, mut interrupt) =
             (signal(SignalKind::terminate()).ok()?, signal(SignalKind::interrupt()).ok()?);
         let mut child = Command::new(program).args(std::env::args_os().skip(1)).spawn().ok()?;
+        // Only now, so that the child still inherits the effect of `nohup`.
+        let mut hang_up = signal(SignalKind::hangup()).ok();
         let status = loop {
             let received = tokio::select! {
                 status = child.wait() => break status.ok(),
                 _ = terminate.recv() => Signal::TERM,
                 _ = interrupt.recv() => Signal::INT,
+                Some(()) = async { hang_up.as_mut()?.recv().await } => Signal::HUP,
             };
             if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
                 let _ = kill_process(pid, received);

@@ -106,7 +106,11 @@ fn b12_a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_st
         let process = first_process(&follower);
         stop(follower, process, Signal::TERM);
         // These leave the signals to the system.
-        for (line, signal, status) in [("changes --follow", Signal::TERM, 143), ("log n1 --follow", Signal::INT, 130)] {
+        for (line, signal, status) in [
+            ("changes --follow", Signal::TERM, 143),
+            ("changes --follow", Signal::HUP, 129),
+            ("log n1 --follow", Signal::INT, 130),
+        ] {
             let mut command = start(&unshare, line);
             until("the command prints", || !said().is_empty());
             kill_process(first_process(&command), signal).unwrap();
