@@ -242,7 +242,7 @@ impl<'a> Run<'a> {
         if goal <= tip.newest && tip.newest > Timestamp(0) {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
-        let changes = backup.stream(client).await?;
+        let changes = backup.stream(client, tip.end, backup.compare_end(client).await?).await?;
         let (draft, sighting) = (Draft::default(), (began, goal));
         Ok(Run { backup, client, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
     }
@@ -300,7 +300,8 @@ impl<'a> Run<'a> {
     async fn catch_up(&mut self) -> Result<(), Error> {
         let Ok(cut) = self.client.cut(None, TIMEOUT).await else { return Ok(()) };
         // The interruption may have dropped a window that the old stream has passed.
-        self.changes = self.backup.stream(self.client).await?;
+        let newest = Some(self.tip.newest).filter(|it| *it > Timestamp(0));
+        self.changes = self.backup.stream(self.client, self.tip.end, newest).await?;
         while self.tip.end < cut && self.draft.parts.bytes < OBJECT_BYTES {
             self.read().await?;
         }
@@ -388,11 +389,10 @@ impl<'a> Run<'a> {
 }
 
 impl Backup {
-    /// Opens the cluster's whole stream at a timestamp. Waits while a group is down.
-    async fn stream(&self, client: &Client) -> Result<Changes, Error> {
-        let newest = self.compare_end(client).await?;
+    /// Opens the cluster's whole stream at a timestamp, after the transaction at `newest`. Waits while a group is down.
+    async fn stream(&self, client: &Client, from: Timestamp, newest: Option<Timestamp>) -> Result<Changes, Error> {
         loop {
-            let asked = client.changes(ChangeCursor::before(client.cluster(), self.end()), ChangeFilter::ALL, TIMEOUT);
+            let asked = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
             if let Some(changes) = self.streamed(asked.await)? {
                 return Ok(changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights().after(newest));
             }
