@@ -283,9 +283,11 @@ fn b26_a_tenant_sees_nothing_of_the_others(rig: &Rig, api: &Api) {
 fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
     let (own, foreign) = (now(api), ChangeCursor::start(ClusterId(7)));
     get(api, &format!("from={foreign}")).fails(400, "invalid_request").says("another cluster");
-    for (name, value) in [("from", &own[..own.len() - 1]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
+    for (name, value) in [("from", &own[..48]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
         get(api, &format!("{name}={value}")).fails(400, "invalid_request").has(json!({"parameter": name}));
     }
+    // Cut off within its transaction, it names another one.
+    get(api, &format!("from={}", &own[..own.len() - 1])).fails(409, "cursor_diverged");
     // Forged ones: a transaction that never was, and a time that has not come.
     let forged = |timestamp| ChangeCursor { timestamp: Timestamp(timestamp), ..own.parse().unwrap() };
     for timestamp in [7, 1 << 62, u64::MAX] {
