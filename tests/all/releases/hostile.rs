@@ -7,7 +7,7 @@ use std::path::Path;
 
 use drachma_client::Status;
 use drachma_protocol::model::{Operation, TxnName};
-use drachma_workload::hostile::{self, Hostile, LEDGER, Request};
+use drachma_workload::hostile::{self, Hostile, Request};
 use serde_json::{Value, json};
 
 use super::{DATA, ROOT, Release};
@@ -100,7 +100,8 @@ fn assert_documents(lines: &str) {
 }
 
 fn read_with_commands(rig: &Rig) {
-    let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {LEDGER}"));
+    let ledger = hostile::definition().name;
+    let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {ledger}"));
     let others = ["audit", "changes", "pending", "export live --as jsonl", "backup saved", "backup verify saved"];
     for line in statements.iter().map(String::as_str).chain(others).chain(["export again --backup saved"]) {
         let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s", "--output", "json"])));
