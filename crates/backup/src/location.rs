@@ -66,7 +66,7 @@ fn first_of(path: &str) -> &str {
 fn has_time_of_day(name: &str) -> bool {
     let shape = name.replace(|it: char| it.is_ascii_digit(), "0");
     shape.split_once(':').is_some_and(|(before, after)| {
-        let is_hour = before.strip_suffix("00").is_some_and(|it| it.ends_with(['T', '_', '-', ' ']));
+        let is_hour = before.strip_suffix("00").is_some_and(|it| it.ends_with(['T', '_', ' ']) || it.ends_with("00-"));
         is_hour && !before.contains('@') && after.starts_with("00") && !after.starts_with("000")
     })
 }
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_forms_of_other_tools_are_not_directories() {
         let remote = r"s3:/vault s3:vault s3:store.example/vault S3://vault s3a://vault s3//vault gs://vault https://host/vault
-            sftp:keeper@host:/x keeper@host:x host:/x host::module 10.0.0.12:22/x nas-01:2049/x [::1]:x rclone: C:\x \\host\share
+            sftp:keeper@host:/x keeper@host:x host:/x host::module 10.0.0.12:22/x nas-01:2049/x nas-01:20/x [::1]:x rclone: C:\x \\host\share
             //no-such-host/share ~ ~/x file:/x file://host/x s3:// s3:///vault s3://host:9000/vault s3://id:secret@vault";
         for url in remote.split_whitespace() {
             assert!(Location::parse(url).is_err(), "{url}");
