@@ -202,12 +202,11 @@ fn from_level_2_on_no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 Operation::Read(secret),
                 Operation::Close(secret),
             ];
-            let mut transactions = Vec::from(operations.map(|it| of(9, &[keys::pay(1, 2, 1), it])));
-            transactions.push(keys::when(
-                9,
-                &[keys::at_least(1, 0), Condition::NoHolds(secret)],
-                &[keys::pay(1, 2, 1)],
-            ));
+            let new = |conditions, operations| Transaction::new(TransferId(9), conditions, operations);
+            let mut transactions = Vec::from(operations.map(|it| new(Vec::new(), vec![keys::pay(1, 2, 1), it])));
+            transactions.push(new(vec![keys::at_least(1, 0), Condition::NoHolds(secret)], vec![keys::pay(1, 2, 1)]));
+            // Closing a ledger's definition is malformed, whether it exists or not.
+            transactions.retain(|it| !secret.is_definition() || it.fault().is_none());
             let commands = match group {
                 G1 => transactions
                     .iter()
