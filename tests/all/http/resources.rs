@@ -107,9 +107,9 @@ fn a_statement_has_opening_running_and_closing_balances(rig: &Rig, api: &Api) {
     let newest = api.get(&format!("{path}?limit=1&order=desc")).json["next"].as_str().unwrap().to_owned();
     api.get(&format!("{path}?order=asc&cursor={newest}")).fails(400, "invalid_request");
 
-    // Forged cursors have the right checksum, but a position that no node has issued.
+    // Forged cursors have the right checksum, but no position of any list: a number would be one of a search.
     let (id, bad) =
-        (AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap()), Cursor::new(&[1]).unwrap());
+        (AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap()), Cursor::new(&[0xc1]).unwrap());
     let (dates, walk) = ((None::<u64>, None::<u64>), (rig.client.map().map.epoch, (1u16, 0u8), Some(bad.clone())));
     for (path, forged) in [
         (path, books::Cursor::new(Of::Statement, &(id, dates, (false, false, false)), &bad)),
