@@ -128,15 +128,14 @@ impl LedgerState {
                 self.post_all(&[alone(transfer, checksum, &effects).named()], stamp, None);
                 Submitted::Committed
             }
+            Fit::Later if !self.admission.queue().has_place_for(by, self.clock.level()) || closing.is_some() => {
+                Submitted::now(TransferResult::Retry)
+            }
             Fit::Later => {
-                if !self.admission.queue().has_place_for(by, self.clock.level()) || closing.is_some() {
-                    return Submitted::now(TransferResult::Retry);
-                }
                 self.clock.ages = self.clock.ages.saturating_add(1);
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transfer.id }, txn };
                 let needs = LockSet::from(effects.clone());
-                let waiting = QueuedTransfer { transfer: *transfer, effects, by };
-                let what = QueuedKind::Transfer(Box::new(waiting));
+                let what = QueuedKind::Transfer(Box::new(QueuedTransfer { transfer: *transfer, effects, by }));
                 self.enqueue(PriorityClass::Local, (what, txn_age, vec![requester]), deadline, &needs);
                 Submitted::Waits
             }
