@@ -482,6 +482,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         waiting: 0,
         in_flight: 0,
         elections: 0,
+        pre_votes: 0,
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

@@ -94,6 +94,7 @@ mod tests {
             waiting: 0,
             in_flight: 0,
             elections: 0,
+            pre_votes: 0,
             clocks: None,
             differ: Vec::new(),
             forked: Vec::new(),

@@ -220,6 +220,7 @@ impl World {
             waiting: 0,
             in_flight: 0,
             elections: 0,
+            pre_votes: 0,
             clocks: None,
             differ: Vec::new(),
             members: members.cloned().map(Box::new),

@@ -72,6 +72,7 @@ fn leader_status() -> LeaderStatus {
         waiting: 4,
         in_flight: 300,
         elections: 1,
+        pre_votes: 0,
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

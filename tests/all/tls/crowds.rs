@@ -76,7 +76,7 @@ fn clients_that_reconnect_at_once_cause_no_election() {
     let payer = Payer::start(rig.cluster.client_options(Some(PATIENCE)));
     let leader = rig.leader(1);
     let elections = |node| match rig.ask(node, 1, OperatorCall::LeaderStatus(NoArguments {})) {
-        OperatorAnswer::LeaderStatus(status) => status.elections,
+        OperatorAnswer::LeaderStatus(status) => status.elections + status.pre_votes,
         other => panic!("{other:?}"),
     };
     let elections = || rig.nodes().into_iter().map(elections).sum::<u64>();

@@ -391,6 +391,7 @@ async fn an_operator_call_goes_to_one_node_once() {
         waiting: 0,
         in_flight: 0,
         elections: 1,
+        pre_votes: 0,
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

@@ -55,6 +55,7 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
         waiting: 0,
         in_flight: 0,
         elections: 0,
+        pre_votes: 0,
         clocks: None,
         differ: Vec::new(),
         members: None,

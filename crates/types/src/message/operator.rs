@@ -352,6 +352,9 @@ pub struct LeaderStatus {
     /// On the leader: nodes that had acknowledged these entries, and have lost them.
     #[serde(default)]
     pub old_copies: Vec<NodeId>,
+    /// How often this node has asked the others whether they have lost the leader, too.
+    #[serde(default)]
+    pub pre_votes: u64,
 }
 
 /// The date of a group, and the wall clocks of its members.

@@ -50,6 +50,7 @@ impl Leader {
             waiting: 0,
             in_flight: 0,
             elections: common.backoff.total,
+            pre_votes: common.backoff.pre_votes,
             clocks: None,
             differ: Vec::new(),
             forked: common.past.forked().collect(),
