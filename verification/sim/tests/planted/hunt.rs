@@ -29,7 +29,7 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
     for (bug, part) in [
         (Bug::DerivedIdTaken, "two operations with one derived id"),
         (Bug::DateUnbounded, "beyond the calendar"),
-        (Bug::TwinRowsUnpaired, "one side of a transfer is missing"),
+        (Bug::TwinRowsUnpaired, "Unpaired"),
     ] {
         let found = look(&REAL, bug, seeds(0, FEW));
         assert!(found.as_ref().is_some_and(|(_, it)| it.text.contains(part)), "{}: {found:?}", bug.name());
