@@ -290,8 +290,8 @@ impl Candidate {
         self.promises.retain(|node, partial| {
             *node == own || cx.common.past.compare(*node, &partial.promise.evidence, applied, cx.effects)
         });
-        let target = self.whole().map(|(_, promise)| promise.chosen).max().unwrap_or_default();
-        if planted!(Bug::ProposedBelowChosen => false, else self.chosen < target) {
+        self.drop_unserved(cx.common);
+        if planted!(Bug::ProposedBelowChosen => false, else self.chosen < self.target()) {
             return Next::Stay; // The own replica is fetching the missing entries.
         }
         if self.applied < self.chosen {
@@ -309,6 +309,26 @@ impl Candidate {
         }
         self.ask_voters(cx);
         self.count(cx.common)
+    }
+
+    /// The greatest chosen length among the promises.
+    fn target(&self) -> Slot {
+        self.whole().map(|(_, promise)| promise.chosen).max().unwrap_or_default()
+    }
+
+    /// Stops waiting for chosen entries that do not come: the only replica that knows them as chosen may have lost them with its
+    /// snapshot (hazard S27). Any quorum of the others has accepted them, and to Paxos a dropped promise is a lost message. But if
+    /// their logs are shorter or contradicted, they are old copies, and only the replica that is ahead has the entries.
+    fn drop_unserved(&mut self, common: &Common) {
+        let (chosen, target) = (self.chosen, self.target());
+        if chosen < target
+            // Before those that have promised lose patience, and stand themselves.
+            && common.now >= self.since + Span(common.config.leader_timeout.0 / 2)
+            && self.whole().any(|(_, promise)| promise.chosen <= chosen && promise.length >= target)
+            && self.old_copies(common).is_empty()
+        {
+            self.promises.retain(|_, partial| partial.promise.chosen <= chosen);
+        }
     }
 
     /// Wins the election if a quorum has promised.

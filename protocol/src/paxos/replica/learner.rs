@@ -311,10 +311,14 @@ impl Replica {
 
     /// Repeats the request, to each replica that may have the entries in turn.
     pub(super) fn retry_catch_up(&mut self, effects: &mut Effects) {
-        let lacks = self.lacks_from();
+        let (lacks, now) = (self.lacks_from(), self.common.now);
+        let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|it| now >= it.retry) else {
+            return;
+        };
+        if lacks >= target && self.transfer.is_idle() && !self.is_restoring() {
+            return self.go_on_catching_up(effects); // They were chosen again, under a new leader.
+        }
         let cx = &mut self.common.with(effects);
-        let now = cx.common.now;
-        let Some(from) = self.learner.catch_up.as_ref().filter(|it| now >= it.retry).map(|it| it.from) else { return };
         planted!(Bug::CatchUpOnce => return self.learner.put_off(now), else {});
         cx.effects.timer(Timer::ReplicaCatchUp);
         if cx.common.is_out_of_room() {
