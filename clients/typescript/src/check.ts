@@ -10,7 +10,10 @@ function refuse(rule: string, code = "invalid_request"): never {
 /** Refuses the forms that mean everything to a node of version 0.2.0, which has no strict tokens. */
 export function checkForms({ transfers, hold }: api.TransactionRequest): void {
   if (Array.isArray(transfers) && transfers.some((transfer) => transfer?.amount === "all")) {
-    refuse("`all` is not an amount; to pay everything that is available, write `sweep: true` instead", "invalid_amount");
+    refuse(
+      "`all` is not an amount; to pay everything that is available, write `sweep: true` instead",
+      "invalid_amount",
+    );
   }
   if (hold && hold.seconds === undefined && hold.expires === undefined) {
     refuse("a hold needs `seconds`, at least 1, or `expires: false`");
