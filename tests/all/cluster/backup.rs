@@ -99,7 +99,8 @@ fn b12_a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_st
     stop(follower, process, Signal::INT);
 
     if has_namespaces() {
-        let unshare = ["unshare", "-pf", "--kill-child"];
+        // The tests may run under `nohup`.
+        let unshare = ["env", "--default-signal=HUP", "unshare", "-pf", "--kill-child"];
         let first_process = |unshare: &Running| crate::run::children(unshare.0.id())[0];
         let follower = start(&unshare, &follow);
         has_stored();
