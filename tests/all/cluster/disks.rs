@@ -83,8 +83,9 @@ fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
         }
         _ => None,
     };
-    // The idle n1 only writes how far g2 has come. The first time, that may still be from before the copy.
-    for _ in 0..2 {
+    // The idle n1 only writes how far g2 has come. The first time, that may still be from before the copy. Before that, it may write
+    // the end of a forgotten transfer across groups, and that this entry is chosen.
+    for _ in 0..4 {
         let before = std::iter::repeat_with(|| records(&rig)).take(30).flatten().next();
         rig.expect(0, "transfer 51 52 1", "committed");
         until("n1 has heard of it", || records(&rig) > before);
