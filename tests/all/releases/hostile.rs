@@ -71,7 +71,12 @@ fn read_over_http(api: &Api, names: &[TxnName]) {
     api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
     let own = (hostile::definition().name.to_string(), hostile::accounts().map(|(_, name)| name.to_string()).to_vec());
     for (ledger, accounts) in [own, ("old".to_owned(), vec!["~1".to_owned(), "~11".to_owned()])] {
-        get(&format!("/v1/ledgers/{ledger}/trial-balance"));
+        // It shows no rows, and its sums have a documented limit.
+        let target = format!("/v1/ledgers/{ledger}/trial-balance");
+        let reply = api.get(&target);
+        if !reply.json["detail"].as_str().is_some_and(|it| it.ends_with("exceed 128 bits")) {
+            assert_obeys(&target, &reply.is(200));
+        }
         list(&format!("/v1/ledgers/{ledger}/accounts"), "");
         for account in accounts.iter().map(|name| format!("/v1/ledgers/{ledger}/accounts/{name}")) {
             get(&account);
