@@ -11,6 +11,7 @@ use crate::format::FORMAT;
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
 use crate::lsm::attribute_index::LOOKS;
+use crate::message::client::Found;
 use crate::message::moves::{CopyState, MOVED_HOLDS_LIMIT};
 use crate::model::{
     AccountName, Flags, Label, LedgerDefinition, List, ListOf, ListedRows, Naming, Operation, Pend, PendingState,
@@ -339,9 +340,9 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
     }
     let list = Operation::List(List { of: ListOf::Accounts((2, None)), ..ALL });
     let (moved, label) = shown(&twos[1]);
-    for read in [list, Operation::Label(moved)] {
-        assert_eq!(g1.ledger.query(&[read], &reader(1)), QueryState::Denied);
-    }
+    assert_eq!(g1.ledger.query(&[list], &reader(1)), QueryState::Denied);
+    let missing = Found { reply: Reply::Label(None), version: Slot(0) };
+    assert_eq!(g1.ledger.query(&[Operation::Label(moved)], &reader(1)), QueryState::Ready(vec![missing]));
     move_accounts(&[moved.0, 3], S1, &mut g1, &mut g2);
     g2.ledger = reloaded(&mut g2);
     assert_eq!(reply(&g2, Operation::Label(moved)), Reply::Label(label));
