@@ -76,7 +76,7 @@ fn every_hazard_of_the_http_api_has_the_tests_that_are_listed() {
 
 #[test]
 fn every_hazard_of_backups_has_the_tests_that_are_listed() {
-    assert_eq!(check("The change stream and backups\n"), 27);
+    assert_eq!(check("The change stream and backups\n"), 32);
 }
 
 #[test]
