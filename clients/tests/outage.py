@@ -57,7 +57,7 @@ class Front:
                 if fault == "cut":
                     return
                 if fault in ("hang", "group", "idle"):
-                    seconds = int(_header(request, b"prefer").removeprefix(b"wait=")) if fault == "group" else None
+                    seconds = int(re.search(rb"wait=(\d+)", request)[1]) if fault == "group" else None
                     with suppress(asyncio.TimeoutError):
                         # It ends early if the client gives up.
                         await asyncio.wait_for(reader.read(), seconds)
