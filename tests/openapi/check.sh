@@ -41,7 +41,7 @@ send POST transactions "{\"transfers\":[$leg],\"reference\":\"inv-88\",\"metadat
 send POST transactions "{\"transfers\":[$leg],\"hold\":{\"seconds\":3600}}" auth-9
 cluster=$(curl --silent --include "$api/health" | tr -d '\r' | grep -i '^drachma-cluster:')
 
-"${SCHEMATHESIS:-schemathesis}" --config-file "$here/schemathesis.toml" run "$api/openapi.json" --checks all \
+PYTHONDONTWRITEBYTECODE=1 SCHEMATHESIS_HOOKS=$here/hooks.py "${SCHEMATHESIS:-schemathesis}" --config-file "$here/schemathesis.toml" run "$api/openapi.json" --checks all \
   --header "$token" --header "$cluster" --request-timeout 40 --max-response-time 40 --max-examples "${EXAMPLES:-10}" \
   --suppress-health-check all --generation-database none "$@"
 "$drachma" audit >/dev/null
