@@ -105,7 +105,11 @@ impl Name {
             }
             _ => return Err(format!("content {index} got {done:?}")),
         }
-        match self.winner.filter(|winner| self.losers.contains(winner)) {
+        // A conflict may also mean that the id of an operation is taken, which is not recorded. That content can never commit, but a
+        // later attempt may record a rejection that is found before the conflict.
+        let has_own_ids = |index: usize| self.contents[index].0.operations.iter().any(|it| it.named().is_some());
+        let is_excused = |winner: usize| !self.has_committed() && has_own_ids(winner);
+        match self.winner.filter(|winner| self.losers.contains(winner) && !is_excused(*winner)) {
             Some(winner) => Err(format!("content {winner} has both an outcome and a conflict")),
             None => Ok(()),
         }
