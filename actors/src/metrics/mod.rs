@@ -329,7 +329,7 @@ impl Snapshot {
             }),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {
-            self.by_group(writer, (name, help), |view| view.leader.as_ref()?.clocks.as_ref(), value)
+            self.by_group(writer, (name, help), |view| view.leader.as_ref()?.clocks.as_deref(), value)
         })
     }
 

@@ -207,7 +207,7 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
             format!("not copying the group: needs at least {lacks} MiB more disk space"),
         );
     }
-    leader.clocks.iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));
+    leader.clocks.as_deref().into_iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));
     near_limits(replica).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
     if leader.phase == LeaderPhase::Serving {
         of_leader(fact, leader, view, found);

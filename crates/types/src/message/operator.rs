@@ -335,7 +335,7 @@ pub struct LeaderStatus {
     pub elections: u64,
     /// The leader's view of the date; `None` on other nodes.
     #[serde(default)]
-    pub clocks: Option<ClocksStatus>,
+    pub clocks: Option<Box<ClocksStatus>>,
     /// On the leader: nodes whose state differs from the others'. The group stops writing while there are any.
     #[serde(default)]
     pub differ: Vec<NodeId>,

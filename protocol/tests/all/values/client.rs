@@ -302,7 +302,7 @@ prop_compose! {
         waiting in u64s(), in_flight in u64s(), elections in u64s(), clocks in option::of(clocks()),
         differ in vec(node(), 0..7), (members, followers) in (option::of(members::members()), vec(members::follower(), 0..4)),
     ) -> LeaderStatus {
-        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, pre_votes: waiting ^ elections, clocks, forked: differ.clone(), old_copies: leader.into_iter().collect(), differ, followers, members: members.map(Box::new) }
+        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, pre_votes: waiting ^ elections, clocks: clocks.map(Box::new), forked: differ.clone(), old_copies: leader.into_iter().collect(), differ, followers, members: members.map(Box::new) }
     }
 }
 

@@ -549,7 +549,7 @@ impl Leading {
             phase: if self.is_serving() { LeaderPhase::Serving } else { LeaderPhase::Leading },
             waiting: self.commands.len() as u64,
             in_flight: self.replication.in_flight() as u64,
-            clocks: Some(self.replication.clock.clocks.status(common)),
+            clocks: Some(Box::new(self.replication.clock.clocks.status(common))),
             differ: self.differ().to_vec(),
             followers: self.replication.followers.status(common, self.replication.log().chosen()),
             ..status
