@@ -45,7 +45,7 @@ const HUGE: usize = 5;
 /// What it sends.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Request {
-    /// A payment with a new id, whose transfers have none. It must never get a conflict, whoever takes their derived ids.
+    /// A payment with a new id, whose transfers have none. It must never get a conflict, even if a client takes their derived ids.
     Honest(Transaction),
     /// Any other transaction.
     Transaction(Transaction),

@@ -288,7 +288,7 @@ impl Journal {
     /// The suspense account for a shortfall, which exists afterwards.
     fn suspense_for(&mut self, at: Moment, shortfall: &Transfer) -> Result<AccountId, MergeError> {
         let &Transfer { debit, credit, ledger, amount, .. } = shortfall;
-        // Without one, the merge goes on with a number that no account can have, so that its error names all ledgers.
+        // Without one, the merge continues with a number that no account can have, so that its error names all ledgers.
         let absent = AccountId(AccountId::name_home(ShardId(0)).0 | 1 << 64 | u128::from(ledger));
         let id = self.suspense.get(&ledger).copied().unwrap_or(absent);
         if amount >= HUGE || self.books.account(id).map_or(0, largest_total).checked_add(amount).is_none() {

@@ -41,7 +41,7 @@ pub struct Window {
     /// Whether it reaches everything that the replicas had applied when they were asked. The client library only says so if the leaders
     /// have confirmed that within the last second.
     pub is_current: bool,
-    /// Whether it has taken so many pages that the reader has ended it early.
+    /// Whether the reader ended it early, at its limit of pages.
     pub is_long: bool,
 }
 

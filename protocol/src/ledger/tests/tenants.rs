@@ -35,7 +35,7 @@ fn append(key: &Key, text: &'static str) -> Operation {
     Operation::Append(Put { key: key.clone(), value: Value::new(text).unwrap() })
 }
 
-/// The changed keys that a reader gets in pages of two rows, and the gap that it is told of.
+/// The changed keys that a reader gets in pages of two rows, and the reported gap.
 fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<KeyParts>) {
     let (epoch, until) = (ledger.view().map().epoch, ledger.timeline().mark().timestamp);
     let filter = ChangeFilter { of_ledger: false, keys: Some(Bytes::copy_from_slice(prefix)), ..ChangeFilter::ALL };

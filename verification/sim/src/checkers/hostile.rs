@@ -1,4 +1,4 @@
-//! Property 19: a [hostile client](drachma_workload::hostile) harms no payment. Whoever takes a derived id, each request posts exactly
+//! Property 19: a [hostile client](drachma_workload::hostile) harms no payment. Even if a derived id is taken, each request posts exactly
 //! its own transfers, or none, as its answers say. An honest payment never gets a conflict. From level 2 on, no request with an
 //! [excess](hostile::excess) commits.
 //!
