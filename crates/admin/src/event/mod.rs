@@ -24,6 +24,8 @@ use direct::Direct;
 /// The polling interval is a tenth of the time since the event last changed, within these limits.
 const SHORTEST_POLL: Duration = Duration::from_millis(10);
 const LONGEST_POLL: Duration = Duration::from_millis(250);
+/// How long a target may take to accept or refuse a move, before the move counts as started and waiting.
+const FIRST_RESPONSE: Duration = Duration::from_secs(2);
 
 /// A request with a new id.
 pub fn request(kind: EventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
@@ -143,7 +145,8 @@ impl Following {
         let (begun, mut changed) = (Instant::now(), Instant::now());
         loop {
             progress(self);
-            let is_enough = until == Until::Started && (self.has_started() || begun.elapsed() >= admin.timeout);
+            let waited = begun.elapsed();
+            let is_enough = until == Until::Started && (self.has_started(waited) || waited >= admin.timeout);
             if is_enough || self.event.state.has_ended() {
                 return self.event.first_skip().map_or(Ok(()), |skip| {
                     Err(match self.event.state {
@@ -175,9 +178,14 @@ impl Following {
         }
     }
 
-    fn has_started(&self) -> bool {
+    fn has_started(&self, waited: Duration) -> bool {
         // A target refuses a shard for which it has no room before it takes the first piece.
-        let is_taken = |status: MoveStatus| status.bytes > 0 || status.phase != MovePhase::Copying;
+        let is_taken = |status: MoveStatus| match status.phase {
+            MovePhase::Copying => status.bytes > 0,
+            // Every move waits for the first response of a target that its source has not heard lately.
+            MovePhase::Waiting => status.bytes > 0 || waited >= FIRST_RESPONSE,
+            _ => true,
+        };
         let is_accepted = |wait: &StepWait| {
             self.event.goals().nth(wait.step as usize).is_some_and(|(goal, step)| {
                 matches!(step.stage, Stage::Running(_)) && (!goal.is_move() || wait.status.is_some_and(is_taken))
