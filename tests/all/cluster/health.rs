@@ -1,21 +1,21 @@
 //! Every fault is reported: by `health`, by `status`, in the log, and by an alert.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use drachma::local::ports::{self, Ports};
 use drachma::local::{LocalCluster, LocalOptions, data};
 use drachma_client::Client;
 use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::rng::Rng;
 use tokio::runtime::{Builder, Runtime};
 
 use super::metrics::ask;
-use crate::rig::{BINARY, PATIENCE, Scratch, configuration, drachma, seed, skip, text};
+use crate::rig::{BINARY, PATIENCE, Scratch, configuration, drachma, skip, text};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -31,19 +31,22 @@ struct Watched {
     scratch: Scratch,
     runtime: Runtime,
     metrics: u16,
-    _ports: LocalCluster,
+    _ports: Ports,
 }
 
 impl Watched {
     /// With `has_disk`, n3 gets a small file system of its own; `None` if that cannot be mounted.
     fn start(test: &str, has_disk: bool) -> Option<Watched> {
-        let (scratch, mut rng) = (Scratch::new(test), Rng::new(seed(test)));
+        let (scratch, taken) = (Scratch::new(test), ports::take(15, drachma::id::random().unwrap() as u64).unwrap());
+        // The nodes' metrics ports follow each other.
+        let is_unbroken = |ports: &&[u16]| ports[0] + 5 == ports[5];
+        let ports = taken.ports.windows(6).find(is_unbroken).unwrap();
+        let addresses = [N1, N2, N3].into_iter().zip(ports).map(|(node, port)| (node, format!("127.0.0.1:{port}")));
+        let metrics = ports[3];
         let rest = "[storage]\nsegment_bytes = 1048576\n[chaos]\nallowed = true\n";
         let settings = Settings::parse(&(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + rest), test).unwrap();
-        let ports = LocalCluster::create(settings, scratch.0.join("ports"), LocalOptions::embedded()).unwrap();
-        let is_free = |first: &u16| (*first..first + 3).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-        let metrics = std::iter::repeat_with(|| 4_000 + rng.below(3_000) as u16).find(is_free).unwrap();
-        let config = format!("{}\n[metrics]\naddress = \"127.0.0.1:{metrics}\"\n", ports.settings().to_toml());
+        let settings = settings.with_ports(addresses.collect()).with_tls_dir(None);
+        let config = format!("{}\n[metrics]\naddress = \"127.0.0.1:{metrics}\"\n", settings.to_toml());
         std::fs::write(scratch.0.join("cluster.toml"), &config).unwrap();
         let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
         let mut local =
@@ -52,7 +55,10 @@ impl Watched {
         let disk = if has_disk { Some(Disk::under(&local.data().join("n3"))?) } else { None };
         local.start_all().unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let watched = Watched { local, disk, scratch, runtime, metrics, _ports: ports };
+        let mut watched = Watched { local, disk, scratch, runtime, metrics, _ports: taken };
+        for node in [N1, N2, N3] {
+            watched.runtime.block_on(watched.local.wait_ready(node, PATIENCE)).unwrap();
+        }
         watched.awaits(0, HEALTH, "healthy");
         Some(watched)
     }
