@@ -49,9 +49,12 @@ pub(crate) trait Indexed {
     /// Bytes in an encoded row before the id whose outcome it records, so that a search by id need not decode rows.
     const BEFORE_ID: usize = 0;
 
-    /// A log keeps this many times fewer rows in memory, because they are large, or rarely read. It also divides the size
+    /// A log lets this many times fewer rows wait to be flushed, because they are large, or rare. It also divides the size
     /// of runs, so a change would make existing files unreadable.
     const WEIGHT: usize = 1;
+
+    /// Whether the files of new rows are compressed. Those with rows that a move has brought or left always are.
+    const IS_PACKED: bool = true;
 
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
     const FILTER_BITS: usize = 12;

@@ -5,8 +5,8 @@
 //! finding their contents; the eight bytes after it say where it begins. So a file can be reopened given only its
 //! number. In every version of the format, the index begins with its checksum and that version, in two bytes.
 //!
-//! A *packed* file has its pages compressed with LZ4. Files with rows that a move has brought or left are packed, because that
-//! work is paced. Those of new rows are not: every transfer would pay for it.
+//! A *packed* file has its pages compressed with LZ4. All files are packed except those of new postings, because every
+//! raw transfer would pay for that.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! A small LSM tree over an append-only log of immutable rows.
 //!
-//! The newest rows are in memory. Older rows are flushed to files in the background ([`StorageTask`]), and memory keeps
+//! The newest rows are in memory. Every full batch is flushed to files in the background ([`StorageTask`]), and memory keeps
 //! only a few bytes of index for each. Results do not depend on when rows are flushed, so replicas may differ in it.
 //! The files extend memory; they do not replace the log. After a restart only the files that the snapshot links remain,
 //! and the snapshot contains the other rows.
@@ -32,9 +32,6 @@ const ROWS_PER_PART: usize = 4;
 const CHUNKS: usize = 16;
 /// Parts per batch of a new run: eight batches with the default number of parts.
 const PARTS_PER_STRETCH_OF_A_RUN: usize = 128;
-/// Parts per batch that stays in memory although it could be flushed, because new rows are read most, and on a busy
-/// node writing costs more than memory: 16 batches, a million rows, with the default number of parts.
-const PARTS_PER_RECENT_STRETCH: usize = 64;
 /// Number of batches waiting to be flushed beyond which no rows should be added.
 const BEHIND: usize = 8;
 

@@ -14,10 +14,7 @@ use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexe
 use super::file::{Page, PageWriter, Pages, RowDevice, RowFile};
 use super::id_index::{IdEntry, IdIndex, Run};
 use super::sweep::Sweep;
-use super::{
-    BEHIND, CHUNKS, Job, PARTS_PER_RECENT_STRETCH, PARTS_PER_STRETCH_OF_A_RUN, PageRef, ROWS_PER_PART, Runnable,
-    StorageTask, Work,
-};
+use super::{BEHIND, CHUNKS, Job, PARTS_PER_STRETCH_OF_A_RUN, PageRef, ROWS_PER_PART, Runnable, StorageTask, Work};
 use crate::ids::{TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec, wire_struct};
 
@@ -335,10 +332,8 @@ pub(crate) struct RowLog<T> {
     sums_of_runs: Sums,
     pub(super) flush: Option<Arc<Job<FlushBatch>>>,
     pub(super) sweep: Option<Sweep>,
-    /// Batches that begin before this position are packed when they are flushed.
+    /// Batches that begin before this position are packed when they are flushed, whatever the log.
     pub(super) packed_until: u64,
-    /// Number of full chunks that stay in memory.
-    recent: usize,
     rows: PhantomData<fn() -> T>,
 }
 
@@ -360,7 +355,6 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             flush: None,
             sweep: None,
             packed_until: 0,
-            recent: parts / PARTS_PER_RECENT_STRETCH / T::WEIGHT * CHUNKS,
             rows: PhantomData,
         }
     }
@@ -582,14 +576,15 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     fn next_stretch(&mut self) -> Option<StorageTask> {
         let full = &self.kept.full;
-        if self.flush.is_some() || full.len() < self.recent + CHUNKS {
+        if self.flush.is_some() || full.len() < CHUNKS {
             return None;
         }
         let attributes = self.index.full()?;
         let first = self.kept.in_memory();
         let id = |row: &[u8]| Stored::<T>::of(row).row()?.id();
         let chunks = full.iter().take(CHUNKS).cloned().collect();
-        let job = Job::new(FlushBatch { first, chunks, attributes, id, is_packed: first < self.packed_until });
+        let is_packed = T::IS_PACKED || first < self.packed_until;
+        let job = Job::new(FlushBatch { first, chunks, attributes, id, is_packed });
         self.flush = Some(job.clone());
         Some(StorageTask(Work::FlushBatch(job)))
     }
@@ -613,7 +608,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
-        self.kept.full.len() > self.recent + CHUNKS * (BEHIND / T::WEIGHT).max(2)
+        self.kept.full.len() > CHUNKS * (BEHIND / T::WEIGHT).max(2)
     }
 }
 

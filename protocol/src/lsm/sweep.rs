@@ -329,6 +329,8 @@ mod tests {
     impl Indexed for Row {
         type Attribute = u64;
 
+        const IS_PACKED: bool = false;
+
         fn attributes(&self) -> impl Iterator<Item = u64> {
             [self.position % 5].into_iter()
         }

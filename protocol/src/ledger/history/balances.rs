@@ -89,7 +89,6 @@ impl History {
 /// Adds a row that arrives with its account.
 pub(crate) fn import(history: &mut History, row: BalanceRow) {
     history.push_balances(row);
-    history.balances.pack();
 }
 
 // Totals saturate, because a statement takes them from the client's cursor.

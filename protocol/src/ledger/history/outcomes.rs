@@ -209,7 +209,6 @@ fn compare(history: &History, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest
 pub(crate) fn import(history: &mut History, txn: TxnId, row: OutcomeRow) {
     let row = OutcomeRow { posted: history.posted.len(), records: history.records.len(), is_pinned: false, ..row };
     push(history, txn, row);
-    history.outcomes.pack();
 }
 
 fn new_row(

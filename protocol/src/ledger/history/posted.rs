@@ -36,6 +36,7 @@ impl Indexed for PostedRow {
     type Attribute = Attribute;
 
     const BEFORE_ID: usize = 3;
+    const IS_PACKED: bool = false;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
         self.posted.attributes()

@@ -108,7 +108,6 @@ pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) ->
 /// Adds the encoded record of the outcome that has just arrived.
 pub(crate) fn import(history: &mut History, txn: TxnId, record: Bytes) {
     push(history, txn, record);
-    history.records.pack();
 }
 
 fn push(history: &mut History, txn: TxnId, mut record: Bytes) {

@@ -117,7 +117,6 @@ pub(crate) fn label(history: &History, account: AccountId) -> Option<Label> {
 /// Adds a row that arrives with its accounts.
 pub(crate) fn import(history: &mut History, row: &TransitionRow) {
     push(history, row);
-    history.transitions.pack();
 }
 
 fn push(history: &mut History, row: &TransitionRow) {

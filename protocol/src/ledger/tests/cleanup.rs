@@ -153,13 +153,13 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
     let (mut g1, mut g2) = groups();
     let list = |pair: &Pair| listed(&pair.swept, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
     let (before, balances) = (g1.file_bytes(), list(&g1));
-    // Each trip leaves some hundred bytes per file, which counts with files of 64 rows.
+    // Each trip leaves some hundred bytes per file, which counts with compressed files of 64 rows.
     for trip in 0..2 {
         move_shard(S2, &mut g1, &mut g2);
-        assert!(g1.file_bytes() < before / 2, "trip {trip}: {} of {before} bytes stay", g1.file_bytes());
+        assert!(g1.file_bytes() < before * 2 / 3, "trip {trip}: {} of {before} bytes stay", g1.file_bytes());
         g1.check();
         move_shard(S2, &mut g2, &mut g1);
-        assert!(g1.file_bytes() < before * 13 / 10, "trip {trip}: {} bytes after {before}", g1.file_bytes());
+        assert!(g1.file_bytes() < before * 3 / 2, "trip {trip}: {} bytes after {before}", g1.file_bytes());
         g1.check();
         g2.check();
     }
