@@ -347,7 +347,7 @@ pub(crate) fn count(status: &NodeStatus, name: &str) -> u64 {
 pub(crate) fn client_hello() -> Hello {
     Hello {
         lowest: 1,
-        highest: 1,
+        highest: frame::NEWEST,
         cluster: None,
         caller: Caller::Client,
         node: None,

@@ -141,7 +141,8 @@ mod tests {
     fn peers_and_clients_are_welcome() {
         let (admitted, welcome) = identity().judge(&peer()).unwrap();
         assert_eq!(admitted, Admitted::Peer(NodeId(2)));
-        assert_eq!(welcome, Welcome { version: 1, cluster: ClusterId(7), node: NodeId(1) });
+        assert_eq!(welcome, Welcome { version: 2, cluster: ClusterId(7), node: NodeId(1) });
+        assert_eq!(identity().judge(&Hello { highest: 1, ..peer() }).unwrap().1.version, 1, "a node of 0.2.0");
         for caller in [Caller::Client, Caller::Operator] {
             let hello = Hello { caller, cluster: None, node: None, directory: None, process: None, ..peer() };
             assert_eq!(identity().judge(&hello).unwrap().0, Admitted::Client);
@@ -151,7 +152,7 @@ mod tests {
     #[test]
     fn a_wrong_caller_is_refused_with_the_reason() {
         let cases = [
-            (Hello { lowest: 2, highest: 9, ..peer() }, Refusal::Version),
+            (Hello { lowest: 3, highest: 9, ..peer() }, Refusal::Version),
             (Hello { lowest: 0, highest: 0, ..peer() }, Refusal::Version),
             (Hello { lowest: 9, highest: 1, ..peer() }, Refusal::Version),
             (Hello { cluster: Some(ClusterId(8)), ..peer() }, Refusal::Cluster),

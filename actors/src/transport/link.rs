@@ -83,10 +83,10 @@ struct Peer {
     _task: DropGuard,
 }
 
-/// Frames in the newest version that wait for a connection.
+/// Frames that wait for a connection. Its version is not known yet, so each is encoded in every version that has it.
 #[derive(Default)]
 struct Early {
-    frames: Vec<Vec<u8>>,
+    frames: Vec<(u8, Vec<u8>)>,
     bytes: usize,
 }
 
@@ -139,11 +139,12 @@ impl Links {
         Links { security, ..self }
     }
 
-    /// Appends a message to the outbox of its node.
+    /// Appends a message to the outbox of its node. Drops it if that node's version of the protocol lacks it.
     pub(crate) fn send(&self, from: Address, to: Address, message: &Message) {
         let peers = self.peers.borrow();
         let Some(peer) = peers.get(&to.node).filter(|peer| peer.outbox.is_attached()) else {
-            if !self.keep_early(to.node, |out| peer::encode(out, frame::NEWEST, from, to, message)) {
+            if !self.keep_early(to.node, message.since(), |out, version| peer::encode(out, version, from, to, message))
+            {
                 self.counters.link_down_dropped.bump();
             }
             return;
@@ -153,6 +154,9 @@ impl Links {
             return self.counters.link_full_dropped.bump();
         }
         let version = peer.outbox.version();
+        if version < message.since() {
+            return;
+        }
         match &self.injector {
             None => self.append(peer, from, to, message),
             Some(injector) => {
@@ -194,10 +198,15 @@ impl Links {
 
     /// Sends a frame to these nodes at once, unless their links are down or full.
     pub(crate) fn send_frame(&self, kind: Kind, nodes: &[NodeId], body: &impl Encode) {
+        self.send_encoded(nodes, |out, version| frame::encode(out, version, kind, 0, body));
+    }
+
+    /// Like [`send_frame`](Links::send_frame), but `encode` appends the frame for a connection's version.
+    pub(crate) fn send_encoded(&self, nodes: &[NodeId], encode: impl Fn(&mut Vec<u8>, u8)) {
         for node in nodes {
             match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
-                Some(peer) => self.put(*node, peer, |out| frame::encode(out, peer.outbox.version(), kind, 0, body)),
-                None => _ = self.keep_early(*node, |out| frame::encode(out, frame::NEWEST, kind, 0, body)),
+                Some(peer) => self.put(*node, peer, |out| encode(out, peer.outbox.version())),
+                None => _ = self.keep_early(*node, frame::FIRST, &encode),
             }
         }
     }
@@ -216,27 +225,31 @@ impl Links {
     }
 
     /// Keeps a frame for a node without a link, and has one opened. Returns false if the link is down instead, or too much waits.
-    fn keep_early(&self, node: NodeId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+    fn keep_early(&self, node: NodeId, since: u8, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
         let mut early = self.early.borrow_mut();
         if !self.peers.borrow().contains_key(&node) {
             early.entry(node).or_default();
             self.demand.notify_one();
         }
         let Some(waiting) = early.get_mut(&node).filter(|waiting| waiting.bytes < self.budget) else { return false };
-        let mut frame = Vec::new();
-        encode(&mut frame);
-        waiting.bytes += frame.len();
-        waiting.frames.push(frame);
+        for version in since..=frame::NEWEST {
+            let mut frame = Vec::new();
+            encode(&mut frame, version);
+            waiting.bytes += frame.len();
+            waiting.frames.push((version, frame));
+        }
         true
     }
 
     /// Sends the frames that have waited for an attempt to connect, or drops them if it has failed.
     fn release_early(&self, node: NodeId) {
         let Some(Early { frames, .. }) = self.early.borrow_mut().remove(&node) else { return };
-        let is_usable = |peer: &&Peer| peer.outbox.is_attached() && peer.outbox.version() == frame::NEWEST;
-        match self.peers.borrow().get(&node).filter(is_usable) {
-            Some(peer) => frames.iter().for_each(|frame| self.put(node, peer, |out| out.extend_from_slice(frame))),
-            None => self.counters.link_down_dropped.add(frames.len() as u64),
+        let of = |version: u8| frames.iter().filter(move |(it, _)| *it == version).map(|(_, frame)| frame);
+        match self.peers.borrow().get(&node).filter(|peer| peer.outbox.is_attached()) {
+            Some(peer) => {
+                of(peer.outbox.version()).for_each(|frame| self.put(node, peer, |out| out.extend_from_slice(frame)));
+            }
+            None => self.counters.link_down_dropped.add(of(frame::NEWEST).count() as u64),
         }
     }
 

@@ -237,12 +237,12 @@ fn a_frame_of_another_version_than_agreed_is_malformed() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
     let mut out = command_frame(100 * KIB);
-    out[10] = 2;
+    out[10] = frame::FIRST;
     let checksum = {
         // A frame that is valid except for its version.
         let mut other = Vec::new();
         frame::encode(&mut other, frame::NEWEST, Kind::Request, 5, &0u8);
-        assert_eq!(other[10], 1);
+        assert_eq!(other[10], frame::NEWEST);
         crc32c_of(&out[8..])
     };
     out[4..8].copy_from_slice(&checksum.to_be_bytes());
@@ -264,7 +264,7 @@ fn other_clusters_other_versions_and_non_members_are_refused() {
     let cases = [
         (Hello { cluster: Some(ClusterId(1)), ..client_hello() }, Refusal::Cluster),
         (Hello { cluster: Some(ClusterId(1)), ..peer_hello(2) }, Refusal::Cluster),
-        (Hello { lowest: 2, highest: 3, ..client_hello() }, Refusal::Version),
+        (Hello { lowest: 3, highest: 4, ..client_hello() }, Refusal::Version),
         (peer_hello(3), Refusal::Stranger),
         (peer_hello(1), Refusal::Stranger),
         (Hello { directory: Some(directory(1)), ..peer_hello(2) }, Refusal::Stranger),

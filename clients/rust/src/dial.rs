@@ -235,7 +235,7 @@ mod tests {
     async fn node(node: u16) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, mut out) = (listener.local_addr().unwrap(), Vec::new());
-        let welcome = Welcome { version: 1, cluster: ClusterId(1), node: NodeId(node) };
+        let welcome = Welcome { version: frame::NEWEST, cluster: ClusterId(1), node: NodeId(node) };
         frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
         tokio::spawn(async move {
             let mut open = Vec::new();

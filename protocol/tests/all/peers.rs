@@ -21,7 +21,7 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::{GuestTally, Ownership};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
-use drachma_protocol::wire::frame::{self, Kind, NEWEST};
+use drachma_protocol::wire::frame::{self, Kind};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -49,7 +49,7 @@ fn framed(name: String, message: &Message) -> Sample {
     };
     let from = Address { node: NodeId(1), group: GroupId(1), role: roles[0] };
     let mut bytes = Vec::new();
-    peer::encode(&mut bytes, NEWEST, from, Address { node: NodeId(2), group, role: roles[1] }, message);
+    peer::encode(&mut bytes, message.since(), from, Address { node: NodeId(2), group, role: roles[1] }, message);
     (name, bytes)
 }
 
@@ -102,7 +102,7 @@ fn of_maps() -> [Sample; 5] {
     ];
     messages.map(|message| {
         let mut bytes = Vec::new();
-        frame::encode(&mut bytes, NEWEST, message.kind(), 0, &message);
+        frame::encode(&mut bytes, frame::FIRST, message.kind(), 0, &message);
         (format!("{:?}", message.kind()), bytes)
     })
 }

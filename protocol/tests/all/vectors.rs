@@ -274,7 +274,7 @@ fn session() -> Session {
 
 fn whole<T: Encode>(name: &str, kind: Kind, correlation: u64, body: &T) -> Value {
     let mut bytes = Vec::new();
-    frame::encode(&mut bytes, frame::NEWEST, kind, correlation, body);
+    frame::encode(&mut bytes, frame::FIRST, kind, correlation, body);
     let decoded = frame::decode(&bytes).unwrap();
     let value = plain(decoded.body);
     let (hex, kind) = (hex(&bytes), format!("{kind:?}"));
@@ -629,7 +629,7 @@ fn refused() -> Vec<Value> {
     let mut good = Vec::new();
     frame::encode(
         &mut good,
-        frame::NEWEST,
+        frame::FIRST,
         Kind::Request,
         8,
         &Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) },

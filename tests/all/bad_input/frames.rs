@@ -88,9 +88,9 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
     };
     let unexpected = [
         version(0, 0),
-        version(2, 0),
+        version(frame::FIRST, 0),
         version(255, 0),
-        version(1, 1),
+        version(frame::NEWEST, 1),
         raw_frame(0, 1, &map),
         raw_frame(4, 1, &map),
         raw_frame(u16::MAX, 1, &map),
@@ -180,7 +180,7 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
     let cluster = rig.cluster.settings().cluster_id();
     let peer = Hello {
         lowest: 1,
-        highest: 1,
+        highest: frame::NEWEST,
         cluster: Some(cluster),
         caller: Caller::Peer,
         node: Some(NodeId(9)),
@@ -198,7 +198,7 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
         (Hello { node: Some(NodeId(2)), cluster: other, ..peer.clone() }, Refusal::Cluster),
         (Hello { cluster: other, ..client_hello() }, Refusal::Cluster),
         (Hello { cluster: other, caller: Caller::Operator, ..client_hello() }, Refusal::Cluster),
-        (Hello { lowest: 2, highest: 255, ..client_hello() }, Refusal::Version),
+        (Hello { lowest: frame::NEWEST + 1, highest: 255, ..client_hello() }, Refusal::Version),
         (Hello { lowest: 0, highest: 0, ..client_hello() }, Refusal::Version),
         (Hello { lowest: 2, highest: 1, ..client_hello() }, Refusal::Version),
     ];

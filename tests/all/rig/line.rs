@@ -152,7 +152,7 @@ impl Line {
 pub(crate) fn client_hello() -> Hello {
     Hello {
         lowest: 1,
-        highest: 1,
+        highest: frame::NEWEST,
         cluster: None,
         caller: Caller::Client,
         node: None,

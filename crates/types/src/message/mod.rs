@@ -43,3 +43,14 @@ pub enum Message {
     /// Between the roles of one group on one node.
     Local(LocalMessage),
 }
+
+impl Message {
+    /// The first version of the protocol that has this message. A link of an earlier version drops it, like a lost message.
+    #[inline]
+    pub fn since(&self) -> u8 {
+        match self {
+            Message::Paxos(message) => message.since(),
+            Message::Txn(_) | Message::Local(_) => crate::wire::frame::FIRST,
+        }
+    }
+}

@@ -8,6 +8,7 @@ use crate::time::{Date, Time};
 use crate::wal::lineage::{Lineage, LogMark, LogStart};
 use crate::wal::record::Remembered;
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
+use crate::wire::frame;
 
 wire_newtype!(Time);
 
@@ -64,6 +65,12 @@ wire_enum!(PaxosMessage {
 });
 
 impl PaxosMessage {
+    /// See [`Message::since`](super::Message::since).
+    #[inline]
+    pub fn since(&self) -> u8 {
+        frame::FIRST
+    }
+
     /// The ballot of the sender, if it sends this as candidate or leader. Only the node of that ballot's replica may
     /// send it.
     pub fn speaks_for(&self) -> Option<Ballot> {

@@ -15,8 +15,12 @@
 
 use super::codec::{DecodeError, Encode};
 
+/// The version of the protocol in 0.2.0.
+pub const FIRST: u8 = 1;
+/// The version of the protocol in 0.3.0. It only adds messages, fields and tags, which a connection of [`FIRST`] never gets.
+pub const SECOND: u8 = 2;
 /// The versions of the protocol that this build speaks.
-pub const VERSIONS: std::ops::RangeInclusive<u8> = 1..=1;
+pub const VERSIONS: std::ops::RangeInclusive<u8> = FIRST..=SECOND;
 /// The newest of them.
 pub const NEWEST: u8 = *VERSIONS.end();
 /// The version of the frames with which a connection begins and ends. They never change, so that programs of any two

@@ -349,7 +349,13 @@ fn greet(node: u16, hello: &Hello, out: &mut Vec<u8>) -> bool {
         frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, &goodbye);
         return false;
     }
-    frame::encode(out, frame::NEWEST, Kind::Welcome, 0, &Welcome { version: 1, cluster: CLUSTER, node: NodeId(node) });
+    frame::encode(
+        out,
+        frame::NEWEST,
+        Kind::Welcome,
+        0,
+        &Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(node) },
+    );
     true
 }
 
