@@ -42,6 +42,6 @@ impl Reporter {
         // The replicas count their entries, but not the rest of the log's segments.
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
         let disk = space.map(|Space { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
-        NodeReport { uptime, disk, groups, known_level }
+        NodeReport { uptime, disk, groups, known_level, is_disk_failing: false }
     }
 }

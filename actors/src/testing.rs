@@ -511,6 +511,8 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         history: Default::default(),
         known_level: FORMAT,
         stored_level: FORMAT,
+        damage: Default::default(),
+        is_restoring: false,
     };
     (leader, replica)
 }

@@ -22,7 +22,7 @@ use super::files::Layout;
 use super::history::HistoryHandle;
 use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
-use super::{SnapshotState, StorageError, aside, identity, map_file, quarantine};
+use super::{NodeDamage, SnapshotState, StorageError, aside, identity, map_file, quarantine};
 
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
@@ -71,9 +71,15 @@ pub(super) struct Directory {
     pub(super) lock: Weak<File>,
     /// The bytes by which the log may grow before segments are deleted.
     pub(super) log_reserve: u64,
+    pub(super) damage: NodeDamage,
 }
 
 impl LogHandle {
+    /// The damage of the files that belong to no single replica.
+    pub fn damage(&self) -> &NodeDamage {
+        &self.directory.damage
+    }
+
     /// Replaces the cluster map, and blocks until that is durable. One call at a time. A disk error ends the process.
     ///
     /// # Errors

@@ -21,6 +21,7 @@
 //! and synced when; this module has the files, threads and queues.
 
 mod aside;
+mod damage;
 mod device;
 mod error;
 mod fatal;
@@ -59,6 +60,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::record::Recovered;
 
+pub use damage::NodeDamage;
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;
 pub use handle::{Closed, Full, LogHandle, Progress, Space};

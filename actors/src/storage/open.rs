@@ -17,7 +17,7 @@ use super::device::Files;
 use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::identity::{self, Stored};
-use super::{Opened, SnapshotState, StorageError, aside, map_file, private};
+use super::{NodeDamage, Opened, SnapshotState, StorageError, aside, map_file, private};
 
 /// The open log.
 pub struct LogFiles {
@@ -33,6 +33,7 @@ pub struct LogFiles {
     pub(super) snapshots: BTreeMap<GroupId, SnapshotState>,
     /// Held until the log and the snapshots are closed.
     pub(super) lock: Arc<File>,
+    pub(super) damage: NodeDamage,
 }
 
 /// Minimum size of a segment in bytes; smaller settings are raised to it.
@@ -45,6 +46,7 @@ const LEAST_SEGMENT: u32 = 64 << 10;
 /// cluster or node; or if the machine was restarted under a relaxed fsync policy.
 pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig) -> Result<Opened, StorageError> {
     let layout = Layout::new(data);
+    let damage = NodeDamage::default();
     let stored = identify(&layout, cluster, node)?;
     let lock = lock(&layout)?;
     super::refuse_collected(data)?;
@@ -84,6 +86,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         placement: map.placement_group().map(|fact| fact.group),
         snapshots,
         lock: Arc::new(lock),
+        damage,
     };
     Ok(Opened { directory: stored.owner.directory, map, groups, log })
 }

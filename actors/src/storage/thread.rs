@@ -44,7 +44,8 @@ impl LogFiles {
         // Snapshots may be configured to be so rare that no disk has room for the log between two.
         let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
         let (layout, lock) = (self.layout.clone(), Arc::downgrade(&self.lock));
-        let directory = Arc::new(Directory { layout, owner: self.owner, lock, log_reserve });
+        let directory =
+            Arc::new(Directory { layout, owner: self.owner, lock, log_reserve, damage: self.damage.clone() });
         let thread = {
             let (shared, sizes) = (shared.clone(), snapshots.sizes());
             std::thread::Builder::new().name("log".into()).spawn(move || {

@@ -179,6 +179,7 @@ impl Cluster {
             disk: Some(DiskUse { free: (100 - used) * GIB, total: 100 * GIB }),
             groups: led.into_iter().map(|group| self.group_report(group)).collect(),
             known_level: if self.old.contains(&node) { 0 } else { FORMAT },
+            is_disk_failing: false,
         }
     }
 
@@ -650,8 +651,13 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
     for (from, leader) in [(4, 1), (99, 1), (2, 2)] {
         for report in reports.iter().flat_map(|report| [report; 14]) {
             let disk = Some(DiskUse { free: u64::MAX, total: 0 });
-            let report =
-                NodeReport { uptime: Span(u64::MAX), disk, groups: vec![report.clone()], known_level: u8::MAX };
+            let report = NodeReport {
+                uptime: Span(u64::MAX),
+                disk,
+                groups: vec![report.clone()],
+                known_level: u8::MAX,
+                is_disk_failing: false,
+            };
             cluster.with(|observer, situation| observer.on_report(NodeId(from), &report, situation));
             assert_eq!(cluster.run(5), []);
             let believed = cluster.with(|observer, it| observer.group(G1, it).map(|state| state.leader));

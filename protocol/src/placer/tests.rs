@@ -202,7 +202,13 @@ impl World {
             OperatorCall::Load(_) => {
                 let disk = Some(DiskUse { free: 100 - self.disks.get(&node).unwrap_or(&0), total: 100 });
                 let groups = if node == NodeId(2) { self.reported.clone() } else { Vec::new() };
-                OperatorAnswer::Load(NodeReport { uptime: Span(u64::MAX), disk, groups, known_level: u8::MAX })
+                OperatorAnswer::Load(NodeReport {
+                    uptime: Span(u64::MAX),
+                    disk,
+                    groups,
+                    known_level: u8::MAX,
+                    is_disk_failing: false,
+                })
             }
             OperatorCall::Close(_) => OperatorAnswer::Close(CloseDone { result: CloseResult::HasShards }),
             other => panic!("{other:?}"),

@@ -80,6 +80,11 @@ fn every_hazard_of_backups_has_the_tests_that_are_listed() {
 }
 
 #[test]
+fn every_hazard_of_disks_memory_and_access_has_the_tests_that_are_listed() {
+    assert_eq!(check("Disks, memory and access\n"), 29);
+}
+
+#[test]
 fn every_attack_has_the_tests_that_are_listed() {
     assert_eq!(check("Attacks\n"), 25);
 }

@@ -17,6 +17,7 @@ use drachma_protocol::message::cut::{
     Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
     SumsQuestion, TrialBalance,
 };
+use drachma_protocol::message::damage::{DamageStatus, Hole};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
@@ -224,7 +225,7 @@ fn every_definition_is_the_codes() {
         MovesPage, MoveStatus,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
         WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ProblemsPage, Problem, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
+        ProblemsPage, Problem, DamageStatus, Hole, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);

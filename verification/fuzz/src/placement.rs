@@ -103,7 +103,13 @@ fn answer(draw: &mut Draw<'_>, node: NodeId, call: &OperatorCall) -> OperatorAns
             };
             let report = GroupReport { group: GroupId(node.0), busy: draw.byte(), load, ..GroupReport::default() };
             let disk = Some(DiskUse { free: draw.number(), total: draw.number() });
-            OperatorAnswer::Load(NodeReport { uptime: draw.span(), disk, groups: vec![report], known_level: u8::MAX })
+            OperatorAnswer::Load(NodeReport {
+                uptime: draw.span(),
+                disk,
+                groups: vec![report],
+                known_level: u8::MAX,
+                is_disk_failing: false,
+            })
         }
         OperatorCall::Moves(_) => {
             let owners = (0..draw.below(2)).map(|_| draw.ownership()).collect();

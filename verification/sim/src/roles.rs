@@ -40,7 +40,7 @@ impl Hosted for Replica {
     }
 
     fn damage(&mut self) {
-        Replica::damage(self);
+        Replica::corrupt(self);
     }
 
     fn shown(&self) -> Summary {

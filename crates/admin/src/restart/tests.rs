@@ -43,6 +43,8 @@ fn status(standing: Standing) -> ReplicaStatus {
         went_back: Vec::new(),
         quarantined: None,
         history: Box::default(),
+        damage: Box::default(),
+        is_restoring: false,
     }
 }
 

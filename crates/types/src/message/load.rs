@@ -24,6 +24,9 @@ pub struct NodeReport {
     /// The highest format level that it knows. Version 0.2.0 omits it, so 0 stands for the first level.
     #[serde(default)]
     pub known_level: u8,
+    /// Whether its disk keeps damaging files.
+    #[serde(default)]
+    pub is_disk_failing: bool,
 }
 
 /// The disk space of a node. The files of other programs do not count, so a shared disk that they have filled to 85 % is an empty,
@@ -142,6 +145,9 @@ pub struct Outlook {
     pub spares: Vec<NodeId>,
     /// The groups with a majority of their voters in one zone.
     pub crowded: Vec<Crowding>,
+    /// The nodes with a failing disk that are still members of a group.
+    #[serde(default)]
+    pub failing: Vec<DeadNode>,
 }
 
 /// A group that the outage of one zone would stop.
@@ -177,7 +183,7 @@ pub struct Advice {
     pub reason: String,
 }
 
-/// A node that has been silent for `dead_after`.
+/// A node that needs replacing: it has been silent for `dead_after`, or its disk is failing.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DeadNode {
     /// The node.

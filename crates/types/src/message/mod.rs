@@ -1,7 +1,7 @@
 //! All messages: one file per protocol, one struct per message.
 //!
 //! [`client`], [`cut`], [`level`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
-//! the command line, [`health`] reports problems, [`members`] and [`placer`] change the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
+//! the command line, [`health`] and [`damage`] report problems, [`members`] and [`placer`] change the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
 //! group, [`txn`] and [`bundle`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.
 
@@ -12,6 +12,7 @@ pub mod changes;
 pub mod client;
 pub mod command;
 pub mod cut;
+pub mod damage;
 pub mod faults;
 pub mod health;
 pub mod hello;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
 use crate::message::activity::{ActivityCall, ActivityPage};
 use crate::message::command::Capacity;
+use crate::message::damage::DamageStatus;
 use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
 use crate::message::load::{Measurement, NodeReport};
@@ -428,6 +429,12 @@ pub struct ReplicaStatus {
     /// The format level of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
     #[serde(default)]
     pub stored_level: u8,
+    /// The damage of its history, its snapshot and its entries.
+    #[serde(default)]
+    pub damage: Box<DamageStatus>,
+    /// Whether it has no state to serve from, until its peers have sent a snapshot or entries.
+    #[serde(default)]
+    pub is_restoring: bool,
 }
 
 /// A replica's disk space, and the work on its history.

@@ -138,7 +138,7 @@ impl Replica {
     }
 
     /// See [`Ledger::damage`].
-    pub fn damage(&mut self) {
+    pub fn corrupt(&mut self) {
         self.executor.ledger.damage();
     }
 

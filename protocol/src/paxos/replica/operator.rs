@@ -2,6 +2,7 @@
 
 use crate::ids::Origin;
 use crate::message::client::{Response, Why};
+use crate::message::damage::DamageStatus;
 use crate::message::load::Measurement;
 use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
@@ -58,6 +59,11 @@ impl Replica {
         self.executor.serving.map(|_| self.executor.ledger.take_load(now))
     }
 
+    /// The damage of the history, the snapshot and the log.
+    pub fn damage(&self) -> DamageStatus {
+        DamageStatus::default()
+    }
+
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {
         let (acceptor, ledger) = (&self.acceptor, &self.executor.ledger);
         let witness = self.common.is_witness();
@@ -84,6 +90,8 @@ impl Replica {
             known_level: self.common.config.known_level,
             stored_level: self.transfer.stored_level(&self.common),
             history: self.snapshots.history_status(ledger, self.exports.rows_read()).into(),
+            damage: self.damage().into(),
+            is_restoring: self.is_restoring(),
         }
     }
 }

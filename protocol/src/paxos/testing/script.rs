@@ -135,7 +135,7 @@ impl Group {
                 let node = self.node(words.node(1));
                 node.disk = std::mem::take(&mut node.replaced);
             }
-            "flip" => self.node(words.node(1)).replica.damage(),
+            "flip" => self.node(words.node(1)).replica.corrupt(),
             "unsnap" => self.node(words.node(1)).disk.snapshots.clear(),
             "link" => self.link(words.node(1), words.is(2, "up")),
             "prepare" => self.propose(words.node(1), prepare(words.get(2))),

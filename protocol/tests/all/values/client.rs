@@ -6,6 +6,7 @@ use drachma_protocol::message::client::{
     OutcomeDone, PingCall, PingDone, QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response,
     TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
 };
+use drachma_protocol::message::damage::{DamageStatus, Hole};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
@@ -323,7 +324,7 @@ prop_compose! {
         quarantined in option::of(slot()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8 }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8, damage: damage(start.0, foreign).into(), is_restoring: witness }
     }
 }
 
@@ -378,4 +379,9 @@ prop_compose! {
     ) -> KindPerformance {
         KindPerformance { kind, count, refused, p50, p99, max }
     }
+}
+
+fn damage(found: u64, is_lost: bool) -> DamageStatus {
+    let holes = vec![Hole::range("log entries", found / 2..found).lost_if(is_lost)];
+    DamageStatus { found, repaired: found / 2, relapses: found / 3, open: 1, holes }
 }

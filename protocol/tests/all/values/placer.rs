@@ -146,7 +146,7 @@ prop_compose! {
     fn report()(free in option::of(u64s()), groups in vec((group_id(), ballot(), vec(node(), 0..3), any::<u8>(), load()), 0..2)) -> NodeReport {
         let groups = groups.into_iter().map(|(group, ballot, silent, busy, load)| GroupReport { group, ballot, silent, busy, load });
         let disk = free.map(|free| DiskUse { free, total: free });
-        NodeReport { uptime: Span(free.unwrap_or_default()), disk, groups: groups.collect(), known_level: free.unwrap_or_default() as u8 }
+        NodeReport { uptime: Span(free.unwrap_or_default()), disk, groups: groups.collect(), known_level: free.unwrap_or_default() as u8, is_disk_failing: free.is_some() }
     }
 }
 
@@ -157,6 +157,7 @@ prop_compose! {
             overloaded: words.as_ref().map(|_| group),
             advice: words.clone().map(|reason| Advice { commands: vec![reason.clone()], reason }),
             obstacle: words.clone(),
+            failing: vec![DeadNode { node, obstacle: None }],
             dead: vec![DeadNode { node, obstacle: words.clone() }],
             spares: vec![node],
             crowded: words.into_iter().map(|zone| Crowding { group, zone }).collect(),

@@ -50,7 +50,13 @@ pub(super) fn report(world: &mut World<'_>, node: usize) -> NodeReport {
         let worked = Span(measurement.load.operations * OPERATION);
         GroupReport::of(group, &status, measurement, worked, |_| None)
     };
-    NodeReport { uptime: Span(now.0), disk, groups: leaders.into_iter().filter_map(of_group).collect(), known_level }
+    NodeReport {
+        uptime: Span(now.0),
+        disk,
+        groups: leaders.into_iter().filter_map(of_group).collect(),
+        known_level,
+        is_disk_failing: false,
+    }
 }
 
 /// Until the healing, some disks are beyond the limit for new copies, and some pass the limit for running ones now and then.

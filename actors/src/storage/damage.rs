@@ -1,0 +1,48 @@
+//! The damage of the files that belong to no single replica: log segments, promises, and the node's small files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use drachma_protocol::message::damage::{DamageStatus, Hole};
+
+/// Counts a node's damaged files, and knows which of them are not repaired yet. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct NodeDamage(Arc<Mutex<Files>>);
+
+#[derive(Debug, Default)]
+struct Files {
+    open: BTreeSet<PathBuf>,
+    repaired: u64,
+}
+
+impl NodeDamage {
+    /// Records that a file is damaged or missing, and logs it. Does nothing if that is known.
+    pub fn note_found(&self, path: &Path) {
+        if self.files().open.insert(path.to_owned()) {
+            tracing::warn!(path = %path.display(), "found a damaged file");
+        }
+    }
+
+    /// Records that a file was written again, or is no longer needed. Does nothing unless it was damaged.
+    pub fn note_repaired(&self, path: &Path) {
+        let mut files = self.files();
+        if files.open.remove(path) {
+            files.repaired += 1;
+            tracing::info!(path = %path.display(), "repaired a damaged file");
+        }
+    }
+
+    /// The counters, and a hole for each file that is still damaged.
+    pub fn status(&self) -> DamageStatus {
+        let Files { open, repaired } = &*self.files();
+        let mut status =
+            DamageStatus { found: repaired + open.len() as u64, repaired: *repaired, ..DamageStatus::default() };
+        open.iter().for_each(|path| status.add(Hole::covered(path.display().to_string())));
+        status
+    }
+
+    fn files(&self) -> MutexGuard<'_, Files> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
