@@ -9,7 +9,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | tables | [`collections`] |
-//! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log |
+//! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log; [`twin`]: small files that are stored twice |
 //! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
 //! | interface of the roles | [`role`] |
 //! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
@@ -25,6 +25,7 @@ pub mod paxos;
 pub mod placer;
 pub mod recover;
 pub mod role;
+pub mod twin;
 pub mod txn;
 pub mod wal;
 

@@ -48,8 +48,10 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
         let empty = is_empty(&directory(data, node.id))?;
         if empty { &mut inventory.empty } else { &mut inventory.filled }.push(node.id);
     }
-    let is_other =
-        |node: &NodeId| settings.node_address(*node).is_none() && directory(data, *node).join("identity").exists();
+    let is_other = |node: &NodeId| {
+        settings.node_address(*node).is_none()
+            && ["identity", "twins/identity"].iter().any(|it| directory(data, *node).join(it).exists())
+    };
     inventory.filled.extend(named(data, "").into_iter().filter(is_other));
     Ok(inventory)
 }

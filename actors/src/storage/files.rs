@@ -31,6 +31,11 @@ impl Layout {
         self.data.join("map")
     }
 
+    /// The directory with the second copies of files.
+    pub(super) fn twins(&self) -> PathBuf {
+        self.data.join("twins")
+    }
+
     pub(super) fn lock(&self) -> PathBuf {
         self.data.join("lock")
     }
@@ -175,6 +180,14 @@ pub(super) fn rows_file(number: u64) -> String {
 /// Its name after it was found to be damaged.
 pub(super) fn refused_file(number: u64) -> String {
     format!("{number:016x}.damaged")
+}
+
+/// Whether an error of opening or reading a file means that its contents are lost. A lack of descriptors, memory or rights does not
+/// (hazard D10).
+pub(super) fn is_damage(error: &std::io::Error) -> bool {
+    use rustix::io::Errno;
+    // File systems report their own failed checksums as the last two.
+    matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
 /// The contents of a directory, if it exists.

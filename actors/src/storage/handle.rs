@@ -1,7 +1,7 @@
 //! The roles' interface to the log thread.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
@@ -15,14 +15,14 @@ use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::FreeSpace;
 use drachma_protocol::wal::record::{Record, Recovered};
-use drachma_protocol::wal::segment::Owner;
 
 use super::fatal::fail;
 use super::files::Layout;
 use super::history::HistoryHandle;
+use super::own_files::OwnFiles;
 use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
-use super::{NodeDamage, SnapshotState, StorageError, aside, identity, map_file, quarantine};
+use super::{NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
 
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
@@ -66,7 +66,7 @@ pub struct Progress {
 /// The directory of an open log.
 pub(super) struct Directory {
     pub(super) layout: Layout,
-    pub(super) owner: Owner,
+    pub(super) own: Arc<OwnFiles>,
     /// Weak, so that a remaining handle does not keep a closed directory locked.
     pub(super) lock: Weak<File>,
     /// The bytes by which the log may grow before segments are deleted.
@@ -85,10 +85,28 @@ impl LogHandle {
     /// # Errors
     /// If the log is closed.
     pub fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
-        let Directory { layout, owner, lock, .. } = &*self.directory;
+        let Directory { own, lock, .. } = &*self.directory;
         let _lock = lock.upgrade().ok_or(Closed)?;
         *self.shared.placement() = map.placement_group().map(|fact| fact.group);
-        map_file::write(layout, *owner, map).map_err(|error| fail(&error))
+        own.save_map(map).map_err(|error| fail(&error))
+    }
+
+    /// Whether the node writes the files of level 2. [`save_map`](Self::save_map) may make it true, which it then stays.
+    pub fn has_new_files(&self) -> bool {
+        self.directory.own.has_new_files()
+    }
+
+    /// Repairs a `damaged` copy of `identity` or `map`: writes all of them again from memory, and blocks until that is durable. A disk
+    /// error ends the process.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn repair_own_file(&self, damaged: &Path) -> Result<(), Closed> {
+        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
+        self.directory.damage.note_found(damaged);
+        self.directory.own.rewrite().unwrap_or_else(|error| fail(&error));
+        self.directory.damage.note_repaired(damaged);
+        Ok(())
     }
 
     /// Creates an empty replica with a new incarnation (hazard G35), and blocks until that is durable. The log must not

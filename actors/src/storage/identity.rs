@@ -12,7 +12,7 @@ use drachma_protocol::wal::store;
 
 use super::device::Files;
 use super::files::{self, Layout};
-use super::{Identity, StorageError, map_file, private};
+use super::{Identity, StorageError, map_file, private, twins};
 
 /// Size of the first segment in bytes. Small, because a user waits while it is created.
 const FIRST_SEGMENT: u32 = 4 << 20;
@@ -34,7 +34,7 @@ pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<Dire
     private::options().write(true).create_new(true).open(&lock).map_err(StorageError::io(&lock))?;
     let directory = DirectoryId(draw()?);
     let owner = Owner { cluster: identity.cluster, node: identity.node, directory };
-    map_file::write(&layout, owner, map)?;
+    map_file::write(&layout, owner, map, false)?;
     for part in [layout.log(), layout.promises(), layout.snapshots()] {
         private::make_directory(&part).map_err(StorageError::io(&part))?;
     }
@@ -45,8 +45,7 @@ pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<Dire
         }
     }
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
-    let stored = Stored { owner, founding: identity.founding.clone() };
-    files::replace_file(&layout.identity(), stored.encode().as_bytes())?;
+    Stored { owner, founding: identity.founding.clone() }.write(&layout, false)?;
     // The directory itself is an entry of its parent, unless it is a mount point, whose parent may be read-only.
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).map_err(StorageError::io(path));
     let parent = data.join("..");
@@ -119,9 +118,31 @@ fn other_format(content: &[u8]) -> Option<u16> {
 }
 
 impl Stored {
-    /// Reads the identity of a directory, if it has one.
+    /// Reads the identity of a directory, if it has one, from the file or its twin. It never changes, so any intact copy will do.
     pub(super) fn read(layout: &Layout) -> Result<Option<Stored>, StorageError> {
-        let path = layout.identity();
+        let [first, twin] = Stored::paths(layout).map(Stored::read_copy);
+        match (first, twin) {
+            (Ok(Some(first)), Ok(Some(twin))) if first != twin => {
+                // One was meant for another directory.
+                let (cluster, node, _) = map_file::read(layout, None)?.contents;
+                match [&first, &twin].map(|it| (it.owner.cluster, it.owner.node) == (cluster, node)) {
+                    [true, false] => Ok(Some(first)),
+                    [false, true] => Ok(Some(twin)),
+                    _ => Err(StorageError::BadIdentity { path: layout.identity(), what: "differs from its twin" }),
+                }
+            }
+            (Ok(Some(stored)), _) | (_, Ok(Some(stored))) => Ok(Some(stored)),
+            (Ok(None), twin) => twin,
+            (first, _) => first,
+        }
+    }
+
+    /// The paths of the file and its twin.
+    pub(super) fn paths(layout: &Layout) -> [PathBuf; 2] {
+        [layout.identity(), layout.twins().join("identity")]
+    }
+
+    fn read_copy(path: PathBuf) -> Result<Option<Stored>, StorageError> {
         match fs::read(&path) {
             Ok(content) => match (Stored::decode(&content), other_format(&content)) {
                 (Ok(stored), _) => Ok(Some(stored)),
@@ -133,7 +154,25 @@ impl Stored {
         }
     }
 
-    fn encode(&self) -> String {
+    /// Replaces the file durably, and its twin if it shall have one.
+    pub(super) fn write(&self, layout: &Layout, has_twin: bool) -> Result<(), StorageError> {
+        let mut paths = Stored::paths(layout).into_iter().take(1 + usize::from(has_twin));
+        paths.try_for_each(|path| twins::write_copy(layout, &path, self.encode().as_bytes()))
+    }
+
+    /// Writes the copies that differ from this identity, and returns their paths.
+    pub(super) fn repair(&self, layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
+        let (bytes, mut bad) = (self.encode().into_bytes(), Vec::new());
+        for path in Stored::paths(layout) {
+            if twins::read_copy(&path)?.as_ref() != Some(&bytes) {
+                twins::write_copy(layout, &path, &bytes)?;
+                bad.push(path);
+            }
+        }
+        Ok(bad)
+    }
+
+    pub(super) fn encode(&self) -> String {
         let Owner { cluster, node, directory } = self.owner;
         let body = format!("cluster {cluster}\nnode {node}\ndirectory {directory}\nfounding\n{}", self.founding);
         format!("{TITLE}\nchecksum {:08x}\n{body}", crc32c(&body))

@@ -62,7 +62,7 @@ impl Joining {
         if let Some(settings) = settings {
             files::replace_file(&settings_file(&self.layout.data), settings.as_bytes())?;
         }
-        map_file::write(&self.layout, self.owner, map)
+        map_file::write(&self.layout, self.owner, map, false)
     }
 
     /// Empties the directory, because the cluster has refused the node.
@@ -77,7 +77,7 @@ impl Joining {
 /// Whether no node has ever run on the directory. The map is the first file that formatting writes.
 fn is_unused(layout: &Layout, node: NodeId) -> Result<bool, StorageError> {
     if layout.map().exists() {
-        let (_, owner, map) = map_file::read(layout)?;
+        let (_, owner, map) = map_file::read(layout, None)?.contents;
         return Ok(owner == node && map.node(node).is_none());
     }
     let first = [layout.lock(), layout.map().with_extension("next")];

@@ -1,93 +1,82 @@
-//! The cluster map file.
+//! The cluster map file, which has a twin from level 2 on.
 //!
-//! A node deletes replicas because of its map, so there is no substitute for a missing or damaged file.
+//! A node deletes replicas because of its map, so only the twin can stand in for a missing or damaged file. The file's version also
+//! records that the directory has the files of level 2, and keeps version 0.2.0 from starting on it.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::twin::Format;
 use drachma_protocol::wal::segment::Owner;
-use drachma_protocol::wire::checksum;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::StorageError;
 use super::files::{self, Layout};
+use super::twins::TwinFile;
 
-/// How the file begins, in every version of the format. The checksum of the rest, that version and the contents follow.
-const TITLE: &[u8] = b"Drachma cluster map\n";
-const VERSION: u16 = 1;
+const FORMAT: Format = Format { title: b"Drachma cluster map\n", version: 2, single_version: Some(1) };
 
 /// The cluster and node to which the file belongs, and the map.
 pub(super) type Contents = (ClusterId, NodeId, ClusterMap);
 
+/// What a directory has.
+pub(super) struct Found {
+    pub(super) contents: Contents,
+    /// Whether the map has had a twin.
+    pub(super) has_twin: bool,
+    /// The copy that is, or was, damaged, missing or older.
+    pub(super) damaged: Option<PathBuf>,
+}
+
 /// The cluster map of `node` in its data directory. The node may be running.
 ///
 /// # Errors
-/// If the file is missing, damaged, or belongs to another node.
+/// If the file and its twin are missing, damaged, or belong to another node.
 pub fn cluster_map(data: &Path, cluster: ClusterId, node: NodeId) -> Result<ClusterMap, StorageError> {
-    let layout = Layout::new(data);
-    match read(&layout)? {
-        (of_cluster, of_node, map) if (of_cluster, of_node) == (cluster, node) => Ok(map),
-        _ => Err(StorageError::BadMap { path: layout.map(), what: "belongs to another node" }),
+    Ok(read(&Layout::new(data), Some((cluster, node)))?.contents.2)
+}
+
+/// Reads the newest copy that belongs to `owner`, or to any node.
+pub(super) fn read(layout: &Layout, owner: Option<(ClusterId, NodeId)>) -> Result<Found, StorageError> {
+    found(layout, file(layout).read(|bytes| check(bytes, owner))?)
+}
+
+/// As [`read`], and replaces a bad copy.
+pub(super) fn repair(layout: &Layout, owner: Owner) -> Result<Found, StorageError> {
+    found(layout, file(layout).repair(|bytes| check(bytes, Some((owner.cluster, owner.node))))?)
+}
+
+/// As [`read`], for copies that the caller has read.
+pub(super) fn choose(layout: &Layout, copies: [Option<Vec<u8>>; 2], owner: Owner) -> Result<Found, StorageError> {
+    found(layout, file(layout).choose(copies, |bytes| check(bytes, Some((owner.cluster, owner.node))))?)
+}
+
+/// Replaces the file atomically and durably, and then its twin if it shall have one.
+pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_twin: bool) -> Result<(), StorageError> {
+    let contents = to_vec(&(owner.cluster, owner.node, map.clone()));
+    match has_twin {
+        true => file(layout).write(&contents),
+        false => files::replace_file(&layout.map(), &FORMAT.encode(0, &contents)),
     }
 }
 
-pub(super) fn read(layout: &Layout) -> Result<Contents, StorageError> {
-    let path = layout.map();
-    match fs::read(&path) {
-        Ok(bytes) => decode(&bytes, &path),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(StorageError::BadMap { path, what: "missing" })
-        }
-        Err(error) => Err(StorageError::Io { path, error }),
-    }
+pub(super) fn file(layout: &Layout) -> TwinFile {
+    TwinFile::new(&layout.data, "map", FORMAT)
 }
 
-/// Replaces the file atomically and durably.
-pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap) -> Result<(), StorageError> {
-    files::replace_file(&layout.map(), &encode(&(owner.cluster, owner.node, map.clone())))
+fn found(layout: &Layout, read: Result<super::twins::Contents, &'static str>) -> Result<Found, StorageError> {
+    let bad = |what| StorageError::BadMap { path: layout.map(), what };
+    let read = read.map_err(bad)?;
+    Ok(Found { contents: decode(&read.bytes).map_err(bad)?, has_twin: read.counter > 0, damaged: read.damaged() })
 }
 
-fn encode(contents: &Contents) -> Vec<u8> {
-    encode_as(VERSION, contents)
+fn decode(bytes: &[u8]) -> Result<Contents, &'static str> {
+    let contents: Contents = from_slice(bytes).map_err(|_| "malformed")?;
+    contents.2.check().map(|()| contents)
 }
 
-fn encode_as(version: u16, contents: &Contents) -> Vec<u8> {
-    let body = [&version.to_be_bytes()[..], &to_vec(contents)].concat();
-    [TITLE, &checksum(&body).to_be_bytes(), &body].concat()
-}
-
-fn decode(bytes: &[u8], path: &Path) -> Result<Contents, StorageError> {
-    let bad = |what| StorageError::BadMap { path: path.to_owned(), what };
-    let parts = bytes.strip_prefix(TITLE).and_then(<[u8]>::split_first_chunk);
-    let (sum, body) = parts.ok_or_else(|| bad("damaged: wrong beginning"))?;
-    if u32::from_be_bytes(*sum) != checksum(body) {
-        return Err(bad("damaged: the checksum does not match"));
-    }
-    let (version, body) = body.split_first_chunk().ok_or_else(|| bad("malformed"))?;
-    if u16::from_be_bytes(*version) != VERSION {
-        return Err(StorageError::OtherFormat { path: path.to_owned(), found: u16::from_be_bytes(*version) });
-    }
-    let contents: Contents = from_slice(body).map_err(|_| bad("malformed"))?;
-    contents.2.check().map(|()| contents).map_err(bad)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_map_comes_back_and_every_flipped_bit_is_seen() {
-        let contents = (ClusterId(5), NodeId(1), crate::testing::map(&[(1, "a:1".to_owned())], &[1, 2]));
-        let (bytes, decode) = (encode(&contents), |bytes: &[u8]| decode(bytes, Path::new("map")));
-        assert!(matches!(decode(&encode_as(9, &contents)), Err(StorageError::OtherFormat { found: 9, .. })));
-        assert_eq!(decode(&bytes).unwrap(), contents);
-        for bit in 0..bytes.len() * 8 {
-            let mut bad = bytes.clone();
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(decode(&bad), Err(StorageError::BadMap { .. })), "bit {bit}");
-        }
-        assert!((0..bytes.len()).all(|cut| decode(&bytes[..cut]).is_err()));
-    }
+fn check(bytes: &[u8], owner: Option<(ClusterId, NodeId)>) -> Result<(), &'static str> {
+    let (cluster, node, _) = decode(bytes)?;
+    if owner.is_none_or(|owner| owner == (cluster, node)) { Ok(()) } else { Err("belongs to another node") }
 }

@@ -1,13 +1,14 @@
 //! Tests the cluster map file, joining, and replicas that are created and deleted while the log is open.
 
 use std::fs;
+use std::path::Path;
 
-use drachma_protocol::ids::{NodeId, Slot};
+use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
 use drachma_protocol::wal::record::{Record, Recovered};
 
 use super::snapshot_tests::ledger;
 use super::tests::{CLUSTER, Directory, G1, G2, Log, NODE, accept, ballot, flip, identity, map};
-use super::{Joining, StorageError, cluster_map, format, settings_file};
+use super::{Identity, Joining, StorageError, cluster_map, damaged_own_files, format, settings_file};
 
 #[test]
 fn a_saved_map_is_there_after_a_crash() {
@@ -21,7 +22,59 @@ fn a_saved_map_is_there_after_a_crash() {
 }
 
 #[test]
-fn nothing_stands_in_for_a_missing_or_damaged_map() {
+fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
+    let (directory, mut raised) = (Directory::formatted(), map(&[1, 2]));
+    let damaged = || damaged_own_files(&directory.0, |path| fs::read(path).ok()).unwrap();
+    let log = Log::start(directory.open().unwrap());
+    log.handle.save_map(&raised).unwrap();
+    assert!(!log.handle.has_new_files() && !directory.0.join("twins").exists() && damaged().is_empty());
+    raised.groups[0].version = ReplicaId(1);
+    log.handle.save_map(&raised).unwrap();
+    assert!(log.handle.has_new_files());
+    let older = fs::read(directory.0.join("map")).unwrap();
+    // A map without the level does not end the twins.
+    (0..2).for_each(|_| log.handle.save_map(&map(&[1, 2, 3])).unwrap());
+    let both = ["map", "twins/map"].map(|name| directory.0.join(name));
+    both.iter().for_each(|path| flip(path, 30));
+    assert_eq!(damaged(), both);
+    log.handle.repair_own_file(&both[0]).unwrap();
+    (0..3).for_each(|_| log.handle.save_map(&map(&[1, 2, 3])).unwrap());
+    log.handle.crash();
+
+    let other = Directory::new();
+    format(&other.0, &Identity { node: NodeId(2), ..identity() }, &raised).unwrap();
+    for name in ["map", "twins/map", "identity", "twins/identity"] {
+        let path = directory.0.join(name);
+        let faults: [&dyn Fn(); 6] = [
+            &|| flip(&path, 31),
+            &|| fs::write(&path, "").unwrap(),
+            &|| fs::remove_file(&path).unwrap(),
+            &|| fs::write(&path, &older).unwrap(),
+            &|| _ = fs::copy(other.0.join(path.file_name().unwrap()), &path).unwrap(),
+            &|| make_unreadable(&path),
+        ];
+        for (number, fault) in faults.iter().enumerate() {
+            fault();
+            assert_eq!(damaged(), std::slice::from_ref(&path), "fault {number}");
+            let opened = directory.open().unwrap();
+            assert_eq!((&opened.map, opened.log.damage.status().repaired), (&map(&[1, 2, 3]), 1), "{name}, {number}");
+            assert!(damaged().is_empty(), "{name}, fault {number}");
+        }
+    }
+    fs::remove_dir_all(directory.0.join("twins")).unwrap();
+    assert_eq!(directory.open().unwrap().log.damage.status().repaired, 2);
+    both.iter().for_each(|path| flip(path, 30));
+    assert!(matches!(directory.refusal(), StorageError::BadMap { .. }));
+}
+
+/// Replaces a file by one whose reads fail with EIO: no process maps its lowest addresses.
+pub(super) fn make_unreadable(path: &Path) {
+    fs::remove_file(path).unwrap();
+    std::os::unix::fs::symlink("/proc/self/mem", path).unwrap();
+}
+
+#[test]
+fn at_level_1_nothing_stands_in_for_a_missing_or_damaged_map() {
     let directory = Directory::formatted();
     let path = directory.0.join("map");
     assert!(matches!(cluster_map(&directory.0, CLUSTER, NodeId(2)), Err(StorageError::BadMap { .. })));

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `identity` | the directory's owner, and what never changes in its cluster; written last when it is formatted, and never again |
 //! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), replaced before the node acts on a change |
+//! | `twins/` | from level 2 on, second copies of `identity`, `map` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
 //! | `lock` | held by the process that uses the directory |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
@@ -32,6 +33,7 @@ mod identity;
 mod joining;
 mod map_file;
 mod open;
+mod own_files;
 mod prepare;
 pub mod private;
 mod quarantine;
@@ -41,6 +43,7 @@ mod snapshot_files;
 mod snapshot_thread;
 mod survivor;
 mod thread;
+mod twins;
 
 #[cfg(test)]
 mod history_tests;
@@ -68,9 +71,11 @@ pub use identity::{format, identity, is_empty};
 pub use joining::{Joining, settings_file};
 pub use map_file::cluster_map;
 pub use open::{LogFiles, open};
+pub use own_files::damaged_own_files;
 pub use reader::LogReader;
 pub(crate) use snapshot_files::load;
 pub use survivor::{Survivor, refuse_collected};
+pub use twins::{Contents, TwinFile};
 
 /// The owner of a directory.
 #[derive(Clone, Debug, Eq, PartialEq)]

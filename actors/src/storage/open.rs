@@ -17,7 +17,8 @@ use super::device::Files;
 use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::identity::{self, Stored};
-use super::{NodeDamage, Opened, SnapshotState, StorageError, aside, map_file, private};
+use super::own_files::OwnFiles;
+use super::{NodeDamage, Opened, SnapshotState, StorageError, aside, private};
 
 /// The open log.
 pub struct LogFiles {
@@ -27,6 +28,7 @@ pub struct LogFiles {
     /// Bytes of a group's log between two snapshots.
     pub(super) snapshot_every: u64,
     pub(super) owner: Owner,
+    pub(super) own: Arc<OwnFiles>,
     /// The placement group in the cluster map that was found.
     pub(super) placement: Option<GroupId>,
     /// The snapshots found for each group.
@@ -50,12 +52,12 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     let stored = identify(&layout, cluster, node)?;
     let lock = lock(&layout)?;
     super::refuse_collected(data)?;
-    let map = map_file::cluster_map(data, cluster, node)?;
-    if map.node(node).is_none() {
-        return Err(StorageError::NotJoined { path: data.to_owned(), node });
+    let (own, repaired) = OwnFiles::open(&layout, stored.clone(), config.known_level)?;
+    for path in repaired {
+        damage.note_found(&path);
+        damage.note_repaired(&path);
     }
-    // The map may have been renamed into place, but not synced, and the node is about to act on it.
-    files::sync_directory(data)?;
+    let map = own.map();
     check_boot(&layout)?;
     // Directories of earlier builds do not have it.
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
@@ -83,6 +85,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         store,
         snapshot_every: config.snapshot_every_bytes,
         owner: stored.owner,
+        own: Arc::new(own),
         placement: map.placement_group().map(|fact| fact.group),
         snapshots,
         lock: Arc::new(lock),

@@ -45,7 +45,7 @@ impl LogFiles {
         let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
         let (layout, lock) = (self.layout.clone(), Arc::downgrade(&self.lock));
         let directory =
-            Arc::new(Directory { layout, owner: self.owner, lock, log_reserve, damage: self.damage.clone() });
+            Arc::new(Directory { layout, own: self.own.clone(), lock, log_reserve, damage: self.damage.clone() });
         let thread = {
             let (shared, sizes) = (shared.clone(), snapshots.sizes());
             std::thread::Builder::new().name("log".into()).spawn(move || {

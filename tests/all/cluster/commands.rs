@@ -434,7 +434,9 @@ fn replaces_a_disk(up: &Up) {
     assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
     // The data of a node that is down is only discarded with the option for it.
     up.table(0, "fail n2");
-    std::fs::write(directory.join("identity"), "something else").unwrap();
+    for copy in ["identity", "twins/identity"] {
+        std::fs::write(directory.join(copy), "something else").unwrap();
+    }
     let refused = up.run("member replace-disk n2");
     assert_eq!(refused.status.code(), Some(2));
     assert!(text(&refused.stderr).contains("--discard"), "{}", text(&refused.stderr));

@@ -1,0 +1,107 @@
+//! Keeps the files that only this node has, `identity` and `map`, and knows whether the directory has the files of level 2.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::twin::needs_new_files;
+
+use super::files::{self, Layout};
+use super::identity::Stored;
+use super::{StorageError, map_file};
+
+/// The copies of `identity` and `map` in a directory that are damaged or missing. `read` returns a file's bytes, if it can. Changes
+/// nothing, so the node may be running.
+///
+/// # Errors
+/// If the directory has no intact identity, or a file of an unknown version.
+pub fn damaged_own_files(
+    data: &Path,
+    mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
+) -> Result<Vec<PathBuf>, StorageError> {
+    let layout = Layout::new(data);
+    let identity = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
+    let maps = map_file::file(&layout).paths();
+    let (has_twin, mut damaged) = match map_file::choose(&layout, maps.each_ref().map(|it| read(it)), identity.owner) {
+        Ok(found) => (found.has_twin, Vec::from_iter(found.damaged)),
+        Err(StorageError::BadMap { .. }) => {
+            let has_twin = maps[1].exists();
+            (has_twin, maps.into_iter().take(1 + usize::from(has_twin)).collect())
+        }
+        Err(error) => return Err(error),
+    };
+    let (copies, bytes) = (Stored::paths(&layout).into_iter(), Some(identity.encode().into_bytes()));
+    damaged.extend(copies.take(1 + usize::from(has_twin)).filter(|path| read(path) != bytes));
+    Ok(damaged)
+}
+
+/// The identity and the map of a locked directory.
+pub(super) struct OwnFiles {
+    layout: Layout,
+    identity: Stored,
+    /// The map that was written last. Locked while it is written.
+    map: Mutex<ClusterMap>,
+    known_level: u8,
+    has_new_files: AtomicBool,
+}
+
+impl OwnFiles {
+    /// Reads the map, and rewrites bad copies of both files. Also returns their paths.
+    pub(super) fn open(
+        layout: &Layout,
+        identity: Stored,
+        known_level: u8,
+    ) -> Result<(OwnFiles, Vec<PathBuf>), StorageError> {
+        let (owner, node) = (identity.owner, identity.owner.node);
+        let map_file::Found { contents: (.., map), has_twin, damaged } = map_file::repair(layout, owner)?;
+        if map.node(node).is_none() {
+            return Err(StorageError::NotJoined { path: layout.data.clone(), node });
+        }
+        let mut repaired = Vec::from_iter(damaged);
+        // A copy may have been renamed into place, but not synced, and the node is about to act on it.
+        files::sync_directory(&layout.data)?;
+        if has_twin {
+            files::sync_directory(&layout.twins())?;
+            repaired.extend(identity.repair(layout)?);
+        }
+        let (layout, has_new_files) = (layout.clone(), AtomicBool::new(has_twin));
+        let own = OwnFiles { layout, identity, map: Mutex::new(map.clone()), known_level, has_new_files };
+        if !has_twin && needs_new_files(&map, node, known_level) {
+            own.save_map(&map)?;
+        }
+        Ok((own, repaired))
+    }
+
+    /// The map that was written last.
+    pub(super) fn map(&self) -> ClusterMap {
+        self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the node writes the files of level 2. Once true, it stays so, also after a restart.
+    pub(super) fn has_new_files(&self) -> bool {
+        self.has_new_files.load(Ordering::Acquire)
+    }
+
+    /// Replaces the map durably. That may begin the files of level 2.
+    pub(super) fn save_map(&self, map: &ClusterMap) -> Result<(), StorageError> {
+        let mut last = self.map.lock().unwrap_or_else(PoisonError::into_inner);
+        let owner = self.identity.owner;
+        let begins = !self.has_new_files() && needs_new_files(map, owner.node, self.known_level);
+        if begins {
+            // First, so that its absence is damage whenever the map has a twin.
+            self.identity.repair(&self.layout)?;
+        }
+        map_file::write(&self.layout, owner, map, begins || self.has_new_files())?;
+        self.has_new_files.fetch_or(begins, Ordering::Release);
+        last.clone_from(map);
+        Ok(())
+    }
+
+    /// Writes all copies again from memory.
+    pub(super) fn rewrite(&self) -> Result<(), StorageError> {
+        let map = self.map.lock().unwrap_or_else(PoisonError::into_inner);
+        self.identity.write(&self.layout, self.has_new_files())?;
+        map_file::write(&self.layout, self.identity.owner, &map, self.has_new_files())
+    }
+}

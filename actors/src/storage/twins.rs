@@ -1,0 +1,141 @@
+//! Reads and writes small files that are stored twice: as `NAME`, and as `twins/NAME`. [`drachma_protocol::twin`] has the format.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use drachma_protocol::twin::{Flaw, Format, Newest};
+
+use super::files::{self, Layout};
+use super::{StorageError, private};
+
+/// Excludes a repair while a file is replaced. The repair would bring the old contents back.
+fn writing() -> MutexGuard<'static, ()> {
+    static WRITING: Mutex<()> = Mutex::new(());
+    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reads a copy; `None` if it is missing, or the disk cannot read it.
+pub(super) fn read_copy(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
+    match fs::read(path) {
+        Err(error) if files::is_damage(&error) => Ok(None),
+        read => read.map(Some).map_err(StorageError::io(path)),
+    }
+}
+
+/// Replaces a copy atomically and durably, also if its directory is missing.
+pub(super) fn write_copy(layout: &Layout, path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
+    if path.starts_with(layout.twins()) {
+        make_directory(layout)?;
+    }
+    files::replace_file(path, bytes)
+}
+
+/// Creates the directory of the twins durably, unless it exists.
+pub(super) fn make_directory(layout: &Layout) -> Result<(), StorageError> {
+    let twins = layout.twins();
+    if twins.is_dir() {
+        return Ok(());
+    }
+    private::make_directory(&twins).map_err(StorageError::io(&twins))?;
+    files::sync_directory(&layout.data)
+}
+
+/// A small file in a data directory, and its twin.
+#[derive(Clone, Debug)]
+pub struct TwinFile {
+    layout: Layout,
+    name: &'static str,
+    format: Format,
+}
+
+/// The newest intact contents of a [`TwinFile`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Contents {
+    /// The contents.
+    pub bytes: Vec<u8>,
+    /// Their counter; 0 for a file that has never had a twin.
+    pub counter: u64,
+    /// The copy that is damaged, missing or older, if there is one.
+    pub bad: Option<PathBuf>,
+    /// Whether a crash or a running replacement explains that copy.
+    pub is_interrupted: bool,
+}
+
+impl Contents {
+    /// The bad copy, if it is a sign of damage.
+    pub fn damaged(&self) -> Option<PathBuf> {
+        self.bad.clone().filter(|_| !self.is_interrupted)
+    }
+}
+
+impl TwinFile {
+    /// The file `name` in the directory `data`.
+    pub fn new(data: &Path, name: &'static str, format: Format) -> TwinFile {
+        TwinFile { layout: Layout::new(data), name, format }
+    }
+
+    /// The paths of the file and its twin.
+    pub fn paths(&self) -> [PathBuf; 2] {
+        [self.layout.data.join(self.name), self.layout.twins().join(self.name)]
+    }
+
+    /// Reads the newest intact copy; the inner error says why there is none. `check` rejects contents that do not belong here.
+    ///
+    /// # Errors
+    /// If a copy has an unknown version, or reading fails for another reason than damage.
+    pub fn read(
+        &self,
+        check: impl Fn(&[u8]) -> Result<(), &'static str>,
+    ) -> Result<Result<Contents, &'static str>, StorageError> {
+        let [first, twin] = self.paths();
+        self.choose([read_copy(&first)?, read_copy(&twin)?], check)
+    }
+
+    /// As [`read`](Self::read), for copies that the caller has read.
+    ///
+    /// # Errors
+    /// If a copy has an unknown version.
+    pub fn choose(
+        &self,
+        copies: [Option<Vec<u8>>; 2],
+        check: impl Fn(&[u8]) -> Result<(), &'static str>,
+    ) -> Result<Result<Contents, &'static str>, StorageError> {
+        let paths = self.paths();
+        match self.format.newest(copies.each_ref().map(Option::as_deref), check) {
+            Ok(Newest { counter, contents, is_bad, is_interrupted }) => {
+                let bad = paths.into_iter().zip(is_bad).find_map(|(path, is_bad)| is_bad.then_some(path));
+                Ok(Ok(Contents { bytes: contents.to_vec(), counter, bad, is_interrupted }))
+            }
+            Err(Flaw::Damaged(what)) => Ok(Err(what)),
+            Err(Flaw::Version(found)) => Err(StorageError::OtherFormat { path: paths[0].clone(), found }),
+        }
+    }
+
+    /// Replaces both copies, one after the other. They are durable afterwards.
+    ///
+    /// # Errors
+    /// If an operation fails.
+    pub fn write(&self, contents: &[u8]) -> Result<(), StorageError> {
+        let _writing = writing();
+        let last = self.read(|_| Ok(()))?.map_or(0, |last| last.counter);
+        let bytes = self.format.encode(last.saturating_add(1), contents);
+        self.paths().iter().try_for_each(|path| write_copy(&self.layout, path, &bytes))
+    }
+
+    /// As [`read`](Self::read), and replaces a bad copy by the good one.
+    ///
+    /// # Errors
+    /// As `read`, or if writing fails.
+    pub fn repair(
+        &self,
+        check: impl Fn(&[u8]) -> Result<(), &'static str>,
+    ) -> Result<Result<Contents, &'static str>, StorageError> {
+        let _writing = writing();
+        let read = self.read(check)?;
+        if let Ok(Contents { bytes, counter, bad: Some(path), .. }) = &read {
+            write_copy(&self.layout, path, &self.format.encode(*counter, bytes))?;
+        }
+        Ok(read)
+    }
+}

@@ -1,0 +1,174 @@
+//! Small files that a node stores twice, because no other node has their contents.
+//!
+//! | bytes of a copy | field |
+//! |---|---|
+//! | its [`Format`]'s title | the same in every version |
+//! | 4 | CRC32C of the rest, big-endian like all numbers |
+//! | 2 | version of the format |
+//! | 8 | counter: higher with each replacement |
+//! | the rest | the contents |
+//!
+//! A node replaces one copy after the other, each atomically, and acts only when both are durable. So after a crash either copy will
+//! do, and after a lost write the one with the higher counter is right.
+
+use crate::format::SECOND;
+use crate::ids::NodeId;
+use crate::placement::cluster::{ClusterMap, GroupFact};
+use crate::wire::checksum;
+
+/// Whether a node with this map begins to write the files of level 2: one of its groups has the level, or all groups have it.
+/// Version 0.2.0 would leave these files stale, so there is no way back afterwards.
+pub fn needs_new_files(map: &ClusterMap, node: NodeId, known_level: u8) -> bool {
+    // A node that is formatted alone only assumes the level of its build, until it hears of the groups.
+    let begun = || map.open_groups().filter(|fact| !fact.may_found());
+    let is_raised = |fact: &GroupFact| fact.level >= SECOND;
+    known_level >= SECOND && begun().any(|fact| is_raised(fact) && (fact.has(node) || begun().all(is_raised)))
+}
+
+/// The format of a kind of file.
+#[derive(Clone, Copy, Debug)]
+pub struct Format {
+    /// How each copy begins.
+    pub title: &'static [u8],
+    /// The version that this build writes.
+    pub version: u16,
+    /// An earlier version that has no counter and no twin. It is read with the counter 0.
+    pub single_version: Option<u16>,
+}
+
+/// The reason why a copy is unusable.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Flaw {
+    /// It is missing or damaged, in this way.
+    Damaged(&'static str),
+    /// It is intact, but of this unknown version.
+    Version(u16),
+}
+
+/// The newest intact contents of two copies.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Newest<'a> {
+    /// Their counter; 0 for a file that has never had a twin.
+    pub counter: u64,
+    /// The contents.
+    pub contents: &'a [u8],
+    /// For each copy, whether it must be written again: it is damaged, missing or older.
+    pub is_bad: [bool; 2],
+    /// Whether the only flaw is a twin that lacks the last replacement, as after a crash. That is no sign of damage.
+    pub is_interrupted: bool,
+}
+
+impl Format {
+    /// Encodes a copy. The counter 0 gives the [`single_version`](Self::single_version), if there is one.
+    pub fn encode(&self, counter: u64, contents: &[u8]) -> Vec<u8> {
+        let body = match self.single_version.filter(|_| counter == 0) {
+            Some(version) => [&version.to_be_bytes()[..], contents].concat(),
+            None => [&self.version.to_be_bytes()[..], &counter.to_be_bytes(), contents].concat(),
+        };
+        [self.title, &checksum(&body).to_be_bytes(), &body].concat()
+    }
+
+    /// The counter and the contents of a copy.
+    ///
+    /// # Errors
+    /// If it is damaged, or of an unknown version.
+    pub fn decode<'a>(&self, bytes: &'a [u8]) -> Result<(u64, &'a [u8]), Flaw> {
+        let parts = bytes.strip_prefix(self.title).and_then(<[u8]>::split_first_chunk);
+        let (sum, body) = parts.ok_or(Flaw::Damaged("damaged: wrong beginning"))?;
+        if u32::from_be_bytes(*sum) != checksum(body) {
+            return Err(Flaw::Damaged("damaged: the checksum does not match"));
+        }
+        let malformed = Flaw::Damaged("malformed");
+        let (version, body) = body.split_first_chunk().ok_or(malformed)?;
+        match u16::from_be_bytes(*version) {
+            version if Some(version) == self.single_version => Ok((0, body)),
+            version if version == self.version => {
+                let (counter, contents) = body.split_first_chunk().ok_or(malformed)?;
+                Ok((u64::from_be_bytes(*counter), contents))
+            }
+            version => Err(Flaw::Version(version)),
+        }
+    }
+
+    /// Chooses between two copies, each `None` if it is missing or unreadable. `check` rejects intact contents that do not belong
+    /// here, such as another node's.
+    ///
+    /// # Errors
+    /// If either copy is of an unknown version, since it may be the newer one. If both are unusable: the flaw of the first.
+    pub fn newest<'a>(
+        &self,
+        copies: [Option<&'a [u8]>; 2],
+        check: impl Fn(&[u8]) -> Result<(), &'static str>,
+    ) -> Result<Newest<'a>, Flaw> {
+        let decoded = copies.map(|copy| {
+            let (counter, contents) = self.decode(copy.ok_or(Flaw::Damaged("missing"))?)?;
+            check(contents).map(|()| (counter, contents)).map_err(Flaw::Damaged)
+        });
+        let newest = match decoded {
+            [Err(flaw @ Flaw::Version(_)), _] | [_, Err(flaw @ Flaw::Version(_))] | [Err(flaw), Err(_)] => {
+                return Err(flaw);
+            }
+            [Ok(first), Ok(twin)] if twin.0 > first.0 => twin,
+            [Ok(only), _] | [_, Ok(only)] => only,
+        };
+        let (counter, contents) = newest;
+        let is_bad = decoded.map(|copy| counter > 0 && copy != Ok(newest));
+        let of_twin = if copies[1].is_none() { Some(0) } else { decoded[1].ok().map(|twin| twin.0) };
+        Ok(Newest { counter, contents, is_bad, is_interrupted: counter > 0 && of_twin == Some(counter - 1) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{GroupId, ReplicaId};
+
+    const FORMAT: Format = Format { title: b"test\n", version: 2, single_version: Some(1) };
+
+    fn newest(first: Option<&[u8]>, twin: Option<&[u8]>) -> Result<(u64, Vec<u8>, [bool; 2]), Flaw> {
+        let check = |contents: &[u8]| if contents == b"foreign" { Err("foreign") } else { Ok(()) };
+        FORMAT.newest([first, twin], check).map(|it| (it.counter, it.contents.to_vec(), it.is_bad))
+    }
+
+    #[test]
+    fn the_intact_copy_with_the_higher_counter_wins() {
+        let [single, old, new] = [(0, b"zero"), (1, b"old!"), (2, b"new!")].map(|(n, text)| FORMAT.encode(n, text));
+        let found = |is_bad| Ok((2, b"new!".to_vec(), is_bad));
+        assert_eq!(newest(Some(&new), Some(&new)), found([false, false]));
+        assert_eq!(newest(Some(&single), None), Ok((0, b"zero".to_vec(), [false, false])));
+        let is_interrupted = |first, twin| FORMAT.newest([Some(first), twin], |_| Ok(())).unwrap().is_interrupted;
+        assert!(is_interrupted(&new[..], Some(&old[..])) && is_interrupted(&old[..], None));
+        assert!(!is_interrupted(&old[..], Some(&new[..])) && !is_interrupted(&new[..], None));
+        let flipped = (0..new.len() * 8).map(|bit| {
+            let mut bad = new.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            bad
+        });
+        let cut = (0..new.len()).map(|length| new[..length].to_vec());
+        for bad in flipped.chain(cut).chain([single, old, FORMAT.encode(3, b"foreign")]).map(Some).chain([None]) {
+            assert_eq!(newest(bad.as_deref(), Some(&new)), found([true, false]));
+            assert_eq!(newest(Some(&new), bad.as_deref()), found([false, true]));
+        }
+        assert_eq!(newest(None, Some(b"rubbish")), Err(Flaw::Damaged("missing")));
+        let later = Format { version: 9, ..FORMAT }.encode(3, b"later");
+        assert_eq!(newest(Some(&new), Some(&later)), Err(Flaw::Version(9)));
+    }
+
+    #[test]
+    fn new_files_wait_for_a_group_that_is_known_to_have_the_level() {
+        let needs = |groups: [(u8, u32); 2], known_level| {
+            let fact = |id: u16| {
+                let (level, version) = groups[usize::from(id) - 1];
+                let founding = GroupFact::founding(GroupId(id), vec![NodeId(id)], Vec::new());
+                GroupFact { level, version: ReplicaId(version), ..founding }
+            };
+            let map = ClusterMap::founding([], [1, 2].map(fact));
+            [1, 2, 3].map(|node| needs_new_files(&map, NodeId(node), known_level))
+        };
+        assert_eq!(needs([(2, 0), (2, 0)], 2), [false; 3]);
+        assert_eq!(needs([(1, 1), (2, 0)], 2), [false; 3]);
+        assert_eq!(needs([(1, 1), (2, 1)], 2), [false, true, false]);
+        assert_eq!(needs([(2, 1), (2, 1)], 2), [true; 3], "also a spare");
+        assert_eq!(needs([(2, 1), (2, 1)], 1), [false; 3]);
+    }
+}
