@@ -460,7 +460,7 @@ impl<'a> World<'a> {
                 self.run_node(node);
             }
             Event::TaskDone { node, boot, role_slot, task } if self.is_current(node, boot) => {
-                let Ok(()) = task.carry_out(self.nodes[node].disk.history());
+                let Ok(()) = task.carry_out(&mut self.nodes[node].disk.history());
                 self.nodes[node].role_slots[role_slot].mailbox.push_back(Input::TaskDone);
                 self.run_node(node);
             }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
-use drachma_protocol::lsm::{MemoryFile, RowFile};
+use drachma_protocol::lsm::RowFile;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::device;
 use drachma_protocol::wal::index::Position;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Crash, Trouble};
+use super::wounds::{Read, Wounds};
+use super::{Crash, Trouble, rows};
 use crate::draw::{permille, pick};
 
 /// Page size of the cache, in bytes.
@@ -104,6 +104,10 @@ struct Content {
     /// Content as the process sees it.
     cache: Vec<u8>,
     dirty: Vec<Dirty>,
+    /// Damage that reads see.
+    wounds: Wounds,
+    /// The file of the history, if this is a link to one. It has the bytes and the wounds.
+    linked: Option<rows::File>,
 }
 
 impl Content {
@@ -134,11 +138,13 @@ pub struct Device {
     ops: Vec<Op>,
     /// The same per group for the snapshot being written. It has its own queue because no sync of the log waits for it.
     beside: BTreeMap<GroupId, Vec<Op>>,
-    /// The sizes of the history files when they were linked.
-    linked: BTreeMap<u64, u64>,
+    /// The files of the history, linked or not.
+    pub history: rows::Files,
     trouble: Option<Trouble>,
     /// It has failed; any further call is a bug.
     failed: bool,
+    /// A write may have been torn since the last start.
+    is_torn: bool,
 }
 
 impl Device {
@@ -160,6 +166,62 @@ impl Device {
     /// The bytes of a file as a process sees them.
     pub fn bytes(&self, file: File) -> &[u8] {
         self.files.get(&file).map_or(&[], |content| &content.cache)
+    }
+
+    /// The wounds of a file.
+    pub fn wounds_mut(&mut self, file: File) -> Option<&mut Wounds> {
+        self.files.get_mut(&file).map(|content| &mut content.wounds)
+    }
+
+    /// Every file with its wounds.
+    pub fn wounds(&self) -> impl Iterator<Item = (File, &Wounds)> {
+        self.files.iter().map(|(file, content)| (*file, &content.wounds))
+    }
+
+    /// The files of the history that a group's snapshots link, each with the slot of the snapshot.
+    pub fn links(&self, group: GroupId) -> impl Iterator<Item = (Slot, &rows::File)> {
+        let links = self.files.range(File::Linked(group, Slot(0), 0)..=File::Linked(group, Slot(u64::MAX), u64::MAX));
+        links.filter_map(|(file, content)| match file {
+            File::Linked(_, slot, _) => Some((*slot, content.linked.as_ref()?)),
+            _ => None,
+        })
+    }
+
+    /// The bytes of a file that no crash can change. Nothing while it is created, replaced or removed.
+    pub fn durable(&self, file: File) -> Option<&[u8]> {
+        let changes = |op: &Op| match op {
+            Op::Create { file: other, .. } | Op::Remove(other) | Op::Rename(_, other) => *other == file,
+            Op::Write { file: other, .. } => *other == file && !matches!(file, File::Segment(_)),
+            Op::Sync(_) | Op::FailedSync(_) | Op::SyncNames => false,
+        };
+        let is_changing = self.ops.iter().chain(self.beside.values().flatten()).any(changes);
+        let is_clean = |content: &Content| content.dirty.is_empty() || matches!(file, File::Segment(_));
+        let content = self.files.get(&file).filter(|it| it.made && it.named && is_clean(it) && !is_changing)?;
+        Some(&content.durable)
+    }
+
+    /// A copy without wounds. Reading it changes nothing here.
+    pub fn unharmed(&self) -> Device {
+        let mut copy = Device { history: rows::Files::default(), ..self.clone() };
+        for content in copy.files.values_mut() {
+            (content.wounds, content.linked) = (Wounds::default(), content.linked.as_ref().map(rows::File::unharmed));
+        }
+        copy
+    }
+
+    /// Whether a write or a sync has failed.
+    pub fn has_failed(&self) -> bool {
+        self.failed
+    }
+
+    /// Whether a sync is going to fail, or a torn write may be there that no start has seen yet.
+    pub fn may_tear(&self) -> bool {
+        self.is_torn || matches!(self.trouble, Some(Trouble::FailedSync(_)))
+    }
+
+    /// A start has recovered the log.
+    pub fn on_started(&mut self) {
+        self.is_torn = false;
     }
 
     /// Corrupts bytes of a file, on the disk and in the cache.
@@ -212,9 +274,10 @@ impl Device {
             self.carry_out(op, Some(&mut *rng));
         }
         if let Crash::PowerLoss { torn } = crash {
+            self.is_torn |= torn > 0;
             self.lose(permille(rng, torn), rng);
         }
-        self.failed = false;
+        self.is_torn |= std::mem::take(&mut self.failed);
         if self.trouble != Some(Trouble::Full) {
             self.trouble = None;
         }
@@ -224,7 +287,7 @@ impl Device {
 
     /// Removes all files.
     pub fn wipe(&mut self) {
-        *self = Device::default();
+        *self = Device { history: self.history.clone(), ..Device::default() };
     }
 
     /// The machine has lost power: of the dirty writes the first ones have reached the disk or, if `torn`, a random set
@@ -263,8 +326,10 @@ impl Device {
     fn carry_out(&mut self, op: Op, luck: Option<&mut Rng>) {
         match op {
             Op::Create { file, size } => {
-                let cache = self.files.remove(&file).map_or_else(|| vec![0; size], |content| content.cache);
-                let content = Content { durable: vec![0; size], made: true, named: true, cache, ..Content::default() };
+                let (cache, linked) =
+                    self.files.remove(&file).map_or_else(|| (vec![0; size], None), |old| (old.cache, old.linked));
+                let content =
+                    Content { durable: vec![0; size], made: true, named: true, cache, linked, ..Content::default() };
                 self.files.insert(file, content);
             }
             Op::Write { file, offset, bytes } => {
@@ -327,17 +392,35 @@ impl Device {
         match op {
             Op::Create { file, size } => {
                 let content = self.files.entry(*file).or_default();
-                content.cache = vec![0; *size];
+                (content.cache, content.wounds) = (vec![0; *size], Wounds::default());
             }
-            Op::Write { file, offset, bytes } => put(&mut self.files.entry(*file).or_default().cache, *offset, bytes),
+            Op::Write { file, offset, bytes } => {
+                let content = self.files.entry(*file).or_default();
+                put(&mut content.cache, *offset, bytes);
+                content.wounds.overwrite(&content.cache, &(*offset..offset + bytes.len()));
+            }
             Op::Sync(_) | Op::FailedSync(_) | Op::Remove(_) | Op::Rename(..) | Op::SyncNames => {}
         }
     }
 
-    fn seen(&self, file: File) -> Result<&Content, DeviceError> {
+    /// Looks a file up by its name, as the process does.
+    fn seen(&mut self, file: File) -> Result<&mut Content, DeviceError> {
         assert!(!self.failed, "no calls after a failure");
         let removed = self.ops.iter().any(|op| matches!(op, Op::Remove(removed) if *removed == file));
-        self.files.get(&file).filter(|_| !removed).ok_or(DeviceError::Missing(file))
+        let content = self.files.get_mut(&file).filter(|_| !removed);
+        content.and_then(|content| content.wounds.look_up().then_some(content)).ok_or(DeviceError::Missing(file))
+    }
+
+    /// Reads a part of a file, with its wounds. All reads of the process go through this or [`read_file`](Self::read_file).
+    fn read_part(&mut self, file: File, offset: u64, into: &mut [u8]) -> Result<Read, DeviceError> {
+        let Content { cache, wounds, .. } = self.seen(file)?;
+        Ok(wounds.read(cache, usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len()), into))
+    }
+
+    /// Reads a whole file, with its wounds.
+    fn read_file(&mut self, file: File, into: &mut Vec<u8>) -> Result<Read, DeviceError> {
+        let Content { cache, wounds, .. } = self.seen(file)?;
+        Ok(wounds.read_all(cache, into))
     }
 
     fn fail(&mut self, error: DeviceError) -> DeviceError {
@@ -378,15 +461,11 @@ impl device::Device for Device {
     }
 
     fn read_segment(&mut self, segment: u32, into: &mut Vec<u8>) -> Result<(), DeviceError> {
-        into.clone_from(&self.seen(File::Segment(segment))?.cache);
-        Ok(())
+        self.read_file(File::Segment(segment), into).map(drop)
     }
 
     fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, DeviceError> {
-        let cache = &self.seen(File::Segment(at.segment))?.cache;
-        let rest = cache.get(at.offset as usize..).unwrap_or_default();
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let Read { count, .. } = self.read_part(File::Segment(at.segment), at.offset.into(), into)?;
         if count > 0
             && let Some(Trouble::Misread(at)) = self.trouble
         {
@@ -439,8 +518,8 @@ impl device::Device for Device {
     }
 
     fn snapshots(&mut self) -> Result<Vec<(GroupId, Slot)>, DeviceError> {
-        let snapshots = self.files.keys().filter_map(|file| match file {
-            File::Snapshot(group, slot) => Some((*group, *slot)),
+        let snapshots = self.files.iter().filter_map(|(file, content)| match file {
+            File::Snapshot(group, slot) if !content.wounds.is_missing() => Some((*group, *slot)),
             _ => None,
         });
         Ok(snapshots.collect())
@@ -461,8 +540,8 @@ impl device::Device for Device {
     }
 
     fn read_promise(&mut self, group: GroupId) -> Result<Vec<u8>, DeviceError> {
-        assert!(!self.failed, "no calls after a failure");
-        Ok(self.bytes(File::Promise(group)).to_vec())
+        let mut bytes = Vec::new();
+        Ok(self.read_file(File::Promise(group), &mut bytes).map_or_else(|_| Vec::new(), |_| bytes))
     }
 
     fn write_promise(&mut self, group: GroupId, offset: usize, bytes: &[u8]) -> Result<(), DeviceError> {
@@ -492,31 +571,26 @@ impl SnapshotDevice for Device {
     }
 
     fn link(&mut self, group: GroupId, slot: Slot, file: &dyn RowFile) -> Result<u64, DeviceError> {
-        let mut bytes = vec![0; file.size() as usize];
-        file.read(0, &mut bytes);
-        self.linked.insert(file.number(), xxh3_64(&bytes));
-        let (file, size) = (File::Linked(group, slot, file.number()), bytes.len());
-        // An earlier snapshot of the same slot may refer to the file. A real link never writes it again.
-        if !self.seen(file).is_ok_and(|content| content.durable == bytes && content.cache == bytes) {
-            self.note_beside(group, Op::Create { file, size });
-            self.note_beside(group, Op::Write { file, offset: 0, bytes });
+        let Some(linked) = self.history.get(file.number()) else { return Ok(0) };
+        let (file, size) = (File::Linked(group, slot, file.number()), file.size());
+        // An earlier snapshot of the same slot may refer to the file.
+        if self.seen(file).is_err() {
+            self.note_beside(group, Op::Create { file, size: 0 });
+            self.files.entry(file).or_default().linked = Some(linked);
         }
         let (op, fails) = self.next_sync(file);
         self.note_beside(group, op);
-        if fails { Err(self.fail(DeviceError::Sync)) } else { Ok(size as u64) }
+        if fails { Err(self.fail(DeviceError::Sync)) } else { Ok(size) }
     }
 
-    /// Damage is detected on opening: a real node would stop when it reads that page and detect the damage on its next
-    /// start.
     fn open_linked(
         &mut self,
         group: GroupId,
         slot: Slot,
         number: u64,
     ) -> Result<Option<Arc<dyn RowFile>>, DeviceError> {
-        let bytes = self.seen(File::Linked(group, slot, number)).map(|content| content.cache.clone());
-        let whole = bytes.ok().filter(|bytes| self.linked.get(&number) == Some(&xxh3_64(bytes)));
-        Ok(whole.map(|bytes| Arc::new(MemoryFile { number, bytes }) as Arc<dyn RowFile>))
+        let linked = self.seen(File::Linked(group, slot, number)).ok().and_then(|content| content.linked.clone());
+        Ok(linked.filter(|file| file.content().wounds.look_up()).map(|file| Arc::new(file) as Arc<dyn RowFile>))
     }
 
     fn refuse_linked(&mut self, number: u64) -> DeviceError {
@@ -548,12 +622,7 @@ impl SnapshotDevice for Device {
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, DeviceError> {
-        let file = File::Snapshot(group, slot);
-        let Ok(content) = self.seen(file) else { return Ok(0) };
-        let rest = content.cache.get(offset as usize..).unwrap_or_default();
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
-        Ok(count)
+        Ok(self.read_part(File::Snapshot(group, slot), offset, into).map_or(0, |read| read.count))
     }
 }
 

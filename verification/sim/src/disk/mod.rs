@@ -9,8 +9,10 @@
 
 pub mod device;
 mod image;
+pub mod rows;
 #[cfg(test)]
 mod tests;
+pub mod wounds;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -111,8 +113,6 @@ pub struct Disk {
     maybe_truncated: bool,
     /// The size of each group's last snapshot, if known since the start.
     sizes: BTreeMap<GroupId, u64>,
-    /// The device for history files.
-    history: MemoryDevice,
 }
 
 impl Disk {
@@ -131,8 +131,8 @@ impl Disk {
             acknowledged: BTreeMap::new(),
             maybe_truncated: false,
             sizes: BTreeMap::new(),
-            history: MemoryDevice::default(),
         };
+        disk.device_mut().history = rows::Files::new(directory.0 as u64);
         disk.format(directory, replicas);
         disk
     }
@@ -278,10 +278,9 @@ impl Disk {
     /// If the snapshot is unusable.
     pub fn load(&mut self, slot: Slot, seed: u64, genesis: &Genesis, parts: usize) -> Result<Ledger, Refusal> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
-        let mut history = self.history;
+        let mut history = self.history();
         let known_level = self.known_level;
         let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), known_level);
-        self.history = history;
         loaded.map_err(|error| match error {
             LoadError::Device(error) => Refusal::Failed(error.to_string()),
             LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::Level(level))) => {
@@ -294,13 +293,13 @@ impl Disk {
     /// Like [`load`](Self::load), but from a copy, so that the node notices nothing; `None` if the snapshot is gone or unusable.
     pub fn peek(&self, slot: Slot, genesis: &Genesis, parts: usize) -> Option<Ledger> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
-        let (mut device, mut history) = (self.device().clone(), self.history);
+        let (mut device, mut history) = (self.device().unharmed(), MemoryDevice::default());
         file::load(&mut device, &mut history, name, (0, genesis, parts), NEXT).ok()
     }
 
     /// The device for the history of its groups. The main device only has the files that snapshots link to.
-    pub fn history(&mut self) -> &mut MemoryDevice {
-        &mut self.history
+    pub fn history(&self) -> rows::Files {
+        self.device().history.clone()
     }
 
     /// The node goes down.
@@ -337,6 +336,7 @@ impl Disk {
         let found = states(&store);
         self.state = State::Up(Box::new(store));
         self.device_mut().settle();
+        self.device_mut().on_started();
         for (group, recovered) in &found {
             let acknowledged = self.acknowledged.remove(group).unwrap_or_default();
             let resumed = self.images.entry(*group).or_default().resume(&acknowledged, recovered);

@@ -1,0 +1,106 @@
+//! The files of the history. As with hard links, the running ledger and all snapshots share one file, and its wounds.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use drachma_protocol::lsm::{RowDevice, RowFile};
+use drachma_protocol::rng::Rng;
+
+use super::wounds::Wounds;
+
+/// A file of the history.
+#[derive(Clone, Debug)]
+pub struct File {
+    number: u64,
+    content: Arc<Mutex<Content>>,
+}
+
+/// What a [`File`] has.
+#[derive(Debug, Default)]
+pub struct Content {
+    /// What was written.
+    pub bytes: Vec<u8>,
+    /// What has happened to it since.
+    pub wounds: Wounds,
+}
+
+impl File {
+    /// Its content.
+    pub fn content(&self) -> MutexGuard<'_, Content> {
+        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The same file without wounds, and without those to come.
+    pub(super) fn unharmed(&self) -> File {
+        let content = Content { bytes: self.content().bytes.clone(), ..Content::default() };
+        File { number: self.number, content: Arc::new(Mutex::new(content)) }
+    }
+}
+
+impl RowFile for File {
+    fn read(&self, offset: u64, into: &mut [u8]) {
+        let Content { bytes, wounds, .. } = &mut *self.content();
+        wounds.read(bytes, usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len()), into);
+    }
+
+    fn size(&self) -> u64 {
+        let content = self.content();
+        content.wounds.size(content.bytes.len()) as u64
+    }
+
+    fn number(&self) -> u64 {
+        self.number
+    }
+}
+
+/// Creates the files of a disk, and finds those that are still in use. A clone is the same device.
+#[derive(Clone, Debug)]
+pub struct Files(Arc<Mutex<Directory>>);
+
+#[derive(Debug)]
+struct Directory {
+    /// Numbers are random, as on a real node. A page's checksum is seeded with the sum of its number and that of its file, so with
+    /// consecutive numbers a misplaced page could pass.
+    numbers: Rng,
+    files: BTreeMap<u64, Weak<Mutex<Content>>>,
+}
+
+impl Files {
+    /// A device without files.
+    pub fn new(seed: u64) -> Files {
+        Files(Arc::new(Mutex::new(Directory { numbers: Rng::new(seed), files: BTreeMap::new() })))
+    }
+
+    fn directory(&self) -> MutexGuard<'_, Directory> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The file with this number, if a ledger, a task or a snapshot has it.
+    pub fn get(&self, number: u64) -> Option<File> {
+        Some(File { number, content: self.directory().files.get(&number)?.upgrade()? })
+    }
+}
+
+impl Default for Files {
+    fn default() -> Files {
+        Files::new(0)
+    }
+}
+
+impl RowDevice for Files {
+    type Error = Infallible;
+    type File = File;
+
+    fn create(&mut self) -> Result<File, Infallible> {
+        let mut directory = self.directory();
+        let file = File { number: directory.numbers.next_u64(), content: Arc::default() };
+        directory.files.insert(file.number, Arc::downgrade(&file.content));
+        Ok(file)
+    }
+
+    fn append(&mut self, file: &mut File, bytes: &[u8]) -> Result<(), Infallible> {
+        file.content().bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+}

@@ -1,0 +1,194 @@
+//! Damage to stored bytes, kept beside them.
+//!
+//! A file keeps what was written to it, and its wounds change what a read returns. So the simulator always knows what is damaged
+//! and what was there. A wound ends with its file, or when its bytes are written again.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ledger::snapshot::Log;
+
+/// What a wound does to its file.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Change {
+    /// Other bytes stand at this offset.
+    Bytes(usize, Vec<u8>),
+    /// A read of these bytes fails.
+    Unreadable(Range<usize>),
+    /// The file ends here.
+    Cut(usize),
+    /// The file has no name any more.
+    Missing,
+}
+
+impl Change {
+    /// The bytes that it takes from a file of this size.
+    pub fn range(&self, size: usize) -> Range<usize> {
+        match self {
+            Change::Bytes(offset, bytes) => *offset..offset + bytes.len(),
+            Change::Unreadable(range) => range.clone(),
+            Change::Cut(left) => *left..size,
+            Change::Missing => 0..size,
+        }
+    }
+}
+
+/// What a node may have lost with a wound, at most.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Loss {
+    /// Nothing: it has a twin, or can derive the file.
+    Nothing,
+    /// Rows of a group's history. They were there when the group had applied this many entries.
+    Rows(GroupId, Log, Range<u64>, Slot),
+    /// Entries of each of these groups.
+    Entries(Vec<(GroupId, Range<Slot>)>),
+    /// The snapshot of a group at this slot, and with it the way to its rows.
+    State(GroupId, Slot),
+    /// A second copy of a promise.
+    Promise,
+}
+
+/// What a wound may do to the votes of its node at the next start.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Risk {
+    /// Nothing.
+    None,
+    /// Its replicas may be in doubt, as after a torn write, although they have lost nothing.
+    Doubt,
+    /// They may have lost what they have acknowledged.
+    Loss,
+}
+
+/// One piece of damage.
+#[derive(Clone, Debug)]
+pub struct Wound {
+    /// Its number in the run.
+    pub id: u64,
+    /// What it does.
+    pub change: Change,
+    /// What it may cost.
+    pub loss: Loss,
+    /// What it may do to votes.
+    pub risk: Risk,
+    /// Whether the node has read it.
+    pub is_read: bool,
+}
+
+/// The result of reading a file.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Read {
+    /// The number of bytes, which is smaller than requested only at the end of the file.
+    pub count: usize,
+    /// Whether some of them were unreadable. Garbage stands in their place.
+    pub has_failed: bool,
+}
+
+/// The wounds of a file, oldest first.
+#[derive(Clone, Debug, Default)]
+pub struct Wounds(pub Vec<Wound>);
+
+impl Wounds {
+    /// Whether the file has lost its name.
+    pub fn is_missing(&self) -> bool {
+        self.0.iter().any(|wound| wound.change == Change::Missing)
+    }
+
+    /// Looks the file up by its name; returns whether it is there.
+    pub fn look_up(&mut self) -> bool {
+        self.0.iter_mut().filter(|wound| wound.change == Change::Missing).for_each(|wound| wound.is_read = true);
+        !self.is_missing()
+    }
+
+    /// The size of a file that was written with `size` bytes.
+    pub fn size(&self, size: usize) -> usize {
+        let left = |wound: &Wound| if let Change::Cut(left) = wound.change { left } else { size };
+        self.0.iter().map(left).fold(size, usize::min)
+    }
+
+    /// Reads from `offset` on in a file to which `written` was written.
+    pub fn read(&mut self, written: &[u8], offset: usize, into: &mut [u8]) -> Read {
+        let rest = written[..self.size(written.len())].get(offset..).unwrap_or_default();
+        let mut read = Read { count: rest.len().min(into.len()), has_failed: false };
+        into[..read.count].copy_from_slice(&rest[..read.count]);
+        for wound in &mut self.0 {
+            let range = wound.change.range(written.len());
+            let (from, until) = (range.start.max(offset), range.end.min(offset + read.count));
+            let part = if from < until { &mut into[from - offset..until - offset] } else { &mut [] };
+            wound.is_read |= match &wound.change {
+                Change::Bytes(at, bytes) if from < until => {
+                    part.copy_from_slice(&bytes[from - at..until - at]);
+                    true
+                }
+                Change::Unreadable(_) if from < until => {
+                    part.fill(0xa5);
+                    read.has_failed = true;
+                    true
+                }
+                Change::Missing => false,
+                // A reader that stops at other damage has found the file, too.
+                _ => matches!(wound.change, Change::Cut(_)),
+            };
+        }
+        read
+    }
+
+    /// Reads the whole file.
+    pub fn read_all(&mut self, written: &[u8], into: &mut Vec<u8>) -> Read {
+        into.resize(self.size(written.len()), 0);
+        self.read(written, 0, into)
+    }
+
+    /// Ends the wounds in bytes that are written again. `written` is the file afterwards.
+    pub fn overwrite(&mut self, written: &[u8], range: &Range<usize>) {
+        for wound in std::mem::take(&mut self.0) {
+            let own = wound.change.range(written.len());
+            if range.end <= own.start {
+                self.0.push(wound);
+                continue;
+            }
+            let parts = [own.start..range.start.min(own.end), range.end.max(own.start)..own.end];
+            for part in parts.into_iter().filter(|part| !part.is_empty()) {
+                let change = match &wound.change {
+                    Change::Bytes(at, bytes) => Change::Bytes(part.start, bytes[part.start - at..part.end - at].into()),
+                    Change::Unreadable(_) => Change::Unreadable(part.clone()),
+                    // A write beyond the end leaves zeros before it.
+                    Change::Cut(_) | Change::Missing => Change::Bytes(part.start, vec![0; part.len()]),
+                };
+                if !matches!(&change, Change::Bytes(_, bytes) if *bytes == written[part]) {
+                    self.0.push(Wound { change, ..wound.clone() });
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wounds(changes: impl IntoIterator<Item = Change>) -> Wounds {
+        let wound = |change| Wound { id: 0, change, loss: Loss::Nothing, risk: Risk::None, is_read: false };
+        Wounds(changes.into_iter().map(wound).collect())
+    }
+
+    #[test]
+    fn a_read_sees_the_wounds_in_its_bytes_and_no_others() {
+        let mut wounds = wounds([Change::Bytes(1, vec![7, 7]), Change::Unreadable(4..5), Change::Cut(6)]);
+        let (written, mut into) = ([1; 8], [0; 2]);
+        assert_eq!((wounds.read(&written, 2, &mut into), into), (Read { count: 2, has_failed: false }, [7, 1]));
+        assert!(wounds.0[0].is_read && !wounds.0[1].is_read);
+        let mut all = Vec::new();
+        assert_eq!(wounds.read_all(&written, &mut all), Read { count: 6, has_failed: true });
+        assert_eq!(all, [1, 7, 7, 1, 0xa5, 1]);
+    }
+
+    #[test]
+    fn a_wound_ends_where_its_bytes_are_written_again() {
+        let (mut wounds, written, mut all) = (wounds([Change::Missing]), [1, 1, 0, 0, 2, 2], Vec::new());
+        wounds.overwrite(&written, &(4..6));
+        wounds.read_all(&written, &mut all);
+        assert!(wounds.look_up() && all == [0, 0, 0, 0, 2, 2]);
+        wounds.overwrite(&written, &(0..2));
+        assert!(wounds.0.is_empty());
+    }
+}
