@@ -187,7 +187,8 @@ impl Cluster {
     /// If the cluster has no TLS.
     pub(crate) fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
         let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
-        let user = NewUser { name, roles: vec![UserRole::Poster], ledgers: None, keys: Keys::All, names: None };
+        let (roles, max_amount) = (vec![UserRole::Poster], None);
+        let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
         let file = local.tls().add_user(&user, USER_DAYS).map_err(Failure::failed)?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }

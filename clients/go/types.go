@@ -903,7 +903,7 @@ type Transfer struct {
 	To string `json:"to"`
 }
 
-// The sums of a ledger's accounts at one moment.
+// The sums of a ledger's accounts at one moment. They may exceed 128 bits.
 type TrialBalance struct {
 	// The number of accounts.
 	Accounts int64 `json:"accounts"`
@@ -927,6 +927,8 @@ type Whoami struct {
 	Keys []string `json:"keys,omitzero"`
 	// The numbers of its ledgers.
 	Ledgers []int64 `json:"ledgers,omitzero"`
+	// The most that one transfer, hold or capture may move, in smallest units.
+	MaxAmount string `json:"max_amount,omitzero"`
 	// The prefixes of its transactions' names, without the `:` that follows.
 	Names []string `json:"names,omitzero"`
 	// Whether this server refuses all changes, as `drachma console` does.

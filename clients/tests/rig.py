@@ -98,6 +98,8 @@ class Cluster:
         """Starts the nodes, and defines the ledger EUR."""
         # `drachma up` would refuse to start, because the proxy occupies the published addresses.
         self.command("cert", "create")
+        access = self.tls / "access.toml"
+        access.write_text(re.sub('max_amount = ".*"', 'max_amount = "unlimited"', access.read_text()))
         self.tokens["owner"] = self.command("token", "create", "owner").strip()
         for node in NODES:
             self.command("node", "--id", f"n{node + 1}", "--format")

@@ -1,22 +1,29 @@
 //! `drachma cert`: creates and shows certificates. It needs a running cluster only to look up the names of ledgers.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use drachma_config::{Settings, TlsMode};
 use drachma_formats::literals::{LedgerWord, read};
+use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::{UserName, UserRole};
+use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, UserName, UserRole};
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Certificate, Directory, FileError, JOIN_DAYS, Keys, NODE_DAYS, NewUser, USER_DAYS, expiry};
+use drachma_tls::{
+    Certificate, Directory, FileError, JOIN_DAYS, Keys, MaxAmount, NODE_DAYS, NewUser, USER_DAYS, expiry,
+};
 
 use super::context::present;
 use super::{Context, block_on, configured, data_dir, settings};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::tls;
+use crate::local::{data, tls};
 use crate::named::request;
 use crate::output::{self, Cell, Format};
+
+/// How long the creation of a user waits for the cluster, which need not run.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `drachma cert`.
 #[derive(Args, Clone, Debug)]
@@ -85,6 +92,9 @@ pub(super) struct RightsArgs {
     /// The user's keys, by their part before the first `/`, comma-separated; or `all` [default: none]
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
     keys: Vec<String>,
+    /// The most that one transfer may move or hold, in smallest units; or `unlimited` [default: 2^88, from format level 2 on]
+    #[arg(long, value_name = "AMOUNT", requires = "role")]
+    max_amount: Option<MaxAmount>,
 }
 
 impl RightsArgs {
@@ -95,7 +105,7 @@ impl RightsArgs {
         directory: &Directory,
         globals: &Globals,
     ) -> Result<Option<NewUser>, Failure> {
-        let RightsArgs { role: roles, ledgers, names, keys } = self;
+        let RightsArgs { role: roles, ledgers, names, keys, max_amount } = self;
         if ledgers.is_some() && names.is_none() {
             let why = "transaction names are shared by all ledgers, so it could look up or use up those of others";
             return Err(Failure::usage(format!("a user with --ledgers needs --names: {why}")).hint(format!(
@@ -105,8 +115,36 @@ impl RightsArgs {
         let names = names.filter(|names| *names != ["all"]);
         let ledgers = ledgers.map(|ledgers| numbers(&ledgers, directory, globals)).transpose()?;
         let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
-        Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names }))
+        let posts = roles.iter().any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer));
+        let max_amount = max_amount.or_else(|| posts.then(|| default_max_amount(name, directory, globals))?);
+        Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names, max_amount }))
     }
+}
+
+/// The bound of a new poster. Nodes of version 0.2.0 would refuse the file, so it is left out while they may come back.
+fn default_max_amount(name: &UserName, directory: &Directory, globals: &Globals) -> Option<MaxAmount> {
+    // A file that cannot be read gets its own error.
+    let is_new = directory.read_access().map_or(true, |(_, access)| access.has_max_amounts());
+    let found = if is_new { Some(FORMAT) } else { level(directory, globals) }.and_then(MaxAmount::default_at);
+    if found.is_none() {
+        output::remark(format!(
+            "warning: {name} gets no max_amount, because the cluster is not known to have format level 2; set it after \
+             `drachma upgrade finish`"
+        ));
+    }
+    found
+}
+
+/// The lowest format level of the cluster's groups: from the running cluster, or else from data directories on this machine.
+fn level(directory: &Directory, globals: &Globals) -> Option<u8> {
+    let settings = configured(globals).ok()?;
+    let identity = tls::identity(&settings, globals.identity.as_deref(), directory.owner()).file();
+    let globals = Globals { identity, timeout: globals.timeout.or(Some(LEVEL_TIMEOUT)), ..globals.clone() };
+    let asked = block_on(async { Ok(Context::connect(&globals).await?.admin().cluster_map().await?.founding_level()) });
+    asked.ok().or_else(|| {
+        let is_local = !data::inspect(&settings, &data_dir(&globals, &settings)).ok()?.filled.is_empty();
+        is_local.then(|| present(&globals, &settings).cluster_map().founding_level())
+    })
 }
 
 /// The numbers of ledgers, as `access.toml` needs them. Only names are looked up in the cluster.
@@ -140,7 +178,21 @@ pub(super) fn shared_names(directory: &Directory) -> Option<String> {
     ))
 }
 
-/// Prints that warning.
+/// The warning if users can fill up accounts.
+pub(super) fn unbounded_posters(directory: &Directory) -> Option<String> {
+    let (_, access) = directory.read_access().ok()?;
+    let users = Vec::from_iter(access.unbounded_posters().into_iter().map(UserName::as_str));
+    (!users.is_empty()).then(|| {
+        format!(
+            "{} can block an account for good, by paying a huge amount to and fro: after `drachma upgrade finish`, add \
+             `max_amount = \"{DEFAULT_MAX_AMOUNT}\"` or less to each in {}; `max_amount = \"unlimited\"` accepts the risk",
+            users.join(", "),
+            directory.access().display()
+        )
+    })
+}
+
+/// Prints the warning of shared names.
 pub(super) fn warn_of_shared_names(directory: &Directory) {
     shared_names(directory).into_iter().for_each(|warning| output::remark(format!("warning: {warning}")));
 }
@@ -158,7 +210,7 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     let (created, advice) = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
         CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
-        CertCommand::Create => create(&directory, &settings)?,
+        CertCommand::Create => create(&directory, &settings, &present(globals, &settings))?,
         CertCommand::User(args) => user(&directory, args, globals)?,
         CertCommand::Renew { names, days } => renew(&directory, &names, days)?,
         CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
@@ -184,9 +236,9 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
 /// The new files, and what to do next.
 type Created = (Vec<PathBuf>, String);
 
-fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileError> {
+fn create(directory: &Directory, settings: &Settings, present: &Settings) -> Result<Created, FileError> {
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
-    let created = directory.complete(&nodes)?;
+    let created = directory.complete(&nodes, present.cluster_map().founding_level())?;
     let mut advice = match created.is_empty() {
         true => "Nothing is missing. `drachma cert renew` replaces certificates".to_owned(),
         false => {

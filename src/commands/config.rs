@@ -40,7 +40,8 @@ pub async fn export(context: &Context) -> Outcome {
 pub fn check(globals: &Globals) -> Outcome {
     let written = configured(globals)?;
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
-    let users = super::cert::shared_names(&tls::directory(&settings, &data_dir(globals, &settings)));
+    let directory = tls::directory(&settings, &data_dir(globals, &settings));
+    let users = super::cert::shared_names(&directory).into_iter().chain(super::cert::unbounded_posters(&directory));
     let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);
     let warnings: BTreeSet<String> =
         warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();

@@ -1,10 +1,10 @@
 //! `drachma ledger` and `drachma trial-balance`.
 
 use clap::{Args, Subcommand};
-use drachma_client::books::{Amount, LedgerDefinition, LedgerName, Sums};
-use drachma_formats::json::{Optional, Table, named};
+use drachma_client::books::{LedgerDefinition, LedgerName, Sum, Sums};
+use drachma_formats::json::{Decimal, Optional, Table, named};
 use drachma_formats::literals::{LedgerWord, read};
-use drachma_protocol::model::{Balance, SCALE_LIMIT};
+use drachma_protocol::model::SCALE_LIMIT;
 
 use super::export::{self, FileFormat, Sheet, SourceArgs};
 use super::{Context, paging};
@@ -75,9 +75,7 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
         None => export::trial_balance(context, &args.source, &ledger).await?,
     };
     let scale = if ledger.name().is_some() { found.ledger.scale } else { 0 };
-    let shown = |it: Amount| {
-        rows::decimal(Amount::signed(Balance { negative: it.is_negative(), magnitude: it.digits() }, scale))
-    };
+    let shown = |it: Sum| Decimal(Sum { scale, ..it }.to_string());
     let row = |code, sums: &Sums| named::Sums {
         code: named::Code(code),
         accounts: sums.accounts,
@@ -98,7 +96,7 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
     if args.ledger.is_none() && format == Format::Table {
         output::remark("This is ledger 1 only; choose another with --ledger");
     }
-    if found.total.balance.digits() != 0 {
+    if found.total.debits != found.total.credits {
         return Err(Failure::failed("debits and credits differ").hint("`drachma audit` shows where"));
     }
     Ok(Exit::Done)

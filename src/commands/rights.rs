@@ -23,6 +23,9 @@ pub async fn whoami(context: &Context) -> Outcome {
     let grant = context.client.grant(context.timeout).await?;
     let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), list(grant.ledgers()), list(grant.keys())];
     output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
+    if let Some(most) = grant.max_amount() {
+        output::remark(format!("One transfer may move or hold at most {most} smallest units"));
+    }
     if grant.user().is_none() {
         output::remark("This connection has no TLS, so it has no user and every right");
     } else if grant.has(UserRole::Operator) && (grant.ledgers().is_some() || grant.keys().is_some()) {
@@ -61,6 +64,9 @@ pub(super) async fn explain(context: &Context, status: Status, operations: &[Ope
     {
         let unknown = || match operations {
             [Operation::Create(new)] => format!("create account {}: that number is taken in another ledger", new.id),
+            [Operation::Post(post)] if post.amount.is_none() && grant.max_amount().is_some() => {
+                "use one of these accounts, or post more than its max_amount".to_owned()
+            }
             _ => "use one of these accounts or keys, or debit an account that does not exist".to_owned(),
         };
         let what = operations.iter().find_map(|operation| lacking(&grant, operation)).unwrap_or_else(unknown);
@@ -87,6 +93,9 @@ fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
     }
     if let Some(ledger) = operation.ledger().filter(|ledger| !grant.has_in_ledger(role, *ledger)) {
         return Some(format!("{verb} in ledger {ledger}"));
+    }
+    if let Some((amount, most)) = operation.amount().zip(grant.max_amount()).filter(|(amount, most)| amount > most) {
+        return Some(format!("move {amount} at once: its max_amount is {most}"));
     }
     operation.subjects().into_iter().flatten().find_map(|subject| match subject {
         Subject::Key(key) if !grant.has_for_key(role, key) => {

@@ -65,6 +65,7 @@ impl LocalCluster {
         if self.settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
-        self.tls().complete(nodes).map(drop).map_err(|error| LocalError::Data(error.to_string()))
+        let level = self.settings.cluster_map().founding_level();
+        self.tls().complete(nodes, level).map(drop).map_err(|error| LocalError::Data(error.to_string()))
     }
 }

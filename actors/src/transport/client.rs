@@ -9,7 +9,7 @@ use drachma_config::NodeLimits;
 use drachma_protocol::ids::{GroupId, Origin, TxnId};
 use drachma_protocol::message::changes::{ChangesCall, PAGE_BYTES};
 use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
-use drachma_protocol::message::cut::{CodeTotals, CutCall, CutQuestion};
+use drachma_protocol::message::cut::{CutCall, CutQuestion};
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::message::level::{ReplicaReadCall, WriteCall};
@@ -68,6 +68,9 @@ pub(crate) struct Shared {
     pub(crate) faults: Option<Arc<Faults>>,
 }
 
+/// The most that the sums of a code take in a trial balance, on average over all codes.
+const CODE_BYTES: usize = 50;
+
 /// The memory that a request needs until it is answered, in addition to its size: ids that are larger when decoded, and
 /// responses that are large regardless of the request's size.
 fn room(call: &Call) -> usize {
@@ -79,7 +82,7 @@ fn room(call: &Call) -> usize {
             PAGE_BYTES / 2
         }
         Call::Changes(ChangesCall::Rows(_) | ChangesCall::Keys(_)) => 2 * PAGE_BYTES,
-        Call::Cut(CutCall { question: CutQuestion::Sums(_), .. }) => size_of::<CodeTotals>() << u16::BITS,
+        Call::Cut(CutCall { question: CutQuestion::Sums(_), .. }) => CODE_BYTES << u16::BITS,
         Call::Query(QueryCall { operations, .. }) | Call::ReplicaRead(ReplicaReadCall { operations, .. }) => {
             operations.iter().map(most_of).sum::<usize>().min(REPLIES_LIMIT)
         }
@@ -329,6 +332,8 @@ impl Client {
             return self.cut_off();
         }
         let version = self.place.outbox.version();
+        let older = (version < frame::SECOND).then(|| response.in_first_version()).flatten();
+        let response = older.as_ref().unwrap_or(response);
         let encode = |out: &mut Vec<u8>| frame::encode(out, version, Kind::Response, correlation, response);
         // An entry of the log may be a little larger than the request in it.
         let limit =
@@ -476,10 +481,12 @@ mod tests {
 
     #[test]
     fn sums_hold_room_for_every_code() {
-        use drachma_protocol::message::cut::SumsQuestion;
+        use drachma_protocol::message::cut::{CodeTotals, SumsQuestion};
+        use drachma_protocol::model::Total;
         use drachma_protocol::{model::Cursor, time::Timestamp, wire::codec::Encode};
         let sums = SumsQuestion { ledger: 1, cut: Timestamp(1), bookmark: Cursor::new(&[0]).unwrap() };
-        let largest = CodeTotals { code: u16::MAX, accounts: 60_000, debits: u128::MAX, credits: u128::MAX };
+        let most = Total { carries: 60_000, low: u128::MAX };
+        let largest = CodeTotals { code: u16::MAX, accounts: 60_000, debits: most, credits: most };
         let call = Call::Cut(CutCall { question: CutQuestion::Sums(sums), deadline: Span(1) });
         assert!(room(&call) >= largest.encoded_len() * 65_536);
     }

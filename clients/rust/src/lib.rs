@@ -163,6 +163,7 @@ pub use drachma_types::message::cut::{Check, CodeTotals, TrialBalance};
 pub use drachma_types::message::level::Level;
 pub use drachma_types::message::operator;
 pub use drachma_types::message::token::{NoToken, SessionToken};
+pub use drachma_types::model::Total;
 pub use drachma_types::model::{
     Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Cursor, Entry, Filter, Flags, Grant, Key,
     KeyIs, List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer,

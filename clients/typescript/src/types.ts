@@ -888,7 +888,7 @@ export interface Transfer {
   to: string;
 }
 
-/** The sums of a ledger's accounts at one moment. */
+/** The sums of a ledger's accounts at one moment. They may exceed 128 bits. */
 export interface TrialBalance {
   /** The number of accounts. */
   accounts: number;
@@ -912,6 +912,8 @@ export interface Whoami {
   keys?: string[];
   /** The numbers of its ledgers. */
   ledgers?: number[];
+  /** The most that one transfer, hold or capture may move, in smallest units. */
+  max_amount?: string;
   /** The prefixes of its transactions' names, without the `:` that follows. */
   names?: string[];
   /** Whether this server refuses all changes, as `drachma console` does. */

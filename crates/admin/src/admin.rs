@@ -50,7 +50,11 @@ impl Admin {
         self.client.leader(group, self.timeout).await
     }
 
-    pub(crate) async fn cluster_map(&self) -> Result<ClusterMap, ClientError> {
+    /// The cluster's nodes and groups, with their format levels.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn cluster_map(&self) -> Result<ClusterMap, ClientError> {
         self.client.cluster_map(self.timeout).await
     }
 

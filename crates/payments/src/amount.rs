@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_types::model::Balance;
+use drachma_types::model::{Balance, Total};
 
 /// Maximum number of digits after the point: 10^38 still fits 128 bits.
 const PLACES_LIMIT: u8 = 38;
@@ -120,5 +120,25 @@ impl fmt::Display for Amount {
             Some(one) => write!(f, "{sign}{}.{:0width$}", self.digits / one, self.digits % one),
             None => write!(f, "{sign}0.{:0width$}", self.digits),
         }
+    }
+}
+
+/// A sum over accounts, as a decimal number. Unlike an [`Amount`], it may exceed 128 bits.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Sum {
+    /// The number without its sign, in smallest units.
+    pub units: Total,
+    /// The number of digits after the point.
+    pub scale: u8,
+    /// Whether it is below zero.
+    pub is_negative: bool,
+}
+
+impl fmt::Display for Sum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sign, places) = (if self.is_negative { "-" } else { "" }, usize::from(self.scale));
+        let digits = format!("{:0>1$}", self.units.to_string(), places + 1);
+        let (whole, fraction) = digits.split_at(digits.len() - places);
+        write!(f, "{sign}{whole}{}{fraction}", if places > 0 { "." } else { "" })
     }
 }

@@ -30,7 +30,7 @@ mod stored;
 mod tests;
 mod view;
 
-pub use amount::Amount;
+pub use amount::{Amount, Sum};
 pub use caution::Caution;
 pub use cursor::{Cursor, Of};
 pub use error::{Code, Error, Refusal};

@@ -332,7 +332,8 @@ fn undecided(status: Status) -> Result<Phase, Error> {
         // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
         Status::Denied => Err(Error::refused(
             Code::Denied,
-            "the user lacks a role, a ledger, a key or the right to this name or its home; or a paying account does not exist",
+            "the user lacks a role, a ledger, a key or the right to this name or its home; or an amount exceeds its \
+             max_amount; or a paying account does not exist",
         )),
         Status::Rejected(Reason::TooLarge) => {
             Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))

@@ -6,11 +6,11 @@ use std::fmt;
 use drachma_types::ids::{GroupId, TransferId};
 use drachma_types::message::cut;
 use drachma_types::model::{
-    self, Balance, Flags, LedgerDefinition, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value,
+    self, Flags, LedgerDefinition, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value,
 };
 use drachma_types::time::Date;
 
-use crate::amount::Amount;
+use crate::amount::{Amount, Sum};
 use crate::cursor::Cursor;
 use crate::error::{Code, Error};
 use crate::request::{AccountRef, Create, Hold, LedgerRef, Rule};
@@ -341,11 +341,11 @@ pub struct Sums {
     /// The number of accounts.
     pub accounts: u64,
     /// Their posted debits.
-    pub debits: Amount,
+    pub debits: Sum,
     /// Their posted credits.
-    pub credits: Amount,
+    pub credits: Sum,
     /// Credits less debits.
-    pub balance: Amount,
+    pub balance: Sum,
 }
 
 /// The sums of a ledger at one moment.
@@ -363,16 +363,18 @@ impl TrialBalance {
     /// Raw sums, in the scale of their ledger.
     ///
     /// # Errors
-    /// [`Code::Invalid`] if a sum exceeds 128 bits.
+    /// [`Code::Invalid`] if a sum exceeds 128 bits, and a node of version 0.2.0 has computed it.
     pub fn of(ledger: Ledger, found: &cut::TrialBalance) -> Result<TrialBalance, Error> {
         if found.overflowed {
-            return Err(Error::refused(Code::Invalid, format!("the sums of {ledger} exceed 128 bits")));
+            let why = format!("the sums of {ledger} exceed 128 bits, and a node is too old for that: upgrade it");
+            return Err(Error::refused(Code::Invalid, why));
         }
+        let sum = |units| Sum { units, scale: ledger.scale, is_negative: false };
         let sums = |it: &cut::CodeTotals| Sums {
             accounts: it.accounts,
-            debits: ledger.amount(it.debits),
-            credits: ledger.amount(it.credits),
-            balance: Amount::signed(Balance::of(it.credits, it.debits), ledger.scale),
+            debits: sum(it.debits),
+            credits: sum(it.credits),
+            balance: Sum { is_negative: it.credits < it.debits, ..sum(it.credits.abs_diff(it.debits)) },
         };
         let (codes, total) = (found.codes.iter().map(|it| (it.code, sums(it))).collect(), sums(&found.total()));
         Ok(TrialBalance { ledger, codes, total })

@@ -1,11 +1,14 @@
 //! `access.toml`: the users with their rights, and the revoked certificates. A user who is not in it may do nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::Range;
 use std::path::Path;
+use std::str::FromStr;
 
+use drachma_types::format::SECOND;
 use drachma_types::ids::NodeId;
-use drachma_types::model::{Grant, UserName, UserRole};
+use drachma_types::model::{DEFAULT_MAX_AMOUNT, Grant, UserName, UserRole};
 use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::{Spanned, Value};
@@ -36,6 +39,8 @@ pub struct Access {
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
+    // The users that say their `max_amount`, even if that is `unlimited`.
+    bounded: BTreeSet<UserName>,
     hash: u32,
 }
 
@@ -60,6 +65,7 @@ struct User {
     ledgers: Option<Vec<Spanned<Value>>>,
     keys: Option<Spanned<Value>>,
     names: Option<Vec<String>>,
+    max_amount: Option<Spanned<Value>>,
     certificate: Option<Text>,
     #[serde(default)]
     revoked: Vec<Text>,
@@ -100,6 +106,7 @@ impl Access {
             users: BTreeMap::new(),
             tokens: BTreeMap::new(),
             revoked: revoked.map(serial).collect::<Result<_, _>>()?,
+            bounded: BTreeSet::new(),
             hash: xxhash_rust::xxh3::xxh3_64(text.as_bytes()) as u32,
         };
         written.user.iter().try_for_each(|user| access.add(user, text))?;
@@ -122,7 +129,9 @@ impl Access {
         }
         let grant = Grant::new(name.clone(), &roles, ledgers, keys)
             .and_then(|grant| grant.with_names(user.names.clone()))
-            .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?;
+            .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?
+            .with_max_amount(user.max_amount.as_ref().map(max_amount).transpose()?.and_then(|it| it.0));
+        self.bounded.extend(user.max_amount.is_some().then(|| name.clone()));
         let certified = match &user.certificate {
             Some(other) => self.other_name(other)?,
             None => self.domain.user(&name),
@@ -228,6 +237,17 @@ impl Access {
         Some([left.user()?, right.user()?])
     }
 
+    /// The posters without `max_amount`. Each can fill up the totals of an account, by paying a huge amount to and fro.
+    pub fn unbounded_posters(&self) -> BTreeSet<&UserName> {
+        let posters = self.grants.values().filter(|it| it.has(UserRole::Poster)).filter_map(Grant::user);
+        posters.filter(|user| !self.bounded.contains(user)).collect()
+    }
+
+    /// Whether any user has `max_amount`. Nodes of version 0.2.0 refuse such a file.
+    pub fn has_max_amounts(&self) -> bool {
+        !self.bounded.is_empty()
+    }
+
     /// The name that a listed user's certificate must have.
     pub(crate) fn certified_name(&self, user: &UserName) -> Option<&str> {
         self.grants.iter().find(|(_, grant)| grant.user() == Some(user)).map(|(name, _)| name.as_str())
@@ -267,6 +287,13 @@ fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, Mistake> {
     written.get_ref().clone().try_into::<Vec<String>>().map(Some).map_err(wrong)
 }
 
+/// TOML's integers have only 64 bits, so larger amounts are strings.
+fn max_amount(written: &Spanned<Value>) -> Result<MaxAmount, Mistake> {
+    let value = written.get_ref();
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    text.parse().map_err(|form| (written.span(), format!("max_amount must be {form}")))
+}
+
 fn is_hex(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -289,6 +316,35 @@ pub enum Keys {
     Parts(Vec<String>),
 }
 
+/// The most that one of a user's transfers may move or hold, in smallest units; `None` for any amount.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct MaxAmount(pub Option<u128>);
+
+impl MaxAmount {
+    /// That of a new user at a [format level](drachma_types::format); `None` if the nodes may not know the setting.
+    pub fn default_at(level: u8) -> Option<MaxAmount> {
+        (level >= SECOND).then_some(MaxAmount(Some(DEFAULT_MAX_AMOUNT)))
+    }
+}
+
+impl FromStr for MaxAmount {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<MaxAmount, &'static str> {
+        let form = r#"a whole number of smallest units below 2^128, such as "100000", or "unlimited""#;
+        if text == "unlimited" { Ok(MaxAmount(None)) } else { text.parse().map(Some).map(MaxAmount).or(Err(form)) }
+    }
+}
+
+impl fmt::Display for MaxAmount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(most) => write!(f, "{most}"),
+            None => f.write_str("unlimited"),
+        }
+    }
+}
+
 /// A new entry for `access.toml`.
 #[derive(Clone, Debug)]
 pub struct NewUser {
@@ -302,6 +358,8 @@ pub struct NewUser {
     pub keys: Keys,
     /// The prefixes of the user's transaction names; `None` for all names.
     pub names: Option<Vec<String>>,
+    /// `None` omits the setting, which leaves the user unbounded.
+    pub max_amount: Option<MaxAmount>,
 }
 
 impl NewUser {
@@ -309,7 +367,7 @@ impl NewUser {
     pub(crate) fn owner() -> NewUser {
         let name = "owner".parse().expect("a valid name");
         let roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator];
-        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None }
+        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: None }
     }
 
     pub(crate) fn to_toml(&self) -> String {
@@ -320,6 +378,7 @@ impl NewUser {
             Keys::Parts(parts) => Value::from(parts.clone()),
         };
         let names = self.names.clone().map(|names| format!("names = {}\n", Value::from(names))).unwrap_or_default();
-        format!("\n[[user]]\nname = \"{}\"\nroles = {roles:?}\n{ledgers}{names}keys = {keys}\n", self.name)
+        let most = self.max_amount.map(|most| format!("max_amount = \"{most}\"\n")).unwrap_or_default();
+        format!("\n[[user]]\nname = \"{}\"\nroles = {roles:?}\n{ledgers}{names}{most}keys = {keys}\n", self.name)
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use drachma_types::ids::NodeId;
 use drachma_types::model::UserName;
 
-use crate::access::{Access, NewUser};
+use crate::access::{Access, MaxAmount, NewUser};
 use crate::authority::Authority;
 use crate::error::FileError;
 use crate::files::{self, Protection};
@@ -74,11 +74,12 @@ impl Directory {
         self.path.join("ca.key")
     }
 
-    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one.
+    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one. `level` is the
+    /// cluster's format level.
     ///
     /// # Errors
     /// If a node's file is missing and the CA's key is elsewhere, or a file operation fails.
-    pub fn complete(&self, nodes: &[NodeId]) -> Result<Vec<PathBuf>, FileError> {
+    pub fn complete(&self, nodes: &[NodeId], level: u8) -> Result<Vec<PathBuf>, FileError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
         made.map_err(|error| FileError::new(&self.path, format!("cannot create it: {error}")))?;
         let _lock = self.lock()?;
@@ -94,7 +95,7 @@ impl Directory {
         for node in missing {
             created.push(self.issue_node(node, "", NODE_DAYS)?);
         }
-        let owner = NewUser::owner();
+        let owner = NewUser { max_amount: MaxAmount::default_at(level), ..NewUser::owner() };
         if !self.access().exists() {
             created.push(save(self.access(), Ok(ACCESS_HEADER.to_owned() + &owner.to_toml()))?);
         }

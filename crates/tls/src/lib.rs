@@ -24,7 +24,7 @@ mod verifier;
 #[cfg(test)]
 mod tests;
 
-pub use access::{Access, Keys, NewUser, Principal};
+pub use access::{Access, Keys, MaxAmount, NewUser, Principal};
 pub use authority::Authority;
 pub use certificate::{Certificate, DAY, expiry, now};
 pub use credentials::{Credentials, Proof};

@@ -242,6 +242,7 @@ bugs! {
     ClaimedLedgerTrusted = "claimed-ledger-trusted", Safety:
         "Only the ledger that a transfer names is checked, not that of its accounts.";
     KeysUnbounded = "keys-unbounded", Safety: "Every user may use every key.";
+    AmountsUnbounded = "amounts-unbounded", Safety: "Every user may move every amount.";
     ParticipantTrusts = "participant-trusts", Safety: "A participant leaves the user's rights to the coordinator.";
     CancelUnchecked = "cancel-unchecked", Safety: "A user may cancel the ids of any ledger.";
     ReadUnchecked = "read-unchecked", Safety: "A query is not checked against the user's ledgers and keys.";

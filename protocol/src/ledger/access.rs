@@ -14,9 +14,12 @@
 //!   Reading its outcome needs no ledger, or a home elsewhere could hide a payment from the readers of its ledger. Prefixes protect it.
 //! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, is not denied, but
 //!   looks missing. Where a missing account is denied, both are. Entries do this from format level 2 on.
+//! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no funds. A transaction
+//!   may have many: each leaves its row in the history, so they fill an account no faster than single transfers. Releases always pass.
 
 use crate::format::SECOND;
 use crate::ids::{AccountId, TxnId};
+use crate::ledger::admission::locks::Lock;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::scope::seen;
 use crate::ledger::state::LedgerState;
@@ -34,7 +37,7 @@ use crate::planted::{Bug, planted};
 pub(super) enum Barred {
     /// The user lacks a right.
     Denied,
-    /// It depends on an account that a transaction in doubt creates.
+    /// It depends on an account or a hold that a transaction in doubt creates.
     Undecided,
     /// It depends on an account of another group.
     Elsewhere,
@@ -126,7 +129,7 @@ impl<'a> Access<'a> {
     /// Checks a transfer whose debit and credit accounts are looked up already.
     #[inline]
     pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [Lookup; 2]) -> Result<(), Barred> {
-        require(!is_barred(transfer.debit))?;
+        require(!is_barred(transfer.debit) && self.grant.may_move(transfer.amount))?;
         if self.grant.has_everywhere(transfer.role()) {
             return Ok(());
         }
@@ -152,9 +155,39 @@ impl<'a> Access<'a> {
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
         conditions.try_for_each(|subject| self.subject(Reader, subject))?;
         if self.grant.has_everywhere(Manager) {
-            return require(transaction.operations.iter().all(|operation| self.grant.has(operation.role())));
+            require(transaction.operations.iter().all(|operation| self.grant.has(operation.role())))?;
+        } else {
+            self.operations(&transaction.operations)?;
+            self.owners(txn, transaction)?;
         }
-        self.operations(&transaction.operations)?;
+        match self.grant.max_amount() {
+            Some(_) => transaction.operations.iter().try_for_each(|operation| self.amount(operation)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the amount of an operation. The debit account's group knows that of a hold that is posted in full.
+    fn amount(self, operation: &Operation) -> Result<(), Barred> {
+        let Operation::Post(post @ PostPending { amount: None, .. }) = operation else {
+            return require(operation.amount().is_none_or(|amount| self.grant.may_move(amount)));
+        };
+        let LedgerState { shards, admission, .. } = self.state;
+        let hold = post.named().txn;
+        if !matches!(seen(shards, self.viewer, hold.first, shards.lookup(hold.first)), Lookup::Local(_)) {
+            return Ok(());
+        }
+        match shards.scope(None).pending(post.named()) {
+            Some(row) => require(self.grant.may_move(row.pending.transfer.amount)),
+            // It would wait for the hold, and not be checked again.
+            None if admission.is_locked(&Lock::Pending(hold)) || admission.queue().named(hold).is_some() => {
+                Err(Barred::Undecided)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the accounts whose ids a transaction uses.
+    fn owners(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
         let owner = transaction.name().map_or_else(|| transaction.writes().then_some(txn.first), raw_home);
         let (mut owners, mut created) = (Vec::from_iter(owner), Vec::new());
         for operation in &transaction.operations {
@@ -180,7 +213,7 @@ impl<'a> Access<'a> {
     pub(super) fn operations(self, operations: &[Operation]) -> Result<(), Barred> {
         operations.iter().try_for_each(|operation| {
             let role = operation.role();
-            require(operation.has_role_in(self.grant))?;
+            require(operation.is_within(self.grant))?;
             if let Operation::Hold(txn) | Operation::Outcome(txn) = operation {
                 self.existing(role, txn.first)?;
             }

@@ -183,7 +183,7 @@ impl Tally {
     fn trial_balance(&self, ledger: u32) -> TrialBalance {
         let entries = self.accounts.values().filter(|it| it.exists && it.account.ledger == ledger);
         let parts = entries.map(|Entry { account, is_reserved, .. }| {
-            let (debits, credits) = (account.debits_posted, account.credits_posted);
+            let (debits, credits) = (account.debits_posted.into(), account.credits_posted.into());
             let totals = CodeTotals { code: account.code, accounts: u64::from(!is_reserved), debits, credits };
             TrialBalance { cut: Timestamp(0), codes: vec![totals], overflowed: false }
         });
@@ -244,6 +244,9 @@ mod tests {
             tally.add(&[row], &mut |_, _| Ok(())).unwrap();
         }
         assert_eq!(Vec::from_iter(tally.accounts().iter().map(|it| it.account.balance().to_string())), ["5", "-5"]);
-        assert_eq!(tally.trial_balance(1).total(), CodeTotals { code: 0, accounts: 2, debits: 5, credits: 5 });
+        assert_eq!(
+            tally.trial_balance(1).total(),
+            CodeTotals { code: 0, accounts: 2, debits: 5.into(), credits: 5.into() }
+        );
     }
 }

@@ -140,8 +140,8 @@ fn payments_by_name() {
     moves(&desk);
     let total = rig.block_on(desk.books.trial_balance(&parse("EUR"), None)).unwrap().total;
     let accounts = desk.all(async |paging| desk.books.accounts(&parse("EUR"), None, paging, None).await);
-    assert_eq!((total.balance, total.accounts), (parse("0.00"), accounts.len() as u64));
-    assert_eq!(total.debits.digits(), accounts.iter().map(|it| it.raw.debits_posted).sum());
+    assert_eq!((&*total.balance.to_string(), total.accounts), ("0.00", accounts.len() as u64));
+    assert_eq!(total.debits.units.narrow(), Some(accounts.iter().map(|it| it.raw.debits_posted).sum()));
     rig.says(0, "audit");
 }
 

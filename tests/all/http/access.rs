@@ -27,6 +27,7 @@ fn a_token_has_only_its_users_rights() {
             h27_a_retry_cannot_pay_in_another_cluster,
             h29_a_denial_says_that_the_account_may_be_missing,
             a_name_of_another_ledger_looks_like_one_that_does_not_exist,
+            only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up,
         ],
     );
 }
@@ -50,6 +51,42 @@ fn h13_the_rights_are_those_of_the_token(rig: &Rig, api: &Api) {
     let refused = till.0.pay("h13:revoked", &body).fails(401, "unauthenticated");
     assert_eq!(refused.header("www-authenticate"), "Bearer");
     api.transaction("h13:revoked").is(404);
+}
+
+fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: &Rig, api: &Api) {
+    let [new, old] =
+        rig.tokens(["new --role poster", "old --role poster --max-amount unlimited"]).map(|it| api.as_user(&it));
+    api.put("/v1/ledgers/HUGE", json!({"number": 128, "scale": 0})).is(201);
+    api.put("/v1/ledgers/HUGE/accounts/b", json!({})).is(201);
+    for name in ["a", "c", "d"] {
+        api.put(&format!("/v1/ledgers/HUGE/accounts/{name}"), json!({"rule": "none"})).is(201);
+    }
+    let leg = |from, to, amount: u128| json!({"ledger": "HUGE", "from": from, "to": to, "amount": amount.to_string()});
+    let to_and_fro = |from, to, amount| json!({"transfers": [leg(from, to, amount), leg(to, from, amount)]});
+    let (most, large) = (1 << 88, 1 << 89);
+    new.get("/v1/whoami").has(json!({"max_amount": "309485009821345068724781056"}));
+    api.pay("huge:1", &to_and_fro("a", "b", u128::MAX - 10)).fails(403, "denied").says("max_amount");
+    new.pay("huge:1", &to_and_fro("a", "b", most + 1)).fails(403, "denied");
+    new.pay("huge:1", &to_and_fro("a", "b", most)).is(201);
+
+    // These name no amount.
+    let hold = json!({"transfers": [leg("a", "b", large)], "hold": {"expires": false}});
+    new.pay("huge:hold", &hold).fails(403, "denied");
+    old.pay("huge:hold", &hold).is(201);
+    new.follow("huge:2", "huge:hold/capture", json!({"full": true})).fails(403, "denied");
+    new.follow("huge:2", "huge:hold/release", json!({})).is(201);
+    old.pay("huge:paid", &json!({"transfers": [leg("a", "b", large)]})).is(201);
+    new.follow("huge:3", "huge:paid/reverse", json!({"full": true})).fails(403, "denied");
+    let sweep = json!({"transfers": [{"ledger": "HUGE", "from": "b", "to": "a", "sweep": true}]});
+    new.pay("huge:3", &sweep).fails(403, "denied");
+
+    old.pay("huge:4", &to_and_fro("c", "d", u128::MAX)).is(201);
+    let sum = "680564733843114866966034595138435547134";
+    api.get("/v1/ledgers/HUGE/trial-balance").is(200).has(json!({"debits": sum, "credits": sum, "balance": "0"}));
+    rig.says(0, "backup huge");
+    for source in ["", " --backup huge"] {
+        rig.expect(0, &format!("trial-balance --ledger HUGE{source}"), sum);
+    }
 }
 
 fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {

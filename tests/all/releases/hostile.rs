@@ -71,12 +71,8 @@ fn read_over_http(api: &Api, names: &[TxnName]) {
     api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
     let own = (hostile::definition().name.to_string(), hostile::accounts().map(|(_, name)| name.to_string()).to_vec());
     for (ledger, accounts) in [own, ("old".to_owned(), vec!["~1".to_owned(), "~11".to_owned()])] {
-        // It shows no rows, and its sums have a documented limit.
-        let target = format!("/v1/ledgers/{ledger}/trial-balance");
-        let reply = api.get(&target);
-        if !reply.json["detail"].as_str().is_some_and(|it| it.ends_with("exceed 128 bits")) {
-            assert_obeys(&target, &reply.is(200));
-        }
+        let sums = get(&format!("/v1/ledgers/{ledger}/trial-balance"));
+        assert_eq!(sums["debits"], sums["credits"]);
         list(&format!("/v1/ledgers/{ledger}/accounts"), "");
         for account in accounts.iter().map(|name| format!("/v1/ledgers/{ledger}/accounts/{name}")) {
             get(&account);
@@ -108,7 +104,10 @@ fn read_with_commands(rig: &Rig) {
     let ledger = hostile::definition().name;
     let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {ledger}"));
     let others = ["audit", "changes", "pending", "export live --as jsonl", "backup saved", "backup verify saved"];
-    for line in statements.iter().map(String::as_str).chain(others).chain(["export again --backup saved"]) {
+    let sums = ["", " --backup saved"].map(|source| format!("trial-balance --ledger {ledger}{source}"));
+    for line in
+        statements.iter().map(String::as_str).chain(others).chain(["export again --backup saved", &sums[0], &sums[1]])
+    {
         let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s", "--output", "json"])));
         assert!(output.status.success(), "{line}: {output:?}");
         assert_documents(&text(&output.stdout));
@@ -127,7 +126,12 @@ fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let mut below = |bound| rng.below(bound);
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
     let mut names = play(&rig, &mut hostile);
+    // Nodes of 0.2.0 must be able to read the file, until they cannot come back.
+    rig.expect(0, "token create earlier --role poster", "earlier gets no max_amount");
+    assert!(!std::fs::read_to_string(rig.cluster.tls().access()).unwrap().contains("max_amount"));
     rig.says(0, "upgrade finish");
+    rig.says(0, "token create later --role poster");
+    rig.expect(0, "config check", "earlier, owner can block an account");
     names.extend(play(&rig, &mut hostile));
     read_over_http(&Api::new(&rig), &names);
     read_with_commands(&rig);

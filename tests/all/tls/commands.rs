@@ -87,7 +87,8 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
     home.run("cert create");
     home.run("cert user payments --role poster --ledgers 1,2 --names all --keys orders");
     let access = fs::read_to_string(home.tls("access.toml")).unwrap();
-    assert!(access.ends_with("name = \"payments\"\nroles = [\"poster\"]\nledgers = [1, 2]\nkeys = [\"orders\"]\n"));
+    let rights = format!("ledgers = [1, 2]\nmax_amount = \"{}\"\nkeys = [\"orders\"]\n", 1u128 << 88);
+    assert!(access.ends_with(&format!("name = \"payments\"\nroles = [\"poster\"]\n{rights}")), "{access}");
     home.run("cert join n10");
     assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
     let shown = home.run("cert show");

@@ -200,13 +200,20 @@ fn assert_says(output: &Output, status: i32, part: &str) {
 
 #[test]
 fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts() {
-    let mut rig = rig("who", &["payments --role poster --ledgers 1 --names all --keys orders", "ops --role operator"]);
+    let mut rig = rig(
+        "who",
+        &["payments --role poster --ledgers 1 --names all --keys orders --max-amount 2", "ops --role operator"],
+    );
     rig.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
     rig.scratch.file("price.txn", "[[operations]]\ndelete = \"prices/1\"\n");
     let of_payments = [
         ("whoami --output json", 0, r#"{"user":"payments","roles":"poster","ledgers":"1","keys":"orders"}"#),
         ("transfer 1 1001 1", 0, "committed"),
         ("transfer 2 1002 1 --pending", 0, "committed"),
+        ("whoami", 0, "at most 2 smallest units"),
+        ("transfer 1 2 3", 1, "payments may not move 3 at once: its max_amount is 2"),
+        ("transfer 1 1001 3", 1, "its max_amount is 2"),
+        ("transfer 1 1001 3 --pending", 1, "its max_amount is 2"),
         ("put orders/1 paid", 0, "committed"),
         ("run pay.csv", 0, "audit: skipped"),
         ("transfer 100001 200001 1 --ledger 2", 1, "payments may not post in ledger 2"),

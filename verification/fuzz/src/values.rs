@@ -425,6 +425,7 @@ impl Draw<'_> {
         Grant::new(user, &[role], ledgers.map(|one| vec![one]), keys.map(|one| vec![one.to_owned()]))
             .and_then(|grant| grant.with_names(keys.map(|_| vec!["a".to_owned()])))
             .expect("few bounds")
+            .with_max_amount(ledgers.filter(|ledger| *ledger == 1).map(|_| 5))
     }
 
     /// Grants for any transfers, in any order.

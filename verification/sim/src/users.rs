@@ -2,7 +2,7 @@
 //! between a request and its retry, and between one leader and the next.
 
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::{Grant, UserName, UserRole};
+use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, Grant, UserName, UserRole};
 use drachma_protocol::rng::Rng;
 
 use crate::client::key_ranges::KeyRanges;
@@ -26,13 +26,15 @@ pub struct Rights {
     pub keys: Option<Vec<String>>,
     /// Its only prefix of names; `None` for all.
     pub names: Option<&'static str>,
+    /// The most that one of its transfers may move or hold; `None` for any amount.
+    pub max_amount: Option<u128>,
 }
 
 impl Rights {
     /// Every right, for a client.
     pub fn all(client: u32) -> Rights {
         let user = format!("c{client}").parse().expect("a valid name");
-        Rights { user, roles: &UserRole::ALL, ledger: None, keys: None, names: None }
+        Rights { user, roles: &UserRole::ALL, ledger: None, keys: None, names: None, max_amount: None }
     }
 
     /// Those of a reader of one ledger and one prefix of names.
@@ -62,7 +64,8 @@ impl Rights {
             .chance(50)
             .then(|| KeyRanges::of(shape).parts.into_iter().map(|(_, part)| part).filter(|_| rng.chance(60)).collect());
         let names = rng.chance(50).then(|| pick(&mut rng, &PREFIXES));
-        Rights { roles, ledger, keys, names, ..Rights::all(client) }
+        let max_amount = pick(&mut rng, &[None, None, Some(DEFAULT_MAX_AMOUNT), Some(2), Some(20)]);
+        Rights { roles, ledger, keys, names, max_amount, ..Rights::all(client) }
     }
 
     /// The grant that a node makes of the entry.
@@ -71,5 +74,6 @@ impl Rights {
         Grant::new(self.user.clone(), self.roles, ledgers, self.keys.clone())
             .and_then(|grant| grant.with_names(self.names.map(|prefix| vec![prefix.to_owned()])))
             .expect("the bounds are few and short")
+            .with_max_amount(self.max_amount)
     }
 }

@@ -389,6 +389,7 @@ class Whoami(TypedDict):
     cluster: str
     keys: NotRequired[list[str]]
     ledgers: NotRequired[list[int]]
+    max_amount: NotRequired[str]
     names: NotRequired[list[str]]
     read_only: bool
     roles: list[str]

@@ -67,8 +67,8 @@ pub use drachma_payments::{
     Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details,
     Effect, Entry, Error, Found, Hold, HoldState, Kind, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line,
     METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Made, Measure, OpenHold, PAGE_LIMIT, Page, Paging, Payment, Period,
-    Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sums, TrialBalance, Write,
-    reference, with_home,
+    Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sum, Sums, TrialBalance,
+    Write, reference, with_home,
 };
 
 use crate::Client;

@@ -342,7 +342,7 @@ impl From<books::Ledger> for Ledger {
     }
 }
 
-/// The sums of a ledger's accounts at one moment.
+/// The sums of a ledger's accounts at one moment. They may exceed 128 bits.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TrialBalance {
@@ -350,11 +350,14 @@ pub(crate) struct TrialBalance {
     /// The number of accounts.
     accounts: u64,
     /// The sum of posted debits.
-    debits: Amount,
+    #[cfg_attr(test, schema(value_type = Amount))]
+    debits: String,
     /// The sum of posted credits.
-    credits: Amount,
+    #[cfg_attr(test, schema(value_type = Amount))]
+    credits: String,
     /// Credits less debits: always zero.
-    balance: Amount,
+    #[cfg_attr(test, schema(value_type = Amount))]
+    balance: String,
     /// The sums for each account code, in ascending order.
     codes: Vec<CodeSums>,
 }
@@ -368,16 +371,25 @@ struct CodeSums {
     /// The number of accounts.
     accounts: u64,
     /// The sum of posted debits.
-    debits: Amount,
+    #[cfg_attr(test, schema(value_type = Amount))]
+    debits: String,
     /// The sum of posted credits.
-    credits: Amount,
+    #[cfg_attr(test, schema(value_type = Amount))]
+    credits: String,
     /// Credits less debits.
-    balance: Amount,
+    #[cfg_attr(test, schema(value_type = Amount))]
+    balance: String,
 }
 
 impl From<(u16, Sums)> for CodeSums {
     fn from((code, Sums { accounts, debits, credits, balance }): (u16, Sums)) -> CodeSums {
-        CodeSums { code, accounts, debits: Amount(debits), credits: Amount(credits), balance: Amount(balance) }
+        CodeSums {
+            code,
+            accounts,
+            debits: debits.to_string(),
+            credits: credits.to_string(),
+            balance: balance.to_string(),
+        }
     }
 }
 
@@ -632,6 +644,9 @@ pub(crate) struct Whoami {
     /// The prefixes of its transactions' names, without the `:` that follows.
     #[serde(skip_serializing_if = "Option::is_none")]
     names: Option<Vec<String>>,
+    /// The most that one transfer, hold or capture may move, in smallest units.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_amount: Option<String>,
     /// The cluster's id.
     cluster: String,
     /// Whether this server refuses all changes, as `drachma console` does.
@@ -648,6 +663,7 @@ impl Whoami {
             ledgers: grant.ledgers().map(Vec::from),
             keys: grant.keys().map(Vec::from),
             names: grant.names().map(Vec::from),
+            max_amount: grant.max_amount().map(|most| most.to_string()),
             cluster,
             read_only,
             strict,

@@ -508,6 +508,15 @@ impl Response {
         Response::Refused(Refused { why, leader: None, after: Span(0) })
     }
 
+    /// What a connection of version 1 of the protocol gets instead, if the response may have something that this version lacks.
+    pub fn in_first_version(&self) -> Option<Response> {
+        match self {
+            Response::Grant(grant) => Some(Response::Grant(grant.clone().with_max_amount(None))),
+            Response::Cut(CutAnswer::Sums(sums)) => Some(Response::Cut(CutAnswer::Sums(sums.without_carries()))),
+            _ => None,
+        }
+    }
+
     /// Whether the request, or a part of it, was denied.
     pub fn has_denial(&self) -> bool {
         let is_denied = |result| result == TransferResult::Denied;

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use crate::ids::AccountId;
-use crate::model::{Checksums, Cursor, Key};
+use crate::model::{Checksums, Cursor, Key, Total};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Span, Timestamp};
-use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct};
 
 /// A question to a group's leader, which answers it after a quorum has confirmed it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -160,7 +160,8 @@ pub struct TrialBalance {
     pub cut: Timestamp,
     /// The codes that have accounts, in ascending order.
     pub codes: Vec<CodeTotals>,
-    /// Whether a sum, or the [total](TrialBalance::total), exceeds 128 bits. The amounts are then meaningless.
+    /// Whether a sum has lost its carries, because the node or the client speaks only version 1 of the protocol. The amounts are
+    /// then meaningless.
     pub overflowed: bool,
 }
 wire_struct!(TrialBalance { cut, codes, overflowed });
@@ -173,32 +174,66 @@ pub struct CodeTotals {
     /// The number of accounts, including closed ones. Reserved accounts do not count, although their amounts do.
     pub accounts: u64,
     /// Their posted debits, in the ledger's smallest unit.
-    pub debits: u128,
+    pub debits: Total,
     /// Their posted credits.
-    pub credits: u128,
+    pub credits: Total,
 }
-wire_struct!(CodeTotals { code, accounts, debits, credits });
+
+/// [`CodeTotals`] on the wire. The carries come last, so sums that have none keep the bytes of version 1.
+struct CodeRow {
+    code: u16,
+    accounts: u64,
+    debits: u128,
+    credits: u128,
+    debit_carries: u64,
+    credit_carries: u64,
+}
+wire_struct!(CodeRow { code, accounts, debits, credits; debit_carries, credit_carries });
+
+impl Encode for CodeTotals {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.row().encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.row().encoded_len()
+    }
+}
+
+impl Decode for CodeTotals {
+    fn decode(reader: &mut Reader<'_>) -> Result<CodeTotals, DecodeError> {
+        let row = CodeRow::decode(reader)?;
+        let debits = Total { carries: row.debit_carries, low: row.debits };
+        let credits = Total { carries: row.credit_carries, low: row.credits };
+        Ok(CodeTotals { code: row.code, accounts: row.accounts, debits, credits })
+    }
+}
 
 impl CodeTotals {
-    /// Adds other sums; returns whether an amount has overflowed.
-    fn add(&mut self, other: &CodeTotals) -> bool {
-        let (debits, credits) =
-            (self.debits.overflowing_add(other.debits), self.credits.overflowing_add(other.credits));
-        (self.accounts, self.debits, self.credits) =
-            (self.accounts.saturating_add(other.accounts), debits.0, credits.0);
-        debits.1 || credits.1
+    /// The names of the fields, in the order of their encoding.
+    pub const FIELDS: &'static [&'static str] = CodeRow::FIELDS;
+
+    fn row(&self) -> CodeRow {
+        let CodeTotals { code, accounts, debits, credits } = *self;
+        let (debit_carries, credit_carries) = (debits.carries, credits.carries);
+        CodeRow { code, accounts, debits: debits.low, credits: credits.low, debit_carries, credit_carries }
+    }
+
+    fn add(&mut self, other: &CodeTotals) {
+        self.accounts = self.accounts.saturating_add(other.accounts);
+        self.debits += other.debits;
+        self.credits += other.credits;
     }
 }
 
 impl TrialBalance {
     /// Adds up the parts of all groups.
     pub fn of_groups(cut: Timestamp, parts: impl IntoIterator<Item = TrialBalance>) -> TrialBalance {
-        let (mut codes, mut total, mut overflowed) = (BTreeMap::new(), CodeTotals::default(), false);
+        let (mut codes, mut overflowed) = (BTreeMap::new(), false);
         for part in parts {
             overflowed |= part.overflowed;
             for row in &part.codes {
                 codes.entry(row.code).or_insert(CodeTotals { code: row.code, ..CodeTotals::default() }).add(row);
-                overflowed |= total.add(row);
             }
         }
         TrialBalance { cut, codes: codes.into_values().collect(), overflowed }
@@ -207,8 +242,16 @@ impl TrialBalance {
     /// The sums over all codes, under the code 0.
     pub fn total(&self) -> CodeTotals {
         let mut total = CodeTotals::default();
-        self.codes.iter().for_each(|row| _ = total.add(row));
+        self.codes.iter().for_each(|row| total.add(row));
         total
+    }
+
+    /// The answer for version 1 of the protocol, which has no carries.
+    #[must_use]
+    pub fn without_carries(&self) -> TrialBalance {
+        let low = |it: &CodeTotals| CodeTotals { debits: it.debits.low.into(), credits: it.credits.low.into(), ..*it };
+        let codes = Vec::from_iter(self.codes.iter().map(low));
+        TrialBalance { cut: self.cut, overflowed: self.overflowed || codes != self.codes, codes }
     }
 }
 
@@ -243,17 +286,19 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_added_by_code_and_an_overflow_is_reported() {
-        let row = |code, debits| CodeTotals { code, accounts: 1, debits, credits: 1 };
+    fn parts_are_added_by_code_beyond_128_bits() {
+        let row = |code, debits: u128| CodeTotals { code, accounts: 1, debits: debits.into(), credits: 1.into() };
         let sum = |parts: [Vec<CodeTotals>; 2]| {
             TrialBalance::of_groups(Timestamp(1), parts.map(|codes| TrialBalance { codes, ..TrialBalance::default() }))
         };
         let small = sum([vec![row(7, 2)], vec![row(1, 0), row(7, 3)]]);
-        assert_eq!(small.codes, [row(1, 0), CodeTotals { code: 7, accounts: 2, debits: 5, credits: 2 }]);
-        assert_eq!(
-            (small.total(), small.overflowed),
-            (CodeTotals { code: 0, accounts: 3, debits: 5, credits: 3 }, false)
-        );
-        assert!(sum([vec![row(1, u128::MAX)], vec![row(2, 1)]]).overflowed);
+        assert_eq!(small.codes, [row(1, 0), CodeTotals { accounts: 2, credits: 2.into(), ..row(7, 5) }]);
+        assert_eq!(small.total(), CodeTotals { accounts: 3, credits: 3.into(), ..row(0, 5) });
+        assert_eq!(small.without_carries(), small);
+        let large = sum([vec![row(1, u128::MAX)], vec![row(1, 3)]]);
+        assert_eq!((large.total().debits, large.overflowed), (Total { carries: 1, low: 2 }, false));
+        let old = large.without_carries();
+        assert_eq!((old.total().debits, old.overflowed), (2.into(), true));
+        assert!(TrialBalance::of_groups(Timestamp(1), [large, old]).overflowed);
     }
 }

@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::format::SECOND;
 use crate::ids::AccountId;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
@@ -19,6 +20,10 @@ pub const NAME_LIMIT: usize = 63;
 
 /// Maximum number of ledgers in a user's rights, of parts of keys, and of prefixes of names. Each command in the log carries them.
 pub const BOUNDS_LIMIT: usize = 64;
+
+/// The `max_amount` of a new user, in smallest units. An account's totals then overflow only after 2^40 transfers, whose history
+/// would fill tens of terabytes; and a ledger with 18 decimals can still move 300 million at once.
+pub const DEFAULT_MAX_AMOUNT: u128 = 1 << 88;
 
 /// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -136,8 +141,10 @@ struct Rights {
     keys: Option<Vec<String>>,
     /// Prefixes of the names of transactions, without the colon that follows them; `None` for all.
     names: Option<Vec<String>>,
+    /// In smallest units; `None` for any amount. Only from format level 2 on.
+    max_amount: Option<u128>,
 }
-wire_struct!(Rights { user, roles, ledgers, keys; names });
+wire_struct!(Rights { user, roles, ledgers, keys; names, max_amount });
 
 impl Rights {
     fn checked(self) -> Result<Rights, &'static str> {
@@ -197,7 +204,7 @@ impl Grant {
         keys: Option<Vec<String>>,
     ) -> Result<Grant, &'static str> {
         let roles = roles.iter().fold(0, |bits, role| bits | role.bits());
-        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys, names: None }.checked()?))))
+        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys, names: None, max_amount: None }.checked()?))))
     }
 
     /// The same grant for only those names of transactions that begin with one of the prefixes and a colon: `shop` allows
@@ -208,6 +215,32 @@ impl Grant {
     pub fn with_names(self, names: Option<Vec<String>>) -> Result<Grant, &'static str> {
         let rights = self.0.map(|rights| Rights { names, ..Arc::unwrap_or_clone(rights) }.checked());
         Ok(Grant(rights.transpose()?.map(Arc::new)))
+    }
+
+    /// The same grant for only those transfers, holds and captures that have at most this amount; `None` allows any. A grant
+    /// without a user stays unrestricted.
+    #[must_use]
+    pub fn with_max_amount(self, max_amount: Option<u128>) -> Grant {
+        Grant(self.0.map(|rights| Arc::new(Rights { max_amount, ..Arc::unwrap_or_clone(rights) })))
+    }
+
+    /// The grant without the bounds that a group at this [format level](crate::format) cannot read.
+    #[must_use]
+    #[inline]
+    pub fn at_level(self, level: u8) -> Grant {
+        if level < SECOND && self.max_amount().is_some() { self.with_max_amount(None) } else { self }
+    }
+
+    /// The most that one of the user's transfers may move or hold, in smallest units; `None` for any amount.
+    #[inline]
+    pub fn max_amount(&self) -> Option<u128> {
+        self.0.as_ref()?.max_amount
+    }
+
+    /// Whether one of the user's transfers may move or hold this amount.
+    #[inline]
+    pub fn may_move(&self, amount: u128) -> bool {
+        planted!(Bug::AmountsUnbounded => true, else self.max_amount().is_none_or(|most| amount <= most))
     }
 
     /// The user's prefixes of names; `None` for all.

@@ -350,9 +350,20 @@ impl Operation {
         }
     }
 
-    /// Whether a grant has its role, in the ledger that it names.
-    pub fn has_role_in(&self, by: &Grant) -> bool {
+    /// Whether a grant has its role, in the ledger that it names, and allows the amount that it names.
+    pub fn is_within(&self, by: &Grant) -> bool {
         self.ledger().map_or(by.has(self.role()), |ledger| by.has_in_ledger(self.role(), ledger))
+            && self.amount().is_none_or(|amount| by.may_move(amount))
+    }
+
+    /// The amount that it moves or holds, if it names one. Posting all of a pending transfer names none.
+    #[inline]
+    pub fn amount(&self) -> Option<u128> {
+        match self {
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.amount),
+            Operation::Post(post) => post.amount,
+            _ => None,
+        }
     }
 
     /// The ledger that it names, if any.

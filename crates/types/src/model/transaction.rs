@@ -224,13 +224,13 @@ impl Transaction {
         self.naming.is_some() || self.operations.iter().any(Operation::writes)
     }
 
-    /// Whether a grant has the roles, ledgers, keys and names that it names. Only the state knows the ledgers of accounts.
+    /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers of accounts.
     pub fn is_within(&self, by: &Grant) -> bool {
         self.has_names_within(by)
             && self.operations.iter().all(|operation| {
                 let is_hidden =
                     |subject| matches!(subject, Some(Subject::Key(key)) if !by.has_for_key(operation.role(), key));
-                operation.has_role_in(by) && !operation.subjects().into_iter().any(is_hidden)
+                operation.is_within(by) && !operation.subjects().into_iter().any(is_hidden)
             })
     }
 

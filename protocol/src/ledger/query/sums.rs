@@ -15,37 +15,18 @@ use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::cut::{CodeTotals, SumsQuestion, TrialBalance};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Cursor, Sides, Transition};
+use crate::model::{Cursor, Sides, Total, Transition};
 use crate::time::Timestamp;
 use crate::wire::codec::from_slice;
 
 /// Accounts that take as long to add as one row of the history takes to read.
 const ACCOUNTS_PER_ROW: usize = 16;
 
-/// A sum of amounts that may pass 2^128 on the way.
-#[derive(Clone, Copy, Default)]
-struct Wide {
-    low: u128,
-    carries: i64,
-}
-
-impl Wide {
-    fn add(&mut self, amount: u128) {
-        let (low, carries) = self.low.overflowing_add(amount);
-        *self = Wide { low, carries: self.carries + i64::from(carries) };
-    }
-
-    fn subtract(&mut self, amount: u128) {
-        let (low, borrows) = self.low.overflowing_sub(amount);
-        *self = Wide { low, carries: self.carries - i64::from(borrows) };
-    }
-}
-
 #[derive(Clone, Copy, Default)]
 struct Sum {
     accounts: i64,
-    debits: Wide,
-    credits: Wide,
+    debits: Total,
+    credits: Total,
 }
 
 /// Sums that are being computed.
@@ -106,8 +87,8 @@ impl Summing {
                 if row.residence != Residence::Departed && !row.id.is_definition() {
                     let sum = self.codes.entry(row.code).or_default();
                     sum.accounts += i64::from(!state.shards.is_reserved(row.id));
-                    sum.debits.add(row.balances.debits_posted);
-                    sum.credits.add(row.balances.credits_posted);
+                    sum.debits += row.balances.debits_posted;
+                    sum.credits += row.balances.credits_posted;
                 }
             }
         }
@@ -130,10 +111,10 @@ impl Summing {
                 continue;
             };
             if let Some(sum) = self.sum_of(state, posted.transfer.debit).filter(|_| posted.sides != Sides::Credit) {
-                sum.debits.subtract(posted.transfer.amount);
+                sum.debits -= posted.transfer.amount;
             }
             if let Some(sum) = self.sum_of(state, posted.transfer.credit).filter(|_| posted.sides != Sides::Debit) {
-                sum.credits.subtract(posted.transfer.amount);
+                sum.credits -= posted.transfer.amount;
             }
         }
     }
@@ -152,13 +133,12 @@ impl Summing {
     }
 
     fn result(&self) -> TrialBalance {
-        let overflowed = self.codes.values().any(|sum| sum.debits.carries != 0 || sum.credits.carries != 0);
         let row = |(code, sum): (&u16, &Sum)| {
             let accounts = u64::try_from(sum.accounts).unwrap_or_default();
-            CodeTotals { code: *code, accounts, debits: sum.debits.low, credits: sum.credits.low }
+            CodeTotals { code: *code, accounts, debits: sum.debits, credits: sum.credits }
         };
-        let codes = self.codes.iter().map(row).filter(|it| it.accounts > 0 || it.debits > 0 || it.credits > 0);
-        TrialBalance { cut: self.cut, codes: codes.collect(), overflowed }
+        let codes = self.codes.iter().map(row).filter(|it| it.accounts > 0 || it.debits.max(it.credits) > Total::ZERO);
+        TrialBalance { cut: self.cut, codes: codes.collect(), overflowed: false }
     }
 }
 

@@ -172,6 +172,41 @@ fn a_retry_after_the_loss_of_a_right_is_denied_and_never_called_rejected() {
 }
 
 #[test]
+fn max_amount_bounds_every_transfer_hold_and_capture() {
+    let (debit, credit, pending) = (AccountId(1), AccountId(2), TransferId(7));
+    let hold =
+        |id, credit, amount| Operation::Pend(Pend { transfer: move_money(id, 1, credit, amount), timeout: None });
+    let capture = |amount| Operation::Post(PostPending { pending, debit, credit, amount, ..PostPending::default() });
+    let legs =
+        |last| [(1, 2, 3), (2, 1, last)].map(|(from, to, amount)| Operation::Transfer(move_money(0, from, to, amount)));
+    let mut before = world();
+    assert_eq!(transact(&mut before, &alice(), &transaction(7, &[hold(7, 2, 4)])), COMMITTED);
+    let everywhere = Grant::new("owner".parse().unwrap(), &[Manager], None, None).unwrap();
+    for (user, most) in [alice(), everywhere].iter().flat_map(|user| [(user, 3), (user, 4)]) {
+        let by = user.clone().with_max_amount(Some(most));
+        let expected = if most < 4 { TransferResult::Denied } else { COMMITTED };
+        assert_eq!(pay(&mut before.clone(), &by, move_money(9, 1, 2, 4)), expected);
+        for operations in [&legs(4)[..], &[hold(8, 2, 4)], &[capture(Some(4))], &[capture(None)]] {
+            assert_eq!(transact(&mut before.clone(), &by, &transaction(9, operations)), expected, "{operations:?}");
+        }
+        let release = Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() });
+        for operations in [&legs(3)[..], &[capture(Some(3))], &[release]] {
+            assert_eq!(transact(&mut before.clone(), &by, &transaction(9, operations)), COMMITTED, "{operations:?}");
+        }
+        let vote = if most < 4 { VoteKind::Denied } else { VoteKind::Yes };
+        assert_eq!(votes(&World::new(G2).one(sent_by(&by, prepare(move_money(6, 1, 11, 4), 1, 1)))), [vote]);
+    }
+
+    // The capture would wait for a hold in doubt, whose amount is not known yet.
+    let (mut world, across) = (world(), move_money(7, 1, 11, 4));
+    let Command::Begin(begun) = begin(across, 1, 1) else { panic!("no begin") };
+    let action = Action::from(transaction(7, &[hold(7, 11, 4)])).into();
+    assert_eq!(votes(&world.one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
+    let by = alice().with_max_amount(Some(3));
+    assert_eq!(transact(&mut world, &by, &transaction(9, &[capture(None)])), TransferResult::Retry);
+}
+
+#[test]
 fn a_participant_checks_its_own_accounts() {
     let (mut g2, transfer) = (World::new(G2), Transfer { ledger: 2, ..move_money(5, 101, 11, 1) });
     assert_eq!(votes(&g2.one(sent_by(&mallory(), prepare(transfer, 1, 1)))), [VoteKind::Denied]);

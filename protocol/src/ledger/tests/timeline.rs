@@ -137,7 +137,10 @@ fn sums_leave_out_the_rows_beyond_the_cut_and_need_a_recent_bookmark() {
     let late = question(&g1);
     assert_eq!(sums(&mut g1, &early), before);
     let CodeTotals { accounts, debits, credits, .. } = sums(&mut g1, &late);
-    assert_eq!((accounts, debits, credits), (before.accounts + 1, before.debits + 5, before.credits + 5));
+    assert_eq!(
+        (accounts, debits.low, credits.low),
+        (before.accounts + 1, before.debits.low + 5, before.credits.low + 5)
+    );
     assert_eq!(since_bookmark(&g1.ledger, &early.bookmark, 1), Err(Why::Moved));
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(since_bookmark(&g1.ledger, &late.bookmark, 100), Err(Why::Moved));

@@ -401,6 +401,7 @@ impl Leader {
         if let Call::Leader(call) = request.call {
             return self.watchers.on_call(origin, call, &by, &mut Context { common: &mut self.common, effects });
         }
+        let by = by.at_level(self.common.membership.level().unwrap_or(self.common.config.first_level));
         match ClientCall::new(origin, request.call, by, self.common.now) {
             Ok(call) => match self.parts(effects) {
                 (LeaderState::Leading(leading), mut cx) => leading.on_client(origin, call, &mut cx),

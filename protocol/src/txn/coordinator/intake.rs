@@ -3,6 +3,7 @@
 use super::large::{Holder, has_memory};
 use super::requests::RequestItem;
 use super::serving::Serving;
+use crate::format::{FIRST, SECOND};
 use crate::ids::{Origin, TransferId, TxnId};
 use crate::message::client::{DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, Refused, Response, Why};
 use crate::message::command::{ClientCommand, CommandKind};
@@ -75,10 +76,11 @@ pub(super) fn on_command(
     // Reserve a quarter of the deadline for the abort and the response.
     let deadline = command.deadline.min(limit);
     let (give_up, review) = (cx.now + Span(deadline.0 - deadline.0 / 4), cx.now + cx.shared.inquire_after);
-    let items = serving.requests.open(origin, by.clone(), (give_up, review), command);
+    let level = if by.max_amount().is_some() && !cx.shared.leaders.all_have(SECOND) { FIRST } else { SECOND };
+    let items = serving.requests.open(origin, by.clone().at_level(level), (give_up, review), command);
     match asked {
         Asked::Transactions(all) => items.zip(all).for_each(|(item, it)| admit(serving, item, (it, memory), &by, cx)),
-        Asked::Transfers(all) => items.zip(all).for_each(|(item, it)| admit_transfer(serving, item, it, cx)),
+        Asked::Transfers(all) => items.zip(all).for_each(|(item, it)| admit_transfer(serving, item, it, &by, cx)),
     }
 }
 
@@ -103,7 +105,10 @@ fn admit(
     serving.backlog.push_back((item, transaction.into()));
 }
 
-fn admit_transfer(serving: &mut Serving, item: RequestItem, transfer: Transfer, cx: &Context<'_>) {
+fn admit_transfer(serving: &mut Serving, item: RequestItem, transfer: Transfer, by: &Grant, cx: &mut Context<'_>) {
+    if !by.may_move(transfer.amount) {
+        return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
+    }
     let txn = TxnId::from(&transfer);
     let is_bundled = cx.shared.limits.bundles > 0 && !txn.first.is_name_home();
     let is_known = serving.txns.contains_key(&txn) || serving.decisions.has(txn);

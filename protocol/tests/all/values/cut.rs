@@ -4,7 +4,7 @@ use drachma_protocol::message::cut::{
     Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
     SumsQuestion, TrialBalance,
 };
-use drachma_protocol::model::Checksums;
+use drachma_protocol::model::{Checksums, Total};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
@@ -35,7 +35,8 @@ pub(crate) fn call() -> impl Strategy<Value = CutCall> {
 }
 
 pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
-    let row = (any::<u16>(), u64s(), u128s(), u128s());
+    let total = || (prop_oneof![Just(0u64), u64s()], u128s()).prop_map(|(carries, low)| Total { carries, low });
+    let row = (any::<u16>(), u64s(), total(), total());
     let row = row.prop_map(|(code, accounts, debits, credits)| CodeTotals { code, accounts, debits, credits });
     prop_oneof![
         (timestamp(), vec(ownership(), 0..4), cursor()).prop_map(|(last, shards, bookmark)| CutAnswer::Now(GroupNow {

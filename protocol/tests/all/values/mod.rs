@@ -193,6 +193,7 @@ fn grant() -> impl Strategy<Value = Grant> {
             .unwrap()
             .with_names(keys.filter(|_| roles > 2))
             .unwrap()
+            .with_max_amount(part.filter(|part| part % 2 == 0).map(|part| 1 << (part / 2)))
     });
     prop_oneof![Just(Grant::UNRESTRICTED), of_user]
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{AccountId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -30,6 +31,8 @@ const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 pub struct Grants {
     /// `None` in a run without users.
     owners: Option<Owners>,
+    /// Whether `max_amount` counts from the start. It does not before format level 2.
+    bounds_amounts: bool,
     ledgers: BTreeMap<AccountId, u32>,
     /// The arrivals of each request. There are several if the network has duplicated it.
     arrivals: BTreeMap<Origin, Vec<Arrival>>,
@@ -89,6 +92,15 @@ fn role_of(operation: &Operation) -> UserRole {
     }
 }
 
+/// The amount that an operation names.
+fn moved(operation: &Operation) -> u128 {
+    match operation {
+        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => transfer.amount,
+        Operation::Post(post) => post.amount.unwrap_or(0),
+        _ => 0,
+    }
+}
+
 /// The items of a command, each as a transaction.
 pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
     let alone = |id, operation| Transaction::new(id, Vec::new(), vec![operation]);
@@ -139,6 +151,8 @@ impl Grants {
         if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger()))
             || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
             || (defines && rights.ledger.is_some())
+            || (self.bounds_amounts
+                && rights.max_amount.is_some_and(|most| operations.iter().any(|it| moved(it) > most)))
         {
             return Allowed::Nothing;
         }
@@ -232,6 +246,7 @@ impl Checker for Grants {
 
     fn on_begin(&mut self, swarm: &Swarm) {
         self.owners = swarm.rights.map(|_| Owners::new(&swarm.shape.map));
+        self.bounds_amounts = swarm.shape.level >= SECOND;
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {

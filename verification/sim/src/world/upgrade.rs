@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use drachma_protocol::format::FIRST;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::command::Entry;
+use drachma_protocol::message::command::{Command, Content, Entry};
 use drachma_protocol::message::members::RaiseCall;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
@@ -20,6 +21,7 @@ use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
 use drachma_protocol::model::Members;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{self, Trace};
+use drachma_protocol::wire::codec::from_slice;
 
 use super::World;
 use super::census::Group;
@@ -215,6 +217,14 @@ pub(super) fn on_sent(world: &mut World<'_>, from: Address, to: Address, message
         Message::Txn(TxnMessage::Move(MoveMessage::Piece(piece))) => Some(piece.stream.level),
         _ => None,
     };
+    if let Message::Paxos(PaxosMessage::Accept(accept)) = message
+        && level == Some(FIRST)
+        && world.swarm.rights.is_some()
+        && let Ok(Entry { content: Content::Commands(commands), .. }) = from_slice(&accept.entry)
+        && commands.iter().flat_map(Command::grants).any(|it| it.max_amount().is_some())
+    {
+        world.fail("formats", Class::Safety, format!("{} logs a max_amount, which level 1 lacks", from.group));
+    }
     if level.is_none_or(|level| level < new_level(world)) {
         return;
     }

@@ -277,11 +277,11 @@ impl State {
         for account in self.accounts.values().filter(|it| it.ledger == audit.ledger && !it.id.is_definition()) {
             let sum = codes.entry(account.code).or_insert(CodeTotals { code: account.code, ..CodeTotals::default() });
             sum.accounts += u64::from(!end.map.layout.is_reserved(account.id));
-            sum.debits = sum.debits.wrapping_add(account.debits_posted);
-            sum.credits = sum.credits.wrapping_add(account.credits_posted);
+            sum.debits += account.debits_posted;
+            sum.credits += account.credits_posted;
         }
-        codes.retain(|_, sum| sum.accounts > 0 || sum.debits > 0 || sum.credits > 0);
-        if audit.balance.overflowed || codes.values().eq(&audit.balance.codes) {
+        codes.retain(|_, sum| sum.accounts > 0 || sum.debits.max(sum.credits) > 0.into());
+        if !audit.balance.overflowed && codes.values().eq(&audit.balance.codes) {
             return Ok(());
         }
         Err(format!("{audit:?} differs from the sums at its cut: {codes:?}"))
