@@ -118,8 +118,11 @@ impl Host {
         for group in leaving(&map, identity.node, &replicas) {
             replicas.remove(&group);
         }
+        let loaded: Vec<_> = ledgers.iter().map(|(group, ledger)| (*group, ledger.applied())).collect();
         let init = |(group, recovered)| RoleInit { group, map: map.clone(), recovered, ledger: ledgers.remove(&group) };
         self.start(replicas.into_iter().map(init).collect()).await;
+        // Loading needs only one intact copy of each chunk (hazard D29).
+        loaded.into_iter().for_each(|(group, slot)| self.environment.log.compare_snapshot(group, slot));
         let (seed, idle) = (self.environment.seed(GroupId::NONE), self.environment.link_idle);
         self.links.start(&identity, (seed, idle), self.observer.clone(), &tasks);
         // The log is only closed after the host has stopped.

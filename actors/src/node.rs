@@ -416,6 +416,7 @@ fn sink(registry: MailboxRegistry) -> Sink {
             LogEvent::Persisted(group, token) => (group, Input::Persisted(token)),
             LogEvent::Fetched(group, start, entries) => (group, Input::Fetched { start, entries }),
             LogEvent::Snapshotted { group, slot, bytes } => (group, Input::Snapshotted { slot, bytes }),
+            LogEvent::SnapshotDamaged(group, slot) => (group, Input::SnapshotDamaged(slot)),
             LogEvent::SnapshotDue(group) => (group, Input::SnapshotDue),
             LogEvent::TaskDone(group) => (group, Input::TaskDone),
             LogEvent::SnapshotRead { group, slot, offset, piece } => {

@@ -57,6 +57,8 @@ pub(crate) trait Log: Send + Sync {
     fn snapshot(&self, group: GroupId, snapshot: Snapshot);
     /// Requests a piece of a snapshot; completed by `SnapshotRead`.
     fn read_snapshot(&self, group: GroupId, slot: Slot, offset: u64);
+    /// See [`LogHandle::compare_snapshot`].
+    fn compare_snapshot(&self, _group: GroupId, _slot: Slot) {}
     /// Begins a task on a group's history; completed by `TaskDone`.
     fn run_task(&self, group: GroupId, task: StorageTask);
     /// The status of each group's snapshots.
@@ -189,6 +191,10 @@ impl Log for LogHandle {
 
     fn read_snapshot(&self, group: GroupId, slot: Slot, offset: u64) {
         LogHandle::read_snapshot(self, group, slot, offset);
+    }
+
+    fn compare_snapshot(&self, group: GroupId, slot: Slot) {
+        LogHandle::compare_snapshot(self, group, slot);
     }
 
     fn run_task(&self, group: GroupId, task: StorageTask) {

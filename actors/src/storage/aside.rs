@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use drachma_protocol::ids::GroupId;
+use drachma_protocol::ledger::snapshot::twins::Side;
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::state::GroupLog;
 
@@ -29,9 +30,10 @@ pub(super) fn link(
     // A crash may have interrupted an earlier attempt.
     files::remove_directory(&aside.data)?;
     let linked = layout.linked(group, log.start());
-    let folders = [aside.log(), aside.promises(), aside.linked(group, log.start()), aside.snapshots()];
+    let folders = [aside.log(), aside.promises(), aside.linked(group, log.start()), aside.snapshots(), aside.twins()];
     folders.iter().try_for_each(|path| private::make_directory(path).map_err(StorageError::io(path)))?;
-    let mut paths = vec![layout.identity(), layout.promise(group), layout.snapshot(group, log.start())];
+    let mut paths = vec![layout.identity(), layout.promise(group)];
+    paths.extend(Side::BOTH.map(|side| layout.snapshot_side(group, log.start(), side)));
     paths.extend(layout.segments()?.into_iter().filter(|it| *it <= end.segment).map(|it| layout.segment(it)));
     paths.extend(files::entries(&linked)?);
     for path in paths {

@@ -149,12 +149,12 @@ impl Device for Files {
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
         // The snapshot thread removes the files that it links.
-        files::remove_large_file(&self.layout.snapshot(group, slot))
+        self.layout.remove_snapshot(group, slot)
     }
 
     fn sync_names(&mut self) -> Result<(), StorageError> {
         files::sync_directory(&self.layout.log())?;
-        files::sync_directory(&self.layout.snapshots())?;
+        self.layout.sync_snapshots()?;
         files::sync_directory(&self.layout.promises())
     }
 

@@ -1,5 +1,6 @@
 //! Paths in a data directory, and functions that make files durable.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
@@ -9,6 +10,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ledger::snapshot::twins::Side;
 
 use super::{StorageError, private};
 
@@ -74,12 +76,45 @@ impl Layout {
     }
 
     pub(super) fn snapshot(&self, group: GroupId, slot: Slot) -> PathBuf {
-        self.snapshots().join(format!("{group}-{}.snapshot", slot.0))
+        self.snapshot_side(group, slot, Side::First)
+    }
+
+    /// The directory with one file of each snapshot.
+    pub(super) fn snapshots_side(&self, side: Side) -> PathBuf {
+        if side == Side::First { self.snapshots() } else { self.twins() }
+    }
+
+    pub(super) fn snapshot_side(&self, group: GroupId, slot: Slot, side: Side) -> PathBuf {
+        self.snapshots_side(side).join(format!("{group}-{}.snapshot", slot.0))
+    }
+
+    /// Makes changes to the names of snapshots durable. A directory that is missing has none.
+    pub(super) fn sync_snapshots(&self) -> Result<(), StorageError> {
+        let directories = Side::BOTH.map(|side| self.snapshots_side(side));
+        directories.iter().filter(|path| path.exists()).try_for_each(|path| sync_directory(path))
+    }
+
+    /// Creates a directory in the data directory durably, unless it exists.
+    pub(super) fn make_directory(&self, path: &Path) -> Result<(), StorageError> {
+        if path.is_dir() {
+            return Ok(());
+        }
+        private::make_directory(path).map_err(StorageError::io(path))?;
+        sync_directory(&self.data)
     }
 
     /// An incomplete snapshot.
-    pub(super) fn unfinished_snapshot(&self, group: GroupId) -> PathBuf {
-        self.snapshots().join(format!("{group}.unfinished"))
+    pub(super) fn unfinished_snapshot(&self, group: GroupId, side: Side) -> PathBuf {
+        self.snapshots_side(side).join(format!("{group}.unfinished"))
+    }
+
+    pub(super) fn remove_unfinished_snapshot(&self, group: GroupId) -> Result<(), StorageError> {
+        Side::BOTH.into_iter().try_for_each(|side| remove_file(&self.unfinished_snapshot(group, side)))
+    }
+
+    /// Removes both files of a snapshot, but not those that it links.
+    pub(super) fn remove_snapshot(&self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
+        Side::BOTH.into_iter().try_for_each(|side| remove_large_file(&self.snapshot_side(group, slot, side)))
     }
 
     /// The directory with the files of the history that a snapshot links.
@@ -125,8 +160,7 @@ impl Layout {
         let (snapshots, whole) = (self.snapshots(), self.whole_snapshots()?);
         let kept = whole.iter().map(|(group, slot, _)| (*group, *slot)).chain(writing);
         let linked: Vec<PathBuf> = kept.map(|(group, slot)| self.linked(group, slot)).collect();
-        for entry in fs::read_dir(&snapshots).map_err(StorageError::io(&snapshots))? {
-            let path = entry.map_err(StorageError::io(&snapshots))?.path();
+        for path in entries(&snapshots)? {
             if path.extension().is_some_and(|extension| extension == "history") && !linked.contains(&path) {
                 remove_directory(&path)?;
             }
@@ -134,27 +168,25 @@ impl Layout {
         Ok(())
     }
 
-    /// The complete snapshots, with their sizes in bytes. Ignores other files.
+    /// The complete snapshots of which either file exists, with the sizes of both in bytes. Ignores other files.
     pub(super) fn whole_snapshots(&self) -> Result<Vec<(GroupId, Slot, u64)>, StorageError> {
-        let snapshots = self.snapshots();
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&snapshots).map_err(StorageError::io(&snapshots))? {
-            let entry = entry.map_err(StorageError::io(&snapshots))?;
-            let name = entry.file_name();
-            let parts = name.to_str().and_then(|name| name.strip_suffix(".snapshot")?.split_once('-'));
-            let Some((Ok(group), Ok(slot))) = parts.map(|(group, slot)| (group.parse(), slot.parse().map(Slot))) else {
-                continue;
-            };
-            if self.snapshot(group, slot).file_name() == Some(&name) {
-                match entry.metadata() {
-                    Ok(metadata) => found.push((group, slot, metadata.len())),
+        let mut found = BTreeMap::new();
+        for side in Side::BOTH {
+            for path in entries(&self.snapshots_side(side))? {
+                let parts = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".snapshot")?.split_once('-'));
+                let name = parts.and_then(|(group, slot)| Some((group.parse().ok()?, Slot(slot.parse().ok()?))));
+                let Some(name) = name.filter(|(group, slot)| self.snapshot_side(*group, *slot, side) == path) else {
+                    continue;
+                };
+                match fs::symlink_metadata(&path) {
+                    Ok(metadata) => *found.entry(name).or_default() += metadata.len(),
                     // The log deletes a snapshot when it has a newer one.
-                    Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    Err(error) => return Err(StorageError::io(&entry.path())(error)),
+                    Err(error) if is_damage(&error) => {}
+                    Err(error) => return Err(StorageError::Io { path, error }),
                 }
             }
         }
-        Ok(found)
+        Ok(found.into_iter().map(|((group, slot), bytes)| (group, slot, bytes)).collect())
     }
 
     /// The numbers of the existing segments, in order. Ignores other files.

@@ -246,6 +246,11 @@ impl LogHandle {
         self.snapshots.read(group, slot, offset);
     }
 
+    /// Compares the files of a snapshot in the background. `LogEvent::SnapshotDamaged` follows unless they are intact and equal.
+    pub fn compare_snapshot(&self, group: GroupId, slot: Slot) {
+        self.snapshots.compare(group, slot);
+    }
+
     /// Begins a task on a group's history in the background; completed by `LogEvent::TaskDone`.
     pub fn run_task(&self, group: GroupId, task: StorageTask) {
         self.history.run_task(group, task);

@@ -105,7 +105,7 @@ pub struct Opened {
 pub struct SnapshotState {
     /// The last complete one: the number of entries applied in it; 0 if there is none.
     pub slot: Slot,
-    /// Its size in bytes.
+    /// Its size in bytes, with that of its twin.
     pub bytes: u64,
     /// How long writing it took; zero if that was before the node started.
     pub took: Duration,
@@ -133,6 +133,8 @@ pub enum LogEvent {
     },
     /// The log is long, and only this group still needs its oldest segment: it should take a snapshot.
     SnapshotDue(GroupId),
+    /// A file of the snapshot of this slot is damaged or missing.
+    SnapshotDamaged(GroupId, Slot),
     /// A task on a group's history is done.
     TaskDone(GroupId),
     /// A piece of a snapshot.

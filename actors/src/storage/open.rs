@@ -71,7 +71,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     note_boot(&layout, config.fsync)?;
     // A crash may have interrupted the deletion of a replica.
     for group in map.groups.iter().map(|fact| fact.group) {
-        files::remove_file(&layout.unfinished_snapshot(group))?;
+        layout.remove_unfinished_snapshot(group)?;
         if !store.groups().contains_key(&group) {
             files::remove_file(&layout.promise(group))?;
         }

@@ -1,4 +1,4 @@
-//! Snapshot files, one per snapshot.
+//! Snapshot files, one per snapshot, and from level 2 on its [twin](drachma_protocol::ledger::snapshot::twins).
 //!
 //! A snapshot has another name until it is complete and durable. Opening the directory removes incomplete ones left by
 //! a crash.
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
 use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
+use drachma_protocol::ledger::snapshot::twins::Side;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::lsm::RowFile;
 
@@ -26,19 +27,20 @@ pub(super) struct SnapshotFiles {
     layout: Layout,
     unfinished: BTreeMap<GroupId, Unfinished>,
     /// The snapshot of each group that was read last.
-    reading: BTreeMap<GroupId, (Slot, File)>,
+    reading: BTreeMap<(GroupId, Side), (Slot, File)>,
+    /// The snapshots in which reads have met damage.
+    pub(super) damaged: BTreeSet<(GroupId, Slot)>,
 }
 
 struct Unfinished {
-    file: File,
-    steps: Steps,
+    files: Vec<(Side, File, Steps)>,
     /// The files that it links.
     linked: BTreeSet<PathBuf>,
 }
 
 impl SnapshotFiles {
     pub(super) fn new(layout: Layout) -> SnapshotFiles {
-        SnapshotFiles { layout, unfinished: BTreeMap::new(), reading: BTreeMap::new() }
+        SnapshotFiles { layout, unfinished: BTreeMap::new(), reading: BTreeMap::new(), damaged: BTreeSet::new() }
     }
 
     /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing` is an
@@ -56,25 +58,29 @@ impl SnapshotFiles {
         writing: Option<(GroupId, Slot)>,
     ) -> Result<(), StorageError> {
         self.unfinished.remove(&group);
-        self.reading.remove(&group);
-        files::remove_file(&self.layout.unfinished_snapshot(group))?;
+        self.reading.retain(|(of, _), _| *of != group);
+        self.layout.remove_unfinished_snapshot(group)?;
         for (_, slot, _) in self.layout.whole_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
-            files::remove_file(&self.layout.snapshot(group, slot))?;
+            self.layout.remove_snapshot(group, slot)?;
         }
         self.layout.remove_orphans(writing)?;
-        files::sync_directory(&self.layout.snapshots())
+        self.layout.sync_snapshots()
     }
 }
 
 impl SnapshotDevice for SnapshotFiles {
     type Error = StorageError;
 
-    fn begin_snapshot(&mut self, group: GroupId) -> Result<(), StorageError> {
+    fn begin_snapshot(&mut self, group: GroupId, has_twin: bool) -> Result<(), StorageError> {
         self.tidy(None)?;
-        let path = self.layout.unfinished_snapshot(group);
-        let open = private::options().write(true).create(true).truncate(true).open(&path);
-        let file = open.map_err(StorageError::io(&path))?;
-        self.unfinished.insert(group, Unfinished { file, steps: Steps::default(), linked: BTreeSet::new() });
+        let mut files = Vec::new();
+        for side in Side::BOTH.into_iter().take(1 + usize::from(has_twin)) {
+            self.layout.make_directory(&self.layout.snapshots_side(side))?;
+            let path = self.layout.unfinished_snapshot(group, side);
+            let open = private::options().write(true).create(true).truncate(true).open(&path);
+            files.push((side, open.map_err(StorageError::io(&path))?, Steps::default()));
+        }
+        self.unfinished.insert(group, Unfinished { files, linked: BTreeSet::new() });
         Ok(())
     }
 
@@ -108,23 +114,28 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
         let unfinished = self.unfinished.get_mut(&group).expect("a snapshot is begun before it is written");
-        let written = unfinished.steps.write(&unfinished.file, bytes);
-        written.map_err(StorageError::io(&self.layout.unfinished_snapshot(group)))
+        unfinished.files.iter_mut().try_for_each(|(side, file, steps)| {
+            steps.write(file, bytes).map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))
+        })
     }
 
     fn finish_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        let Unfinished { file, linked, .. } =
+        let Unfinished { files: written, linked } =
             self.unfinished.remove(&group).expect("a snapshot is begun before it is finished");
-        let (from, to) = (self.layout.unfinished_snapshot(group), self.layout.snapshot(group, slot));
         let directory = self.layout.linked(group, slot);
         if !linked.is_empty() {
             files::sync_directory(&directory)?;
         }
-        file.sync_all().map_err(StorageError::io(&from))?;
-        fs::rename(&from, &to).map_err(StorageError::io(&to))?;
+        for (side, file, _) in &written {
+            file.sync_all().map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))?;
+        }
+        for (side, ..) in written {
+            let to = self.layout.snapshot_side(group, slot, side);
+            fs::rename(self.layout.unfinished_snapshot(group, side), &to).map_err(StorageError::io(&to))?;
+        }
         // The previous snapshot will be deleted, and an open file would keep its disk space.
-        self.reading.remove(&group);
-        files::sync_directory(&self.layout.snapshots())?;
+        self.reading.retain(|(of, _), _| *of != group);
+        self.layout.sync_snapshots()?;
         // It may have replaced one of the same slot, from before a sweep.
         let is_replaced = |path: &PathBuf| path.extension().is_some_and(|it| it == "rows") && !linked.contains(path);
         files::entries(&directory)?.into_iter().filter(is_replaced).try_for_each(|path| files::remove_file(&path))
@@ -132,20 +143,25 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn read_snapshot(
         &mut self,
-        group: GroupId,
-        slot: Slot,
+        (group, slot, side): (GroupId, Slot, Side),
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, StorageError> {
-        let path = self.layout.snapshot(group, slot);
-        if self.reading.get(&group).is_none_or(|(open, _)| *open != slot) {
-            match File::open(&path) {
-                Ok(file) => self.reading.insert(group, (slot, file)),
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(0),
-                Err(error) => return Err(StorageError::Io { path, error }),
-            };
+        let path = self.layout.snapshot_side(group, slot, side);
+        let mut read = || {
+            if self.reading.get(&(group, side)).is_none_or(|(open, _)| *open != slot) {
+                self.reading.insert((group, side), (slot, File::open(&path)?));
+            }
+            files::read_at(&self.reading[&(group, side)].1, offset, into)
+        };
+        match read() {
+            Err(error) if files::is_damage(&error) => Ok(0),
+            read => read.map_err(StorageError::io(&path)),
         }
-        files::read_at(&self.reading[&group].1, offset, into).map_err(StorageError::io(&path))
+    }
+
+    fn note_damaged(&mut self, group: GroupId, slot: Slot) {
+        self.damaged.insert((group, slot));
     }
 }
 

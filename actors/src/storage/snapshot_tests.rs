@@ -2,15 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use drachma_config::StorageConfig;
 use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::file::{HEADER, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter};
+use drachma_protocol::ids::{GroupId, Incarnation, NodeId, ReplicaId, Slot};
+use drachma_protocol::ledger::snapshot::file::{
+    self, HEADER, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter,
+};
+use drachma_protocol::ledger::snapshot::twins::{Checker, Side, Verdict};
 use drachma_protocol::ledger::{Genesis, Ledger, Limits};
 use drachma_protocol::message::command::{Content, Entry, LeaderStart};
+use drachma_protocol::model::Member;
 use drachma_protocol::placement::layout;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime};
@@ -18,6 +22,7 @@ use drachma_protocol::wal::record::Record;
 use drachma_protocol::wire::codec::to_vec;
 
 use super::files::Layout;
+use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::tests::{CLUSTER, CONFIG, Directory, G1, G2, Log, accept, ballot, flip};
 use super::{LogEvent, StorageError, load};
@@ -181,7 +186,7 @@ fn what_a_crash_leaves_of_a_snapshot_is_removed() {
     // An incomplete snapshot, a complete one that is not recorded, and unrelated files.
     let mut files = SnapshotFiles::new(Layout::new(&directory.0));
     let mut snapshot = SnapshotWriter::new(CLUSTER, G1, ledger(10, 15).snapshot());
-    files.begin_snapshot(G1).unwrap();
+    files.begin_snapshot(G1, false).unwrap();
     files.append_snapshot(G1, &snapshot.next_piece().unwrap()).unwrap();
     fs::copy(directory.snapshot(10), directory.snapshot(12)).unwrap();
     fs::write(directory.0.join("snapshots/g1-007.snapshot"), "").unwrap();
@@ -265,4 +270,122 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     fs::remove_file(&path).unwrap();
     let error = directory.load(20_000, 20).expect_err("it is missing");
     assert!(matches!(&error, StorageError::SnapshotDamaged { offset: 0, .. }), "{error}");
+}
+
+/// A state of level 2 after one entry, whose snapshot has several chunks. Each log time gives other bytes.
+fn raised(time: u64) -> Ledger {
+    let members = Some(vec![Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(2) }]);
+    let content = Content::LeaderStart(LeaderStart { ballot: ballot(1), members, capacity: Default::default() });
+    let mut ledger = Ledger::new(3, &genesis(TWINNED_ACCOUNTS));
+    ledger.begin(Slot(0), to_vec(&Entry { format: FORMAT, time: LogTime(time), date: Date(1), content }));
+    while !ledger.apply(512, &mut Vec::new()) {}
+    ledger
+}
+
+const TWINNED_ACCOUNTS: u64 = 100;
+
+impl Directory {
+    /// Writes the snapshot of [`raised`], and returns its paths and its bytes.
+    fn write_twins(&self, time: u64) -> ([PathBuf; 2], Vec<u8>) {
+        let layout = Layout::new(&self.0);
+        let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, raised(time).snapshot()).unwrap();
+        let paths = Side::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
+        let [first, twin] = paths.each_ref().map(|path| fs::read(path).unwrap());
+        assert!(first == twin && size == 2 * first.len() as u64);
+        (paths, first)
+    }
+
+    /// The log time of the state that loads, and what a comparison finds.
+    fn read_twins(&self) -> (Option<u64>, Verdict) {
+        let time = match self.load(TWINNED_ACCOUNTS, 1) {
+            Ok(mut ledger) => Some(ledger.snapshot().time().0),
+            Err(error) => {
+                assert!(error.is_lost_snapshot(), "{error}");
+                None
+            }
+        };
+        let mut files = SnapshotFiles::new(Layout::new(&self.0));
+        let mut read = |side, at, into: &mut [u8]| files.read_snapshot((G1, Slot(1), side), at, into);
+        (time, Checker::new(name(1)).finish(&mut read).unwrap())
+    }
+}
+
+fn put(path: &Path, bytes: &[u8]) {
+    let _ = fs::remove_file(path);
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn each_chunk_of_a_snapshot_comes_from_either_file() {
+    let directory = Directory::formatted();
+    let (paths, good) = directory.write_twins(7);
+    assert_eq!(directory.read_twins(), (Some(7), Verdict::default()));
+    let last = good.len() as u64 - 1;
+    for (side, path) in paths.iter().enumerate() {
+        let faults: [&dyn Fn(); 8] = [
+            &|| flip(path, 13),
+            &|| flip(path, HEADER + 5),
+            &|| flip(path, last / 2),
+            &|| flip(path, last),
+            &|| put(path, &good[..good.len() / 2]),
+            &|| put(path, &vec![0; good.len()]),
+            &|| fs::remove_file(path).unwrap(),
+            &|| make_unreadable(path),
+        ];
+        for (number, fault) in faults.iter().enumerate() {
+            fault();
+            let verdict = Verdict { is_bad: [side == 0, side == 1], is_lost: false };
+            assert_eq!(directory.read_twins(), (Some(7), verdict), "fault {number} of {}", path.display());
+            put(path, &good);
+        }
+    }
+    [(0, 20), (1, HEADER + 30), (0, last)].into_iter().for_each(|(side, at)| flip(&paths[side], at));
+    assert_eq!(directory.read_twins(), (Some(7), Verdict { is_bad: [true, true], is_lost: false }));
+    flip(&paths[1], last - 1);
+    assert_eq!(directory.read_twins(), (None, Verdict { is_bad: [true, true], is_lost: true }));
+}
+
+#[test]
+fn d29_two_editions_of_one_slot_are_noticed_and_never_mixed() {
+    let directory = Directory::formatted();
+    let ((_, old), (paths, new)) = (directory.write_twins(7), directory.write_twins(8));
+    for (stale, fresh) in [(0, 1), (1, 0)] {
+        put(&paths[stale], &old);
+        put(&paths[fresh], &new);
+        assert_eq!(directory.read_twins(), (Some(8), Verdict { is_bad: [stale == 0, stale == 1], is_lost: false }));
+        // The old file has an intact chunk at this offset, which would not fit.
+        flip(&paths[fresh], HEADER + 30);
+        assert_eq!(directory.read_twins().0, Some(7));
+        put(&paths[fresh], &new);
+        flip(&paths[stale], 20);
+        assert_eq!(directory.read_twins().0, Some(8));
+    }
+}
+
+#[test]
+fn a_running_node_reports_a_damaged_twin_and_deletes_both_files() {
+    let directory = Directory::formatted();
+    let mut log = Log::start(directory.open().unwrap());
+    log.fill(G1, 0, 3);
+    log.snapshot(G1, &mut raised(7));
+    let is_reported = |log: &Log| loop {
+        if let LogEvent::SnapshotDamaged(group, slot) = log.event() {
+            return (group, slot) == (G1, Slot(1));
+        }
+    };
+    flip(&directory.snapshot(1), HEADER + 30);
+    assert!(log.piece(1, HEADER).is_some() && is_reported(&log), "a peer gets the twin's chunk");
+    fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
+    log.handle.crash();
+    let mut log = Log::start(directory.open().unwrap());
+    assert_eq!(directory.read_twins().0, Some(7));
+    log.handle.compare_snapshot(G1, Slot(1));
+    assert!(is_reported(&log));
+    log.snapshot(G1, &mut raised(7));
+    assert_eq!(directory.read_twins(), (Some(7), Verdict::default()));
+    log.snapshot(G1, &mut ledger(10, 2));
+    assert_eq!(
+        (directory.files("snapshots"), directory.files("twins")),
+        (vec!["g1-2.snapshot".to_owned()], Vec::new())
+    );
 }

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use drachma_protocol::ids::{ClusterId, GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::ledger::snapshot::file::{self, SnapshotDevice, SnapshotWriter};
+use drachma_protocol::ledger::snapshot::file::{self, SnapshotDevice, SnapshotName, SnapshotWriter};
+use drachma_protocol::ledger::snapshot::twins::Checker;
 
 use super::fatal::{AbortOnPanic, fail};
 use super::snapshot_files::SnapshotFiles;
@@ -34,6 +35,7 @@ const TIDY_AFTER: Duration = Duration::from_millis(250);
 enum Work {
     Write(GroupId, Snapshot),
     Read(Read),
+    Compare(GroupId, Slot),
     /// Abandon and delete everything of a group; the channel gets a value afterwards.
     Leave(GroupId, Sender<()>),
     Close,
@@ -66,6 +68,11 @@ impl SnapshotHandle {
     /// Reads a piece; completed by `LogEvent::SnapshotRead`, in the order of the requests.
     pub(super) fn read(&self, group: GroupId, slot: Slot, offset: u64) {
         self.send(Work::Read(Read { group, slot, offset }));
+    }
+
+    /// Compares the files of a snapshot; `LogEvent::SnapshotDamaged` follows if they are not both intact and equal.
+    pub(super) fn compare(&self, group: GroupId, slot: Slot) {
+        self.send(Work::Compare(group, slot));
     }
 
     /// Adds a group without a snapshot.
@@ -137,6 +144,7 @@ pub(super) fn start(
         sink,
         waiting: VecDeque::new(),
         reads: VecDeque::new(),
+        comparing: VecDeque::new(),
         current: None,
         tidy_at: None,
     };
@@ -171,6 +179,7 @@ struct SnapshotThread {
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     waiting: VecDeque<(GroupId, Snapshot)>,
     reads: VecDeque<Read>,
+    comparing: VecDeque<Checker>,
     current: Option<Current>,
     tidy_at: Option<Instant>,
 }
@@ -180,6 +189,10 @@ impl SnapshotThread {
         while self.receive()? {
             while let Some(read) = self.reads.pop_front() {
                 self.read(&read)?;
+            }
+            self.compare()?;
+            for (group, slot) in std::mem::take(&mut self.files.damaged) {
+                (self.sink)(LogEvent::SnapshotDamaged(group, slot));
             }
             self.write()?;
             let writing = self.current.as_ref().map(|current| (current.group, current.slot));
@@ -193,7 +206,8 @@ impl SnapshotThread {
     /// Takes all waiting requests, or waits for one if there is nothing to do. Returns false at the end.
     fn receive(&mut self) -> Result<bool, StorageError> {
         let writes = self.current.as_ref().map(|current| current.next);
-        let first = match writes.or((!self.waiting.is_empty()).then(Instant::now)).or(self.tidy_at) {
+        let compares = (!self.comparing.is_empty()).then(Instant::now);
+        let first = match compares.or(writes).or((!self.waiting.is_empty()).then(Instant::now)).or(self.tidy_at) {
             Some(deadline) => self.work.recv_deadline(deadline),
             None => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
@@ -206,6 +220,9 @@ impl SnapshotThread {
             match work {
                 Work::Write(group, snapshot) => self.waiting.push_back((group, snapshot)),
                 Work::Read(read) => self.reads.push_back(read),
+                Work::Compare(group, slot) => {
+                    self.comparing.push_back(Checker::new(SnapshotName { cluster: self.cluster, group, slot }));
+                }
                 Work::Leave(group, done) => {
                     self.leave(group)?;
                     // The caller is gone if the node stops.
@@ -221,6 +238,7 @@ impl SnapshotThread {
     fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
         self.waiting.retain(|(of, _)| *of != group);
         self.reads.retain(|read| read.group != group);
+        self.comparing.retain(|checker| checker.name().group != group);
         self.current.take_if(|current| current.group == group);
         self.states.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
         self.files.remove_group(group, self.current.as_ref().map(|current| (current.group, current.slot)))
@@ -230,6 +248,18 @@ impl SnapshotThread {
         let Read { group, slot, offset } = *read;
         let piece = file::read(&mut self.files, group, slot, offset)?;
         (self.sink)(LogEvent::SnapshotRead { group, slot, offset, piece });
+        Ok(())
+    }
+
+    /// Compares the next chunk of a snapshot and its twin.
+    fn compare(&mut self) -> Result<(), StorageError> {
+        let Some(checker) = self.comparing.front_mut() else { return Ok(()) };
+        let SnapshotName { group, slot, .. } = checker.name();
+        let verdict = checker.step(&mut |side, at, into| self.files.read_snapshot((group, slot, side), at, into))?;
+        if let Some(verdict) = verdict {
+            self.comparing.pop_front();
+            self.files.damaged.extend(verdict.is_damaged().then_some((group, slot)));
+        }
         Ok(())
     }
 
@@ -245,8 +275,9 @@ impl SnapshotThread {
             self.files.link(current.group, current.slot, &*file)?
         } else if let Some(piece) = current.writer.next_piece() {
             self.files.append_snapshot(current.group, &piece)?;
-            current.bytes += piece.len() as u64;
-            piece.len() as u64
+            let bytes = current.writer.copies() * piece.len() as u64;
+            current.bytes += bytes;
+            bytes
         } else {
             return self.finish();
         };
@@ -257,15 +288,16 @@ impl SnapshotThread {
 
     fn begin(&mut self, group: GroupId, snapshot: Snapshot) -> Result<Current, StorageError> {
         let slot = snapshot.slot();
-        self.files.begin_snapshot(group)?;
+        let writer = SnapshotWriter::begin(&mut self.files, (self.cluster, group), snapshot)?;
         self.note(group, |state| state.writing = true);
-        let (writer, now) = (SnapshotWriter::new(self.cluster, group, snapshot), Instant::now());
+        let now = Instant::now();
         Ok(Current { group, slot, writer, begun: now, bytes: 0, next: now })
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
         let Some(Current { group, slot, begun, bytes, .. }) = self.current.take() else { return Ok(()) };
         self.files.finish_snapshot(group, slot)?;
+        self.comparing.retain(|checker| checker.name().group != group);
         self.tidy_at = Some(Instant::now() + TIDY_AFTER);
         let took = begun.elapsed();
         tracing::info!(%group, %slot, bytes, millis = took.as_millis() as u64, "snapshot written");

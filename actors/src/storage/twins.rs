@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use drachma_protocol::twin::{Flaw, Format, Newest};
 
+use super::StorageError;
 use super::files::{self, Layout};
-use super::{StorageError, private};
 
 /// Excludes a repair while a file is replaced. The repair would bring the old contents back.
 fn writing() -> MutexGuard<'static, ()> {
@@ -26,19 +26,9 @@ pub(super) fn read_copy(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
 /// Replaces a copy atomically and durably, also if its directory is missing.
 pub(super) fn write_copy(layout: &Layout, path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     if path.starts_with(layout.twins()) {
-        make_directory(layout)?;
+        layout.make_directory(&layout.twins())?;
     }
     files::replace_file(path, bytes)
-}
-
-/// Creates the directory of the twins durably, unless it exists.
-pub(super) fn make_directory(layout: &Layout) -> Result<(), StorageError> {
-    let twins = layout.twins();
-    if twins.is_dir() {
-        return Ok(());
-    }
-    private::make_directory(&twins).map_err(StorageError::io(&twins))?;
-    files::sync_directory(&layout.data)
 }
 
 /// A small file in a data directory, and its twin.

@@ -75,7 +75,7 @@ async fn space(client: &Client, directory: &Path) -> Result<(u64, u64, Duration)
         tokio::time::sleep(Duration::from_millis(100)).await;
         let status = client.operator(NODE, GroupId(1), OperatorCall::ReplicaStatus(NoArguments {}), ANSWER).await;
         let OperatorAnswer::ReplicaStatus(status) = status.map_err(Failure::failed)? else { continue };
-        let now = (bytes(directory, &["history", "snapshots"]), bytes(directory, &["log"]));
+        let now = (bytes(directory, &["history", "snapshots", "twins"]), bytes(directory, &["log"]));
         if std::mem::replace(&mut last, now) != now || status.history.is_cleaning {
             changed = Instant::now();
         }

@@ -125,6 +125,7 @@ Event {
     SentAgain = "sent_again",
     Serve = "serve",
     Snapshot = "snapshot",
+    SnapshotDamaged = "snapshot_damaged",
     SnapshotDue = "snapshot_due",
     SnapshotFetched = "snapshot_fetched",
     SnapshotGone = "snapshot_gone",

@@ -97,6 +97,8 @@ pub enum Input {
     /// The node's log is long, and only this group still needs its oldest segment: take a snapshot, even if few entries
     /// were applied since the last one.
     SnapshotDue,
+    /// A file of the snapshot of this slot is damaged or missing. Ignored if a newer snapshot has replaced it.
+    SnapshotDamaged(Slot),
     /// The connection to a node was made or lost.
     Link {
         /// The node.

@@ -383,6 +383,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Clock(_)
             | Input::Space(_)
             | Input::SnapshotDue
+            | Input::SnapshotDamaged(_)
             | Input::Quarantine(_)
             | Input::Map(_)
             | Input::SnapshotRead { .. } => {

@@ -73,6 +73,10 @@ fn snapshots(rig: &Rig, node: NodeId) -> Vec<(u64, PathBuf)> {
     names.filter(is_of_data).filter_map(|path| Some((slot(&path)?, path))).collect()
 }
 
+fn twin_of(snapshot: &Path) -> PathBuf {
+    snapshot.parent().unwrap().with_file_name("twins").join(snapshot.file_name().unwrap())
+}
+
 fn first_segment(rig: &Rig, node: NodeId) -> u32 {
     let directory = rig.cluster.data().join(format!("{node}/log"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -195,7 +199,9 @@ fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
             let mut bytes = std::fs::read(&path).unwrap();
             let at = rig.rng.below(bytes.len() as u64) as usize;
             bytes[at] ^= 1 << rig.rng.below(8);
-            if missing { std::fs::remove_file(&path) } else { std::fs::write(&path, &bytes) }.unwrap();
+            for path in [&path, &twin_of(&path)] {
+                if missing { std::fs::remove_file(path) } else { std::fs::write(path, &bytes) }.unwrap();
+            }
             bad.push((path, bytes));
         }
         batches.fill(&rig, 1 << 18);
@@ -213,6 +219,45 @@ fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
     rig.cluster.kill(node).unwrap();
     rig.start_node(node);
     rig.verify(&batches.sent);
+}
+
+#[test]
+fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_at_a_start() {
+    let mut rig = start("damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_at_a_start");
+    let (mut batches, nodes) = (Batches::new(&mut rig), rig.members(G1));
+    let status = |rig: &Rig, node| match rig.try_ask(node, G1, OperatorCall::ReplicaStatus(NoArguments {})) {
+        Some(OperatorAnswer::ReplicaStatus(status)) => Some(status),
+        _ => None,
+    };
+    while !nodes.iter().all(|node| status(&rig, *node).is_some_and(|it| it.start.0 > 0)) {
+        batches.fill(&rig, 1 << 18);
+    }
+    rig.cluster.stop(&nodes).unwrap();
+    let mut small = Vec::new();
+    for (place, node) in nodes.iter().enumerate() {
+        let directory = rig.cluster.data().join(node.to_string());
+        let own = ["map", "identity"].map(|name| [directory.join(name), directory.join("twins").join(name)]);
+        small.extend(own.clone());
+        let of_snapshots = snapshots(&rig, *node).into_iter().map(|(_, path)| [path.clone(), twin_of(&path)]);
+        for [first, twin] in of_snapshots.chain(own) {
+            let path = if place == 1 { twin } else { first };
+            // A node may have stopped between the two renames of a snapshot that its log does not need yet.
+            let Ok(mut bytes) = std::fs::read(&path) else { continue };
+            let at = rig.rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << rig.rng.below(8);
+            std::fs::remove_file(&path).unwrap();
+            // Reading this fails with EIO.
+            let unreadable = || std::os::unix::fs::symlink("/proc/self/mem", &path);
+            if place == 2 { unreadable() } else { std::fs::write(&path, bytes) }.unwrap();
+        }
+    }
+    rig.verify(&batches.sent);
+    for node in nodes {
+        let is_repaired = || status(&rig, node).is_some_and(|it| (it.damage.repaired, it.damage.open) == (1, 0));
+        rig.until("a new snapshot replaces the damaged one", is_repaired);
+    }
+    let are_equal = |[first, twin]: &[PathBuf; 2]| std::fs::read(first).unwrap() == std::fs::read(twin).unwrap();
+    rig.until("the small files are whole", || small.iter().all(are_equal));
 }
 
 #[test]

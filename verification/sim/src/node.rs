@@ -315,12 +315,18 @@ impl Node {
 
     fn add_roles(&mut self, init: RoleInit, assembly: &dyn Assembly) {
         let (group, first) = (init.group, self.role_slots.len());
+        let loaded = init.ledger.as_ref().map(|ledger| ledger.applied());
+        let damaged = loaded.filter(|slot| self.disk.is_snapshot_damaged(group, *slot));
         for (role, hosted) in assembly.start(init) {
             let address = Address { node: self.id, group, role };
             self.role_slots.push(RoleSlot {
                 address,
                 role: hosted,
-                mailbox: VecDeque::new(),
+                mailbox: damaged
+                    .filter(|_| role == RoleKind::Replica)
+                    .map(Input::SnapshotDamaged)
+                    .into_iter()
+                    .collect(),
                 effects: Effects::new(address),
                 turn: true,
                 clock_at: Time(0),

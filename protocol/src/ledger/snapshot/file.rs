@@ -8,13 +8,14 @@
 //! | 12..14 | version of the format |
 //! | 16..32 | cluster |
 //! | 32..34, 34..42 | group, and slot: the number of entries applied in the state |
+//! | 42..46 | edition, if the file has a [twin](super::twins); else 0 |
 //!
 //! | bytes of a chunk | field |
 //! |---|---|
 //! | 0..4 | checksum of the rest |
 //! | 4..8 | length of the data after the head; 0 for the end |
 //! | 8..12 | length before compression; 0 for the end |
-//! | 12..16 | number of the chunk, from 0 |
+//! | 12..16 | the header's checksum, if the file has a twin; else the number of the chunk, from 0 |
 //! | 16..24 | offset of the chunk in the file |
 //! | 24.. | a chunk of [`crate::ledger::snapshot`], compressed with LZ4 (block format) |
 //!
@@ -30,6 +31,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::twins::{self, Header, Side, Source};
+use crate::format::SECOND;
 use crate::ids::{ClusterId, GroupId, Slot};
 use crate::ledger::snapshot::{
     CHUNK_LIMIT, KnownRows, LinkedRows, Log, RowAt, Snapshot, SnapshotDecodeError, SnapshotDecoder, SnapshotEncoder,
@@ -44,11 +47,11 @@ pub trait SnapshotDevice {
     /// The reason for a failure.
     type Error;
 
-    /// Begins a snapshot, and removes any unfinished one of the same group.
+    /// Begins a snapshot, and removes any unfinished one of the same group. With a twin, it is written to two files.
     ///
     /// # Errors
     /// If there is no space.
-    fn begin_snapshot(&mut self, group: GroupId) -> Result<(), Self::Error>;
+    fn begin_snapshot(&mut self, group: GroupId, has_twin: bool) -> Result<(), Self::Error>;
 
     /// Links a file of the history to the unfinished snapshot, which will have this `slot`. The file is then durable,
     /// and exists as long as the snapshot does. A previous snapshot of the same slot may have linked it already.
@@ -75,23 +78,28 @@ pub trait SnapshotDevice {
     /// If there is no space.
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), Self::Error>;
 
-    /// Completes the unfinished snapshot: makes first its contents durable, then its name, which makes it visible.
+    /// Completes the unfinished snapshot: makes first its contents durable, then its names, which make it visible.
     ///
     /// # Errors
     /// If it may not be durable.
     fn finish_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), Self::Error>;
 
-    /// Fills `into` with the bytes of a complete snapshot from `offset` on. Returns their number, which is smaller only
-    /// at the end, and 0 if there is no such snapshot.
+    /// Fills `into` with the bytes of one file of a complete snapshot from `offset` on. Returns their number, which is smaller only
+    /// at the end, and 0 if there is no such file or the disk cannot read them.
     ///
     /// # Errors
-    /// If it cannot be read.
-    fn read_snapshot(&mut self, group: GroupId, slot: Slot, offset: u64, into: &mut [u8])
-    -> Result<usize, Self::Error>;
+    /// If reading fails for another reason than damage.
+    fn read_snapshot(
+        &mut self,
+        file: (GroupId, Slot, Side),
+        offset: u64,
+        into: &mut [u8],
+    ) -> Result<usize, Self::Error>;
+
+    /// Reports that [`read`] had to take a part from the other file. The replica should learn of it.
+    fn note_damaged(&mut self, group: GroupId, slot: Slot);
 }
 
-/// The version of this format.
-pub const VERSION: u16 = 1;
 /// The size of the header in bytes.
 pub const HEADER: u64 = 64;
 /// The size of a chunk's head in bytes.
@@ -113,7 +121,10 @@ fn row_at(offset: u64) -> Option<RowAt> {
     (offset >= ROWS).then_some(RowAt { log, position: offset & ((1 << LOG) - 1) })
 }
 
-const MAGIC: [u8; 8] = *b"DRACHSNP";
+/// Whether an offset refers to the snapshot's own bytes, and not to rows of the history.
+pub fn is_in_file(offset: u64) -> bool {
+    offset < MOST
+}
 
 /// Identifies a snapshot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -143,31 +154,6 @@ pub enum SnapshotError {
     Snapshot(#[from] SnapshotDecodeError),
 }
 
-impl SnapshotName {
-    /// Encodes the header. All versions have the same first 14 bytes, and the same checksum.
-    fn header(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEADER as usize);
-        out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&VERSION.to_be_bytes());
-        out.extend_from_slice(&[0; 2]);
-        out.extend_from_slice(&self.cluster.0.to_be_bytes());
-        out.extend_from_slice(&self.group.0.to_be_bytes());
-        out.extend_from_slice(&self.slot.0.to_be_bytes());
-        out.resize(HEADER as usize, 0);
-        let checksum = wire::checksum(&out[12..]);
-        out[8..12].copy_from_slice(&checksum.to_be_bytes());
-        out
-    }
-}
-
-/// The version of an intact header, unless it is this build's.
-fn other_version(header: &[u8]) -> Option<u16> {
-    let (checksum, rest) = header.strip_prefix(&MAGIC)?.split_first_chunk()?;
-    let version = u16::from_be_bytes(*rest.first_chunk()?);
-    (u32::from_be_bytes(*checksum) == wire::checksum(rest) && version != VERSION).then_some(version)
-}
-
 /// Encodes a snapshot file, piece by piece, and lists the files that it links.
 pub struct SnapshotWriter {
     files: std::vec::IntoIter<Arc<dyn RowFile>>,
@@ -175,16 +161,43 @@ pub struct SnapshotWriter {
     snapshot: Option<SnapshotEncoder>,
     offset: u64,
     count: u32,
+    stamp: Option<u32>,
 }
 
 impl SnapshotWriter {
-    /// A writer for a snapshot.
+    /// A writer for the first snapshot of its slot.
     pub fn new(cluster: ClusterId, group: GroupId, snapshot: Snapshot) -> SnapshotWriter {
-        let name = SnapshotName { cluster, group, slot: snapshot.slot() };
+        SnapshotWriter::after(0, (cluster, group), snapshot)
+    }
+
+    /// Begins a snapshot on a device, and returns its writer.
+    ///
+    /// # Errors
+    /// If the device fails.
+    pub fn begin<D: SnapshotDevice>(
+        device: &mut D,
+        (cluster, group): (ClusterId, GroupId),
+        snapshot: Snapshot,
+    ) -> Result<SnapshotWriter, D::Error> {
+        let replaced = sources(device, Some(cluster), group, snapshot.slot())?.map_or(0, |all| all[0].header.edition);
+        let writer = SnapshotWriter::after(replaced, (cluster, group), snapshot);
+        device.begin_snapshot(group, writer.stamp.is_some())?;
+        Ok(writer)
+    }
+
+    /// The number of files to which each piece is written.
+    pub fn copies(&self) -> u64 {
+        1 + u64::from(self.stamp.is_some())
+    }
+
+    fn after(replaced: u32, (cluster, group): (ClusterId, GroupId), snapshot: Snapshot) -> SnapshotWriter {
+        let edition = if snapshot.level() >= SECOND { replaced.saturating_add(1) } else { 0 };
+        let header = Header { name: SnapshotName { cluster, group, slot: snapshot.slot() }, edition };
         let files = snapshot.files().cloned().collect::<Vec<_>>().into_iter();
         SnapshotWriter {
             files,
-            header: Some(name.header()),
+            header: Some(header.encode()),
+            stamp: header.stamp(),
             snapshot: Some(snapshot.encoder()),
             offset: HEADER,
             count: 0,
@@ -202,11 +215,12 @@ impl SnapshotWriter {
             return Some(header);
         }
         let encoder = self.snapshot.as_mut()?;
+        let mark = self.stamp.unwrap_or(self.count);
         let piece = match encoder.next_chunk() {
-            Some(chunk) => chunk_of(self.offset, self.count, &lz4_flex::block::compress(&chunk), chunk.len()),
+            Some(chunk) => chunk_of(self.offset, mark, &lz4_flex::block::compress(&chunk), chunk.len()),
             None => {
                 self.snapshot = None;
-                chunk_of(self.offset, self.count, &[], 0)
+                chunk_of(self.offset, mark, &[], 0)
             }
         };
         self.offset += piece.len() as u64;
@@ -215,7 +229,7 @@ impl SnapshotWriter {
     }
 }
 
-/// Writes a whole snapshot, and returns its size in bytes.
+/// Writes a whole snapshot, and returns its size in bytes, with that of its twin.
 ///
 /// # Errors
 /// If the device fails.
@@ -227,25 +241,24 @@ pub fn write<D: SnapshotDevice>(
 ) -> Result<u64, D::Error> {
     let slot = snapshot.slot();
     let mut bytes = 0;
-    let mut writer = SnapshotWriter::new(cluster, group, snapshot);
-    device.begin_snapshot(group)?;
+    let mut writer = SnapshotWriter::begin(device, (cluster, group), snapshot)?;
     while let Some(file) = writer.next_file() {
         device.link(group, slot, &*file)?;
     }
     while let Some(piece) = writer.next_piece() {
         device.append_snapshot(group, &piece)?;
-        bytes += piece.len() as u64;
+        bytes += writer.copies() * piece.len() as u64;
     }
     device.finish_snapshot(group, slot)?;
     Ok(bytes)
 }
 
-fn chunk_of(offset: u64, count: u32, compressed: &[u8], length: usize) -> Vec<u8> {
+fn chunk_of(offset: u64, mark: u32, compressed: &[u8], length: usize) -> Vec<u8> {
     assert!(length <= CHUNK_LIMIT, "a chunk of {length} bytes is too large");
     let mut out = vec![0; 4];
     out.extend_from_slice(&(compressed.len() as u32).to_be_bytes());
     out.extend_from_slice(&(length as u32).to_be_bytes());
-    out.extend_from_slice(&count.to_be_bytes());
+    out.extend_from_slice(&mark.to_be_bytes());
     out.extend_from_slice(&offset.to_be_bytes());
     out.extend_from_slice(compressed);
     let checksum = wire::checksum(&out[4..]);
@@ -263,9 +276,20 @@ pub enum Chunk {
 }
 
 /// The length in the chunk's head, including the head.
-fn claimed(head: &[u8]) -> Option<usize> {
+pub(super) fn claimed(head: &[u8]) -> Option<usize> {
     let length = u32::from_be_bytes(*head.get(4..8)?.first_chunk()?) as usize;
     (length <= lz4_flex::block::get_maximum_output_size(CHUNK_LIMIT)).then_some(HEAD + length)
+}
+
+/// The four bytes at a position, as a number.
+pub(super) fn field(bytes: &[u8], at: usize) -> Option<u32> {
+    bytes.get(at..)?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
+/// Whether the bytes are an intact chunk that belongs at `offset`.
+pub(super) fn is_whole(offset: u64, bytes: &[u8]) -> bool {
+    let place = bytes.get(16..24).and_then(|field| field.first_chunk()).copied().map(u64::from_be_bytes);
+    claimed(bytes) == Some(bytes.len()) && place == Some(offset) && field(bytes, 0) == Some(wire::checksum(&bytes[4..]))
 }
 
 /// Decodes the chunk at `offset`.
@@ -274,12 +298,8 @@ fn claimed(head: &[u8]) -> Option<usize> {
 /// If the bytes, which may come from a disk or another node, are not valid.
 pub fn decode(offset: u64, bytes: &[u8]) -> Result<Chunk, SnapshotError> {
     let bad = || SnapshotError::Chunk(offset);
-    let field =
-        |at: usize| bytes.get(at..at + 4).and_then(|field| field.first_chunk()).copied().map(u32::from_be_bytes);
-    let place = bytes.get(16..24).and_then(|field| field.first_chunk()).copied().map(u64::from_be_bytes);
-    let length = field(8).ok_or_else(bad)? as usize;
-    let whole = claimed(bytes) == Some(bytes.len()) && place == Some(offset) && length <= CHUNK_LIMIT;
-    if !whole || field(0) != Some(wire::checksum(&bytes[4..])) {
+    let length = field(bytes, 8).ok_or_else(bad)? as usize;
+    if length > CHUNK_LIMIT || !is_whole(offset, bytes) {
         return Err(bad());
     }
     if length == 0 {
@@ -301,7 +321,7 @@ pub fn read<D: SnapshotDevice>(
 ) -> Result<Option<Bytes>, D::Error> {
     match row_at(offset) {
         Some(at) => read_rows(device, group, slot, at),
-        None if offset < MOST => read_chunk(device, group, slot, offset),
+        None if is_in_file(offset) => read_chunk(device, group, slot, offset),
         None => Ok(None),
     }
 }
@@ -356,15 +376,22 @@ fn read_chunk<D: SnapshotDevice>(
     slot: Slot,
     offset: u64,
 ) -> Result<Option<Bytes>, D::Error> {
-    let mut bytes = vec![0; HEAD];
-    if device.read_snapshot(group, slot, offset, &mut bytes)? < HEAD {
-        return Ok(None);
+    let Ok(sources) = sources(device, None, group, slot)? else { return Ok(None) };
+    let chunk = sources[0].chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset)?;
+    let lacks_header = sources.len() == 1 && sources[0].header.edition > 0;
+    if chunk.as_ref().is_some_and(|(_, is_borrowed)| *is_borrowed || lacks_header) {
+        device.note_damaged(group, slot);
     }
-    let Some(length) = claimed(&bytes) else { return Ok(None) };
-    bytes.resize(length, 0);
-    let read = device.read_snapshot(group, slot, offset + HEAD as u64, &mut bytes[HEAD..])?;
-    let whole = read == length - HEAD && decode(offset, &bytes).is_ok();
-    Ok(whole.then(|| Bytes::from(bytes)))
+    Ok(chunk.map(|(bytes, _)| bytes))
+}
+
+fn sources<D: SnapshotDevice>(
+    device: &mut D,
+    cluster: Option<ClusterId>,
+    group: GroupId,
+    slot: Slot,
+) -> Result<Result<Vec<Source>, SnapshotError>, D::Error> {
+    twins::sources(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), cluster, (group, slot))
 }
 
 /// The reason why a snapshot cannot be loaded.
@@ -387,17 +414,31 @@ pub fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     device: &mut D,
     history: &mut H,
     name: SnapshotName,
+    tables: (u64, &Genesis, usize),
+    known_level: u8,
+) -> Result<Ledger, LoadError<D::Error>> {
+    let sources = sources(device, Some(name.cluster), name.group, name.slot).map_err(LoadError::Device)??;
+    let loaded = load_from(device, history, sources[0], tables, known_level);
+    match (&loaded, sources.get(1)) {
+        // Either edition is a state of this slot (hazard D29).
+        (Err(LoadError::Snapshot(_)), Some(other)) => {
+            load_from(device, history, *other, tables, known_level).or(loaded)
+        }
+        _ => loaded,
+    }
+}
+
+fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
+    device: &mut D,
+    history: &mut H,
+    source: Source,
     (seed, genesis, parts): (u64, &Genesis, usize),
     known_level: u8,
 ) -> Result<Ledger, LoadError<D::Error>> {
-    let mut header = vec![0; HEADER as usize];
-    let read = device.read_snapshot(name.group, name.slot, 0, &mut header).map_err(LoadError::Device)?;
-    if read < header.len() || header != name.header() {
-        return Err(other_version(&header).map_or(SnapshotError::Header, SnapshotError::Version).into());
-    }
+    let name = source.header.name;
     let mut loader = SnapshotReader::new(name.slot, seed, genesis, parts).knowing(known_level);
     loop {
-        let chunk = read_at(device, name, loader.offset())?;
+        let chunk = read_at(device, source, loader.offset())?;
         if let Some(ledger) = loader.push(&chunk)? {
             return Ok(*ledger);
         }
@@ -412,9 +453,10 @@ pub fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     }
 }
 
-fn read_at<D: SnapshotDevice>(device: &mut D, name: SnapshotName, offset: u64) -> Result<Bytes, LoadError<D::Error>> {
-    let chunk = read(device, name.group, name.slot, offset).map_err(LoadError::Device)?;
-    Ok(chunk.ok_or(SnapshotError::Chunk(offset))?)
+fn read_at<D: SnapshotDevice>(device: &mut D, source: Source, offset: u64) -> Result<Bytes, LoadError<D::Error>> {
+    let SnapshotName { group, slot, .. } = source.header.name;
+    let chunk = source.chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset);
+    Ok(chunk.map_err(LoadError::Device)?.ok_or(SnapshotError::Chunk(offset))?.0)
 }
 
 /// Builds a ledger from the chunks of a snapshot file, in order.

@@ -26,6 +26,7 @@ mod encode;
 pub mod file;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod twins;
 
 use std::fmt;
 use std::sync::Arc;
@@ -318,6 +319,11 @@ impl Snapshot {
     /// The number of applied entries, which is the slot of the next one.
     pub fn slot(&self) -> Slot {
         self.0.head.clock.applied
+    }
+
+    /// The group's [format level](crate::format).
+    pub fn level(&self) -> u8 {
+        self.0.head.clock.level()
     }
 
     /// The replicated log time.

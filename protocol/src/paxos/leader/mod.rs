@@ -494,6 +494,7 @@ impl Role for Leader {
             | Input::Fetched { .. }
             | Input::Snapshotted { .. }
             | Input::SnapshotRead { .. }
+            | Input::SnapshotDamaged(_)
             | Input::TaskDone
             | Input::Clock(_)
             | Input::Space(_)

@@ -390,6 +390,7 @@ impl Role for Replica {
                 self.executor.on_task_done();
                 self.transfer.on_task_done(&mut self.learner, &mut self.common.with(effects));
             }
+            Input::SnapshotDamaged(slot) => self.snapshots.on_damaged(slot, &mut self.common.with(effects)),
             Input::SnapshotDue => self.snapshots.on_due(effects),
             Input::SnapshotRead { slot, offset, piece } => {
                 self.snapshots.on_read(slot, offset, piece, &mut self.common.with(effects));

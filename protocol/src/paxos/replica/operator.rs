@@ -61,7 +61,7 @@ impl Replica {
 
     /// The damage of the history, the snapshot and the log.
     pub fn damage(&self) -> DamageStatus {
-        DamageStatus::default()
+        self.snapshots.damage(self.executor.ledger.applied())
     }
 
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {

@@ -16,7 +16,9 @@ use bytes::Bytes;
 
 use crate::ids::{NodeId, Slot};
 use crate::ledger::Ledger;
+use crate::ledger::snapshot::file;
 use crate::message::PaxosMessage;
+use crate::message::damage::{DamageStatus, Hole};
 use crate::message::operator::HistoryStatus;
 use crate::message::paxos::{FetchSnapshot, SnapshotPiece};
 use crate::model::Members;
@@ -52,12 +54,11 @@ pub(super) struct OwnSnapshots {
     applied: u64,
     // Those before the snapshot that is being written. The log has them until it is durable.
     covered: u64,
-    // The size of the last snapshot; unknown after a start.
+    // The size of the last snapshot with its twin; unknown after a start.
     size: u64,
     // Whether the node's log needs a new snapshot of this group.
     due: bool,
-    // Whether it is unreadable, so that a new one must replace it as soon as possible.
-    damaged: bool,
+    damage: Damage,
     sending: Sending,
     // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
     rewrites: (u64, bool),
@@ -66,6 +67,33 @@ pub(super) struct OwnSnapshots {
     // Whether one is due or being written that frees disk space after a move.
     is_freeing: bool,
     pub(super) cleaner: Cleaner,
+}
+
+/// The damage of the snapshot's files.
+#[derive(Clone, Debug, Default)]
+struct Damage {
+    // Whether a peer could not read it, so that a new one must replace it as soon as possible.
+    is_urgent: bool,
+    // Whether one of its files is damaged, which has the same effect.
+    is_open: bool,
+    // Whether it has replaced a damaged one.
+    is_repair: bool,
+    found: u64,
+    relapses: u64,
+}
+
+impl Damage {
+    /// Returns whether this is new.
+    fn note(&mut self) -> bool {
+        let is_new = !std::mem::replace(&mut self.is_open, true);
+        self.found += u64::from(is_new);
+        self.relapses += u64::from(is_new && self.is_repair);
+        is_new
+    }
+
+    fn on_replaced(&mut self) {
+        (self.is_urgent, self.is_repair) = (false, std::mem::take(&mut self.is_open));
+    }
 }
 
 /// Other replicas' requests for the snapshot.
@@ -93,7 +121,26 @@ impl OwnSnapshots {
 
     /// Records that the snapshot is lost and must be replaced; returns whether this is new.
     pub(super) fn note_lost(&mut self) -> bool {
-        !std::mem::replace(&mut self.damaged, true)
+        self.damage.note()
+    }
+
+    /// A file of the snapshot at `slot` is damaged. The state is in memory, so a new snapshot repairs it.
+    pub(super) fn on_damaged(&mut self, slot: Slot, cx: &mut Context<'_>) {
+        if slot == self.start && slot > Slot(0) && !cx.common.is_witness() && self.damage.note() {
+            cx.effects.note(Event::SnapshotDamaged, format!("at {slot}: a new one replaces it"));
+            cx.effects.push(Effect::Continue);
+        }
+    }
+
+    /// The damage of the snapshot, for a state that has `applied` entries.
+    pub(super) fn damage(&self, applied: Slot) -> DamageStatus {
+        let Damage { is_open, found, relapses, .. } = self.damage;
+        let mut status =
+            DamageStatus { found, repaired: found - u64::from(is_open), relapses, ..DamageStatus::default() };
+        if is_open {
+            status.add(Hole { is_covered: applied >= self.start, ..Hole::whole("the snapshot") });
+        }
+        status
     }
 
     /// Records that the log begins at a snapshot; for a witness, that the entries before are no longer needed.
@@ -162,7 +209,9 @@ impl OwnSnapshots {
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
         let patience = self.patience(common);
         let held = self.sending.asked.is_some_and(|at| common.now < at + HOLD) && self.applied / 4 < patience;
-        self.damaged || !held && (self.is_swept || (self.applied >= patience || self.due) && applied > self.start)
+        self.damage.is_urgent
+            || self.damage.is_open
+            || !held && (self.is_swept || (self.applied >= patience || self.due) && applied > self.start)
     }
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
@@ -223,7 +272,10 @@ impl OwnSnapshots {
             return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version }));
         }
         cx.effects.note(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
-        self.damaged |= slot == self.start;
+        if file::is_in_file(offset) {
+            self.on_damaged(slot, cx);
+        }
+        self.damage.is_urgent |= slot == self.start;
         cx.effects.push(Effect::Continue);
     }
 }
@@ -239,7 +291,7 @@ impl Replica {
         if is_busy || !is_raised && !self.snapshots.is_due(slot, &self.common) {
             return;
         }
-        (self.snapshots.damaged, self.snapshots.due, self.snapshots.is_swept) = (false, false, false);
+        (self.snapshots.damage.is_urgent, self.snapshots.due, self.snapshots.is_swept) = (false, false, false);
         self.snapshots.covered = std::mem::take(&mut self.snapshots.applied);
         if slot == self.snapshots.start {
             self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
@@ -256,7 +308,8 @@ impl Replica {
 
     /// Handles a snapshot that has become durable: the log now begins there.
     pub(super) fn on_snapshotted(&mut self, slot: Slot, bytes: u64, effects: &mut Effects) {
-        (self.snapshots.size, self.snapshots.damaged, self.snapshots.rewrites.1) = (bytes, false, false);
+        (self.snapshots.size, self.snapshots.rewrites.1) = (bytes, false);
+        self.snapshots.damage.on_replaced();
         self.snapshots.covered = 0;
         self.snapshots.is_freeing &=
             self.snapshots.is_swept || self.snapshots.due && self.executor.ledger.applied() > slot;

@@ -6,13 +6,14 @@
 //! left. A failed sync marks the dirty bytes of its file as clean without writing all of them: the cache keeps them
 //! while the machine runs, and no later sync writes them to the disk (hazard S29).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
+use drachma_protocol::ledger::snapshot::twins::Side;
 use drachma_protocol::lsm::RowFile;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::device;
@@ -36,8 +37,19 @@ pub enum File {
     Snapshot(GroupId, Slot),
     /// A snapshot that is still being written.
     Unfinished(GroupId),
+    /// The twin of a complete snapshot.
+    Twin(GroupId, Slot),
+    /// The twin of a snapshot that is still being written.
+    UnfinishedTwin(GroupId),
     /// A history file that a snapshot links to, by its number.
     Linked(GroupId, Slot, u64),
+}
+
+impl File {
+    /// One of the two files of a snapshot.
+    pub fn of_snapshot(group: GroupId, slot: Slot, side: Side) -> File {
+        if side == Side::First { File::Snapshot(group, slot) } else { File::Twin(group, slot) }
+    }
 }
 
 /// Why the device refuses an operation.
@@ -140,6 +152,10 @@ pub struct Device {
     beside: BTreeMap<GroupId, Vec<Op>>,
     /// The files of the history, linked or not.
     pub history: rows::Files,
+    /// The files of each group's unfinished snapshot.
+    writing: BTreeMap<GroupId, Vec<(Side, File)>>,
+    /// Whether a read for a peer has met damage in a snapshot, and the replica does not know yet.
+    pub has_read_around: bool,
     trouble: Option<Trouble>,
     /// It has failed; any further call is a bug.
     failed: bool,
@@ -519,14 +535,16 @@ impl device::Device for Device {
 
     fn snapshots(&mut self) -> Result<Vec<(GroupId, Slot)>, DeviceError> {
         let snapshots = self.files.iter().filter_map(|(file, content)| match file {
-            File::Snapshot(group, slot) if !content.wounds.is_missing() => Some((*group, *slot)),
+            File::Snapshot(group, slot) | File::Twin(group, slot) if !content.wounds.is_missing() => {
+                Some((*group, *slot))
+            }
             _ => None,
         });
-        Ok(snapshots.collect())
+        Ok(snapshots.collect::<BTreeSet<_>>().into_iter().collect())
     }
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), DeviceError> {
-        self.note(Op::Remove(File::Snapshot(group, slot)));
+        Side::BOTH.into_iter().for_each(|side| self.note(Op::Remove(File::of_snapshot(group, slot, side))));
         let linked = self.files.range(File::Linked(group, slot, 0)..=File::Linked(group, slot, u64::MAX));
         for file in linked.map(|(file, _)| *file).collect::<Vec<_>>() {
             self.note(Op::Remove(file));
@@ -562,11 +580,14 @@ impl device::Device for Device {
 impl SnapshotDevice for Device {
     type Error = DeviceError;
 
-    fn begin_snapshot(&mut self, group: GroupId) -> Result<(), DeviceError> {
+    fn begin_snapshot(&mut self, group: GroupId, has_twin: bool) -> Result<(), DeviceError> {
         if self.trouble == Some(Trouble::Full) {
             return Err(self.fail(DeviceError::Full));
         }
-        self.note_beside(group, Op::Create { file: File::Unfinished(group), size: 0 });
+        let mut files = vec![(Side::First, File::Unfinished(group))];
+        files.extend(has_twin.then_some((Side::Twin, File::UnfinishedTwin(group))));
+        files.iter().for_each(|&(_, file)| self.note_beside(group, Op::Create { file, size: 0 }));
+        self.writing.insert(group, files);
         Ok(())
     }
 
@@ -598,31 +619,41 @@ impl SnapshotDevice for Device {
     }
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), DeviceError> {
-        let file = File::Unfinished(group);
-        let offset = self.bytes(file).len();
-        self.note_beside(group, Op::Write { file, offset, bytes: bytes.to_vec() });
+        for (_, file) in self.writing[&group].clone() {
+            let offset = self.bytes(file).len();
+            self.note_beside(group, Op::Write { file, offset, bytes: bytes.to_vec() });
+        }
         Ok(())
     }
 
     fn finish_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), DeviceError> {
-        let (op, fails) = self.next_sync(File::Unfinished(group));
-        self.note_beside(group, op);
-        if fails {
-            return Err(self.fail(DeviceError::Sync));
+        let files = self.writing[&group].clone();
+        for &(_, file) in &files {
+            let (op, fails) = self.next_sync(file);
+            self.note_beside(group, op);
+            if fails {
+                return Err(self.fail(DeviceError::Sync));
+            }
         }
-        self.note_beside(group, Op::Rename(File::Unfinished(group), File::Snapshot(group, slot)));
+        for (side, file) in files {
+            self.note_beside(group, Op::Rename(file, File::of_snapshot(group, slot, side)));
+        }
         self.note_beside(group, Op::SyncNames);
         Ok(())
     }
 
     fn read_snapshot(
         &mut self,
-        group: GroupId,
-        slot: Slot,
+        (group, slot, side): (GroupId, Slot, Side),
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, DeviceError> {
-        Ok(self.read_part(File::Snapshot(group, slot), offset, into).map_or(0, |read| read.count))
+        let read = self.read_part(File::of_snapshot(group, slot, side), offset, into);
+        Ok(read.ok().filter(|read| !read.has_failed).map_or(0, |read| read.count))
+    }
+
+    fn note_damaged(&mut self, _: GroupId, _: Slot) {
+        self.has_read_around = true;
     }
 }
 

@@ -21,7 +21,8 @@ use bytes::Bytes;
 
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, Incarnation, NodeId, Slot};
-use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotError, SnapshotName};
+use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
+use drachma_protocol::ledger::snapshot::twins::Checker;
 use drachma_protocol::ledger::{Genesis, Ledger, snapshot as ledger};
 use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -270,6 +271,14 @@ impl Disk {
     pub fn read_snapshot(&mut self, group: GroupId, slot: Slot, offset: u64) -> Result<Option<Bytes>, Refusal> {
         let read = file::read(self.device_mut(), group, slot, offset);
         read.map_err(|error| Refusal::Failed(error.to_string()))
+    }
+
+    /// Whether the files of a snapshot are not both intact and equal.
+    pub fn is_snapshot_damaged(&mut self, group: GroupId, slot: Slot) -> bool {
+        let (checker, device) =
+            (Checker::new(SnapshotName { cluster: self.owner.cluster, group, slot }), self.device_mut());
+        let verdict = checker.finish(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into));
+        verdict.is_ok_and(|verdict| verdict.is_damaged())
     }
 
     /// The state from which a group's log continues.

@@ -173,7 +173,9 @@ impl World<'_> {
                     Ok(piece) => piece,
                     Err(refusal) => return self.disk_failed(node, &refusal),
                 };
+                let is_damaged = std::mem::take(&mut self.nodes[node].disk.device_mut().has_read_around);
                 let place = &mut self.nodes[node].role_slots[role_slot];
+                place.mailbox.extend(is_damaged.then_some(Input::SnapshotDamaged(slot)));
                 let at = (self.now + between(&mut self.rng, 1, LONGEST_FETCH)).max(place.fetched);
                 place.fetched = at;
                 self.at(at, Event::SnapshotRead { node, boot, role_slot, slot, offset, piece });

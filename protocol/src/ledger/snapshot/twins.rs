@@ -1,0 +1,213 @@
+//! Reads a snapshot from its two files, and compares them.
+//!
+//! From level 2 on, each snapshot has a twin with the same bytes, so a damaged chunk is taken from the same offset of the other file.
+//! But a snapshot may replace one of the same slot, and a crash between the two renames leaves two *editions*, whose chunks do not fit
+//! (hazard D29). So the header numbers the edition, and each chunk has the header's checksum as its *stamp*.
+
+use bytes::Bytes;
+
+use super::file::{HEAD, HEADER, SnapshotError, SnapshotName, claimed, field, is_whole};
+use crate::ids::{ClusterId, GroupId, Slot};
+use crate::wire;
+
+const MAGIC: [u8; 8] = *b"DRACHSNP";
+/// The version of the format at level 1, which has no twins, editions or stamps.
+const SINGLE: u16 = 1;
+/// The version from level 2 on.
+const TWINNED: u16 = 2;
+
+/// One of the two files of a snapshot.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Side {
+    /// The file that every snapshot has.
+    First,
+    /// Its copy in another directory.
+    Twin,
+}
+
+impl Side {
+    /// Both, in order.
+    pub const BOTH: [Side; 2] = [Side::First, Side::Twin];
+}
+
+/// Fills a buffer from an offset of one of the files, as [`read_snapshot`](super::file::SnapshotDevice::read_snapshot) does.
+pub type ReadAt<'a, E> = &'a mut dyn FnMut(Side, u64, &mut [u8]) -> Result<usize, E>;
+
+/// The header of a snapshot file.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Header {
+    pub(super) name: SnapshotName,
+    /// Counts the snapshots of this slot from 1; 0 for a snapshot without a twin.
+    pub(super) edition: u32,
+}
+
+impl Header {
+    /// All versions have the same first 14 bytes, and the same checksum.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(HEADER as usize);
+        out.extend_from_slice(&MAGIC);
+        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&if self.edition == 0 { SINGLE } else { TWINNED }.to_be_bytes());
+        out.extend_from_slice(&[0; 2]);
+        out.extend_from_slice(&self.name.cluster.0.to_be_bytes());
+        out.extend_from_slice(&self.name.group.0.to_be_bytes());
+        out.extend_from_slice(&self.name.slot.0.to_be_bytes());
+        out.extend_from_slice(&self.edition.to_be_bytes());
+        out.resize(HEADER as usize, 0);
+        let checksum = wire::checksum(&out[12..]);
+        out[8..12].copy_from_slice(&checksum.to_be_bytes());
+        out
+    }
+
+    fn decode(bytes: &[u8; HEADER as usize], group: GroupId, slot: Slot) -> Result<Header, SnapshotError> {
+        let version = u16::from_be_bytes([bytes[12], bytes[13]]);
+        let is_intact = bytes.starts_with(&MAGIC) && field(bytes, 8) == Some(wire::checksum(&bytes[12..]));
+        if is_intact && ![SINGLE, TWINNED].contains(&version) {
+            return Err(SnapshotError::Version(version));
+        }
+        let cluster = ClusterId(u128::from_be_bytes(bytes.as_chunks().0[1]));
+        let header = Header { name: SnapshotName { cluster, group, slot }, edition: field(bytes, 42).unwrap_or(0) };
+        if header.encode() == bytes { Ok(header) } else { Err(SnapshotError::Header) }
+    }
+
+    /// What each chunk of this edition has in its head.
+    pub(super) fn stamp(&self) -> Option<u32> {
+        field(&self.encode(), 8).filter(|_| self.edition > 0)
+    }
+}
+
+/// A way to read a snapshot: the chunks of one edition, from one file if it has them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Source {
+    pub(super) header: Header,
+    side: Side,
+}
+
+/// The sources that the intact headers offer, the newest edition first. There is at least one. Without a `cluster`, any will do.
+pub(super) fn sources<E>(
+    read: ReadAt<'_, E>,
+    cluster: Option<ClusterId>,
+    (group, slot): (GroupId, Slot),
+) -> Result<Result<Vec<Source>, SnapshotError>, E> {
+    let mut found = Vec::new();
+    for side in Side::BOTH {
+        let mut bytes = [0; HEADER as usize];
+        if read(side, 0, &mut bytes)? < bytes.len() {
+            continue;
+        }
+        match Header::decode(&bytes, group, slot) {
+            Ok(header) if cluster.is_none_or(|it| it == header.name.cluster) => found.push(Source { header, side }),
+            Err(error @ SnapshotError::Version(_)) => return Ok(Err(error)),
+            _ => {}
+        }
+    }
+    found.sort_by_key(|source| std::cmp::Reverse(source.header.edition));
+    Ok(if found.is_empty() { Err(SnapshotError::Header) } else { Ok(found) })
+}
+
+impl Source {
+    /// Reads the chunk at `offset` with its head, and says whether the other file had to provide it.
+    pub(super) fn chunk<E>(&self, read: ReadAt<'_, E>, offset: u64) -> Result<Option<(Bytes, bool)>, E> {
+        if let Some(chunk) = self.chunk_of(read, self.side, offset)? {
+            return Ok(Some((chunk, false)));
+        }
+        let other = if self.side == Side::First { Side::Twin } else { Side::First };
+        let chunk = if self.header.edition > 0 { self.chunk_of(read, other, offset)? } else { None };
+        Ok(chunk.map(|chunk| (chunk, true)))
+    }
+
+    fn chunk_of<E>(&self, read: ReadAt<'_, E>, side: Side, offset: u64) -> Result<Option<Bytes>, E> {
+        let mut bytes = vec![0; HEAD];
+        if read(side, offset, &mut bytes)? < HEAD {
+            return Ok(None);
+        }
+        let fits = self.header.stamp().is_none_or(|stamp| field(&bytes, 12) == Some(stamp));
+        let Some(length) = claimed(&bytes).filter(|_| fits) else { return Ok(None) };
+        bytes.resize(length, 0);
+        let count = read(side, offset + HEAD as u64, &mut bytes[HEAD..])?;
+        Ok((count == length - HEAD && is_whole(offset, &bytes)).then(|| bytes.into()))
+    }
+}
+
+/// The state of a snapshot's files.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Verdict {
+    /// For each of [`Side::BOTH`], whether it is damaged, missing, or of an older edition.
+    pub is_bad: [bool; 2],
+    /// Whether some part of the newest edition is in neither file.
+    pub is_lost: bool,
+}
+
+impl Verdict {
+    /// Whether a new snapshot is needed.
+    pub fn is_damaged(&self) -> bool {
+        self.is_bad != [false; 2]
+    }
+}
+
+/// Verifies the checksums of a snapshot's files and compares them, a chunk at a time.
+#[derive(Clone, Debug)]
+pub struct Checker {
+    name: SnapshotName,
+    source: Option<Source>,
+    offset: u64,
+    verdict: Verdict,
+}
+
+impl Checker {
+    /// A checker that has read nothing yet.
+    pub fn new(name: SnapshotName) -> Checker {
+        Checker { name, source: None, offset: HEADER, verdict: Verdict::default() }
+    }
+
+    /// The snapshot.
+    pub fn name(&self) -> SnapshotName {
+        self.name
+    }
+
+    /// Reads the headers, or the next chunk of both files: about 256 KiB each. Returns the verdict after the last one. A file of a
+    /// newer format is not damaged.
+    ///
+    /// # Errors
+    /// If `read` fails.
+    pub fn step<E>(&mut self, read: ReadAt<'_, E>) -> Result<Option<Verdict>, E> {
+        let Some(source) = self.source else { return self.begin(read) };
+        let has_twin = source.header.edition > 0;
+        let first = source.chunk_of(read, Side::First, self.offset)?;
+        let twin = if has_twin { source.chunk_of(read, Side::Twin, self.offset)? } else { first.clone() };
+        self.verdict.is_bad[0] |= first.is_none();
+        // Of two intact chunks that differ, the wrong one is unknown.
+        self.verdict.is_bad[1] |= has_twin && (twin.is_none() || first.is_some() && first != twin);
+        let Some(chunk) = first.or(twin) else { return Ok(Some(Verdict { is_lost: true, ..self.verdict })) };
+        self.offset += chunk.len() as u64;
+        Ok((chunk.len() == HEAD).then_some(self.verdict))
+    }
+
+    /// Takes all steps.
+    ///
+    /// # Errors
+    /// If `read` fails.
+    pub fn finish<E>(mut self, read: ReadAt<'_, E>) -> Result<Verdict, E> {
+        loop {
+            if let Some(verdict) = self.step(read)? {
+                return Ok(verdict);
+            }
+        }
+    }
+
+    fn begin<E>(&mut self, read: ReadAt<'_, E>) -> Result<Option<Verdict>, E> {
+        let sources = match sources(read, Some(self.name.cluster), (self.name.group, self.name.slot))? {
+            Ok(sources) => sources,
+            Err(SnapshotError::Version(_)) => return Ok(Some(Verdict::default())),
+            Err(_) => {
+                let has_twin = read(Side::Twin, 0, &mut [0])? > 0;
+                return Ok(Some(Verdict { is_bad: [true, has_twin], is_lost: true }));
+            }
+        };
+        let header = sources[0].header;
+        let lacks = |side| !sources.contains(&Source { header, side });
+        self.verdict.is_bad = [lacks(Side::First), header.edition > 0 && lacks(Side::Twin)];
+        self.source = Some(sources[0]);
+        Ok(None)
+    }
+}
