@@ -4,6 +4,7 @@ pub(crate) mod arena;
 pub(crate) mod chunk;
 pub(crate) mod fifo;
 pub mod index;
+pub(crate) mod ordered;
 pub(crate) mod small_map;
 pub(crate) mod tally;
 pub(crate) mod turns;

@@ -304,7 +304,7 @@ impl<'a> LockSetBuilder<'a> {
         }
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
-        let same = |row: &&PendingRow| row.pending.transfer.credit == named.credit;
+        let same = |row: &PendingRow| row.pending.transfer.credit == named.credit;
         let pending = self.scope.pending(named).filter(|_| free).filter(same);
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
         let none = SideChange::default();

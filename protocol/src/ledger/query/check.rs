@@ -69,7 +69,7 @@ impl Checking {
                 here.for_each(|row| sums.add_account(&row.account()));
                 accounts.len()
             } else if let Some(holds) = self.holds.pop() {
-                holds.iter().flatten().for_each(|row| sums.add_hold(&row.pending));
+                holds.iter().flatten().for_each(|it| sums.add_hold(&it.row().pending));
                 holds.len()
             } else {
                 return Ok(Some(self.check.clone()));

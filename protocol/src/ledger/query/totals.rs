@@ -12,6 +12,7 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::AccountRow;
 use crate::ledger::shards::frozen::AccountsSnapshot;
+use crate::ledger::shards::pending::Held;
 use crate::ledger::state::{LedgerState, View};
 use crate::message::operator::{LedgerTotals, Totals};
 use crate::placement::map::ShardMap;
@@ -43,7 +44,9 @@ impl RunningTotals {
         let mut sum = DigestSum::default();
         view.digest_all_but_accounts(&mut sum);
         let mut held: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
-        for (ledger, (debits, credits)) in view.state.shards.own().pending().flat_map(|pending| pending.held()) {
+        for (ledger, Held { debits, credits, .. }) in
+            view.state.shards.own().pending().flat_map(|pending| pending.held())
+        {
             let sums = held.entry(*ledger).or_default();
             *sums = (sums.0.wrapping_add(*debits), sums.1.wrapping_add(*credits));
         }

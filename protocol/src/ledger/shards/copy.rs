@@ -17,7 +17,7 @@ use super::accounts::{self, AccountRow, Residence, Standing};
 use super::key_changes::{KeyChangeRow, KeyChanges};
 use super::keys::KeySums;
 use super::moves::Cargo;
-use super::pending::{FrozenRows, PendingRow};
+use super::pending::{FrozenRows, PendingRow, frozen_row};
 use super::sorted::{self, Cursor, Piece};
 use super::tenants;
 use super::{AccountRef, Shard, Shards};
@@ -287,12 +287,12 @@ impl Changes {
         let (old, new) = (&self.old.pending, &self.new.pending);
         let position = advance(old, new, &mut self.pending)?;
         let is_new = position >= old.len(); // Sent even if it is vacant, so that the target's positions have no gaps.
-        let [old, new] = [old, new].map(|rows| (position < rows.len()).then(|| rows.at(position).as_ref()).flatten());
+        let [old, new] = [old, new].map(|rows| frozen_row(rows, position));
         if old == new && !is_new {
             return None;
         }
-        self.sums.replace_pending(position as u64, old, new);
-        Some(TableRow::Pending((position as u64, new.cloned())))
+        self.sums.replace_pending(position as u64, old.as_ref(), new.as_ref());
+        Some(TableRow::Pending((position as u64, new)))
     }
 
     /// The summary of the last image.
@@ -374,12 +374,7 @@ pub(crate) struct ShardCopy {
 impl ShardCopy {
     /// An empty copy, whose rows of the history have this stay.
     pub(crate) fn new(shards: &Shards, id: ShardId, stay: Stay) -> ShardCopy {
-        ShardCopy {
-            id,
-            manifest: Manifest::default(),
-            shard: Shard::new(shards.seed, &shards.map, stay),
-            sums: Sums::default(),
-        }
+        ShardCopy { id, manifest: Manifest::default(), shard: Shard::new(shards.seed, stay), sums: Sums::default() }
     }
 
     /// The copy that the target gets of some accounts of this group.
@@ -597,7 +592,7 @@ impl Rows for CopiesSnapshot {
             Part::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
             Part::Outcomes(sum) => TableRow::Outcomes(*sum),
             Part::Accounts(rows) => TableRow::account(row, rows.at(row)),
-            Part::Pending(rows) => TableRow::Pending((row as u64, rows.at(row).clone())),
+            Part::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
             Part::Keys(rows) => TableRow::Key((rows[row].key.clone(), Some(rows[row].value.clone()))),
             Part::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
         };

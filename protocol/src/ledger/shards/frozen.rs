@@ -170,11 +170,9 @@ mod tests {
     use super::super::AccountRef;
     use super::super::accounts::{Residence, row_mut};
     use super::*;
-    use crate::ids::{AccountId, GroupId, Slot};
+    use crate::ids::{AccountId, Slot};
     use crate::ledger::history::residents::Stay;
     use crate::model::{Account, Flags};
-    use crate::placement::layout::{AccountRange, Layout};
-    use crate::placement::map::ShardMap;
     use crate::rng::Rng;
 
     /// Three chunks, the last one not full.
@@ -212,8 +210,7 @@ mod tests {
     }
 
     fn shards(rng: &mut Rng) -> [Option<Shard>; 1] {
-        let range = AccountRange { first: AccountId(1), last: AccountId(100) };
-        let mut shard = Shard::new(1, &ShardMap::new(Layout::Range(vec![range]), vec![GroupId(1)]), Stay::default());
+        let mut shard = Shard::new(1, Stay::default());
         (0..ROWS).for_each(|position| assert_eq!(shard.accounts.push(random(rng)), position));
         [Some(shard)]
     }

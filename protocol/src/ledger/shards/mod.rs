@@ -92,11 +92,9 @@ struct Shard {
 }
 
 impl Shard {
-    /// An empty shard of a cluster with `map`. `seed` is for the hash tables.
-    fn new(seed: u64, map: &ShardMap, stay: Stay) -> Shard {
-        // The fewer shards, the larger each may get.
-        let parts = (PENDING_PARTS / map.owners.len()).next_power_of_two();
-        let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed, parts));
+    /// An empty shard. `seed` is for the hash tables.
+    fn new(seed: u64, stay: Stay) -> Shard {
+        let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed));
         let (key_changes, tenants) = (KeyChanges::default(), Tenants::default());
         Shard {
             accounts: Arena::new(),
@@ -117,9 +115,6 @@ impl Shard {
         Capacity { accounts: self.opened(), key_bytes: self.key_sums.bytes, key_change_bytes: self.key_changes.bytes() }
     }
 }
-
-/// Parts of the tables of pending transfers, over all shards.
-const PENDING_PARTS: usize = 128;
 
 /// The accounts, keys and pending transfers of a group.
 ///
@@ -192,7 +187,7 @@ impl Shards {
         since: Slot,
         parts: usize,
     ) -> Shards {
-        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, &map, Stay::default()));
+        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, Stay::default()));
         let mut own = OwnShards(map.owners.iter().map(shard).collect());
         for (id, stay) in arrived {
             own.get_mut(*id).into_iter().for_each(|shard| shard.stay = *stay);

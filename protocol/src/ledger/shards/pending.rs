@@ -16,18 +16,21 @@
 //! it is refused. A posting or voiding that is already prepared holds the lock, and is decided first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+
+use foldhash::quality::FixedState;
 
 use super::accounts::SideChange;
 use super::{Shard, Shards};
 use crate::collections::arena::{Arena, Frozen};
-use crate::collections::table::Table;
+use crate::collections::ordered::Ordered;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::ledger::section::{Fault, Rows};
 use crate::ledger::users::UserNumber;
 use crate::model::{PendingState, PendingTransfer, Sides, Transfer};
-use crate::time::Date;
+use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, to_vec, wire_struct};
 
 /// Rows per chunk, the unit of allocation and of copying after a snapshot.
@@ -109,58 +112,166 @@ impl PendingRow {
     }
 }
 
-const ABSENT: u32 = u32::MAX;
+/// A [`PendingRow`] as it is kept in memory: without the fields of its end, and without padding.
+#[derive(Clone, Eq, PartialEq)]
+pub(crate) struct StoredRow {
+    txn: TxnId,
+    credit: AccountId,
+    amount: u128,
+    ledger: u32,
+    code: u16,
+    user_data: UserData,
+    begun_by: TxnId,
+    times: Times,
+    /// A bit for each of the optional times that it has.
+    has: u8,
+    sides: Sides,
+    by: UserNumber,
+}
+const _: () = assert!(size_of::<Option<StoredRow>>() <= 176);
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+#[repr(Rust, packed(4))]
+struct UserData(u128, u64, u32);
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+struct Times {
+    effective_at: Date,
+    made_at: Date,
+    /// The timeout, the expiry and `look_at`; 0 for each that it lacks.
+    optional: [u64; 3],
+}
+
+impl StoredRow {
+    fn of(PendingRow { pending, look_at, by }: &PendingRow) -> StoredRow {
+        let PendingTransfer { transfer, sides, made_at, timeout, expires_at, begun_by, .. } = *pending;
+        let Transfer {
+            id,
+            debit,
+            credit,
+            amount,
+            ledger,
+            code,
+            user_data_128,
+            user_data_64,
+            user_data_32,
+            effective_at,
+        } = transfer;
+        let optional = [timeout.map(|it| it.0), expires_at.map(|it| it.0), look_at.map(|it| it.0)];
+        let times = Times { effective_at, made_at, optional: optional.map(Option::unwrap_or_default) };
+        let (txn, user_data) = (TxnId { id, first: debit }, UserData(user_data_128, user_data_64, user_data_32));
+        let has = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
+        StoredRow { txn, credit, amount, ledger, code, user_data, begun_by, times, has, sides, by: *by }
+    }
+
+    pub(crate) fn row(&self) -> PendingRow {
+        let StoredRow { txn, credit, amount, ledger, code, user_data, begun_by, times, has, sides, by } = *self;
+        let (TxnId { id, first: debit }, UserData(user_data_128, user_data_64, user_data_32)) = (txn, user_data);
+        let Times { effective_at, made_at, optional } = times;
+        let [timeout, expires_at, look_at] = [0, 1, 2].map(|index| (has >> index & 1 == 1).then_some(optional[index]));
+        let transfer = Transfer {
+            id,
+            debit,
+            credit,
+            amount,
+            ledger,
+            code,
+            user_data_128,
+            user_data_64,
+            user_data_32,
+            effective_at,
+        };
+        let pending = PendingTransfer {
+            transfer,
+            sides,
+            made_at,
+            timeout: timeout.map(Span),
+            expires_at: expires_at.map(Date),
+            state: PendingState::Open,
+            ended_at: None,
+            posted: 0,
+            begun_by,
+            ended_by: None,
+        };
+        PendingRow { pending, look_at: look_at.map(Date), by }
+    }
+}
+
+type StoredRows = Arena<Option<StoredRow>, CHUNK>;
 
 /// The rows of a shard by position, as of one moment; `None` at a vacant one.
-pub(super) type FrozenRows = Frozen<Option<PendingRow>, CHUNK>;
+pub(super) type FrozenRows = Frozen<Option<StoredRow>, CHUNK>;
+
+/// The row at a position of a frozen table, unless that is vacant or beyond its end.
+pub(super) fn frozen_row(rows: &FrozenRows, position: usize) -> Option<PendingRow> {
+    (position < rows.len()).then(|| rows.at(position).as_ref().map(StoredRow::row))?
+}
+
+fn stored(rows: &StoredRows, position: u32) -> &StoredRow {
+    rows.at(position as usize).as_ref().expect("the indexes only have the positions of rows")
+}
+
+/// An entry of the indexes: one side of the row at a position.
+fn entry(position: u32, side: Side) -> u32 {
+    position * 2 + side as u32
+}
+
+/// What the entries are sorted by in the index of accounts.
+fn account_key(rows: &StoredRows, entry: u32) -> (AccountId, Rank) {
+    let row = stored(rows, entry / 2);
+    (if entry % 2 == Side::Debit as u32 { row.txn.first } else { row.credit }, (row.times.made_at, row.txn))
+}
+
+/// What is reserved in a ledger.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Held {
+    /// The amounts of the debit sides, modulo 2^128.
+    pub(crate) debits: u128,
+    /// Those of the credit sides.
+    pub(crate) credits: u128,
+    /// The number of sides.
+    pub(crate) sides: u64,
+}
 
 /// The open pending transfers of a shard.
 #[derive(Clone)]
 pub(crate) struct PendingTransfers {
     /// Vacant positions at the end make no difference, so replicas and copies may differ in them.
-    rows: Arena<Option<PendingRow>, CHUNK>,
+    rows: StoredRows,
     // The remaining fields are derived from the rows.
     vacant: BTreeSet<u32>,
-    /// The positions of the debit side and the credit side; [`ABSENT`] for one in another shard.
-    by_id: Table<TxnId, [u32; 2]>,
-    by_account: BTreeMap<(AccountId, Rank), u32>,
+    hasher: FixedState,
+    /// Each [`entry`], after a hash of its id.
+    by_id: BTreeSet<(u32, u32)>,
+    /// Each entry, by [`account_key`].
+    by_account: Ordered,
     due: BTreeSet<(Date, u32)>,
-    /// The reserved amounts by ledger: debits and credits, modulo 2^128.
-    held: BTreeMap<u32, (u128, u128)>,
+    held: BTreeMap<u32, Held>,
     sum: u128,
 }
 
 impl PendingTransfers {
-    /// No pending transfers. `seed` and `parts` are for the hash table.
-    pub(crate) fn new(seed: u64, parts: usize) -> PendingTransfers {
-        let (vacant, by_account, due, held) = Default::default();
-        PendingTransfers { rows: Arena::new(), vacant, by_id: Table::new(seed, parts), by_account, due, held, sum: 0 }
+    /// No pending transfers. `seed` is for the hashes.
+    pub(crate) fn new(seed: u64) -> PendingTransfers {
+        let (vacant, by_id, by_account, due, held) = Default::default();
+        let hasher = FixedState::with_seed(seed);
+        PendingTransfers { rows: Arena::new(), vacant, hasher, by_id, by_account, due, held, sum: 0 }
     }
 
     /// The row with one side of the pending transfer with this identity.
-    pub(crate) fn get(&self, txn: TxnId, side: Side) -> Option<&PendingRow> {
+    pub(crate) fn get(&self, txn: TxnId, side: Side) -> Option<PendingRow> {
         self.position(txn, side).map(|position| self.at(position))
     }
 
     /// A row of the pending transfer with this identity, that of the debit side first.
-    pub(crate) fn any(&self, txn: TxnId) -> Option<&PendingRow> {
+    pub(crate) fn any(&self, txn: TxnId) -> Option<PendingRow> {
         self.get(txn, Side::Debit).or_else(|| self.get(txn, Side::Credit))
     }
 
     fn position(&self, txn: TxnId, side: Side) -> Option<u32> {
-        let positions = if self.by_id.is_empty() { None } else { self.by_id.get(&txn) };
-        Some(positions?[side as usize]).filter(|position| *position != ABSENT)
-    }
-
-    fn set_position(&mut self, txn: TxnId, side: Side, position: u32) -> u32 {
-        let mut positions = self.by_id.get(&txn).copied().unwrap_or([ABSENT; 2]);
-        let before = std::mem::replace(&mut positions[side as usize], position);
-        if positions == [ABSENT; 2] {
-            self.by_id.remove(&txn)
-        } else {
-            self.by_id.insert(txn, positions)
-        };
-        before
+        let hash = self.hasher.hash_one(txn) as u32;
+        let mut entries = self.by_id.range((hash, 0)..=(hash, u32::MAX)).map(|(_, entry)| *entry);
+        entries.find(|it| it % 2 == side as u32 && stored(&self.rows, it / 2).txn == txn).map(|it| it / 2)
     }
 
     /// The rows of an account with these ranks, in order.
@@ -168,15 +279,14 @@ impl PendingTransfers {
         &self,
         account: AccountId,
         ranks: RangeInclusive<Rank>,
-    ) -> impl DoubleEndedIterator<Item = &PendingRow> {
-        let rows =
-            (!ranks.is_empty()).then(|| self.by_account.range((account, *ranks.start())..=(account, *ranks.end())));
-        rows.into_iter().flatten().map(|(_, position)| self.at(*position))
+    ) -> impl DoubleEndedIterator<Item = PendingRow> {
+        let keys = ((account, *ranks.start()), (account, *ranks.end()));
+        self.by_account.between(keys, |entry| account_key(&self.rows, entry)).map(|entry| self.at(entry / 2))
     }
 
     /// Takes the side of an account that leaves out of all its rows.
     pub(super) fn remove_account(&mut self, account: AccountId) {
-        for txn in self.of_account(account, ALL_RANKS).map(PendingRow::txn).collect::<Vec<_>>() {
+        for txn in self.of_account(account, ALL_RANKS).map(|row| row.txn()).collect::<Vec<_>>() {
             let side = Side::of(txn, account);
             let position = self.position(txn, side).expect("the row was just listed");
             let row = self.at(position);
@@ -186,12 +296,17 @@ impl PendingTransfers {
     }
 
     /// All rows, by position.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &PendingRow> {
-        self.rows.from(0).flatten()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PendingRow> {
+        self.rows.from(0).flatten().map(StoredRow::row)
     }
 
-    fn at(&self, position: u32) -> &PendingRow {
-        self.rows.at(position as usize).as_ref().expect("the indexes only have the positions of rows")
+    fn at(&self, position: u32) -> PendingRow {
+        stored(&self.rows, position).row()
+    }
+
+    /// The number of sides in all rows.
+    pub(crate) fn sides(&self) -> u64 {
+        self.by_id.len() as u64
     }
 
     /// The number of rows.
@@ -201,11 +316,11 @@ impl PendingTransfers {
 
     /// The number of positions, including vacant ones.
     pub(super) fn positions(&self) -> u32 {
-        u32::try_from(self.rows.len()).expect("a shard has fewer than 2^32 open pending transfers")
+        i32::try_from(self.rows.len()).expect("a shard has fewer than 2^31 open pending transfers") as u32
     }
 
-    /// The reserved amounts by ledger: debits and credits, modulo 2^128.
-    pub(crate) fn held(&self) -> &BTreeMap<u32, (u128, u128)> {
+    /// What is reserved, by ledger.
+    pub(crate) fn held(&self) -> &BTreeMap<u32, Held> {
         &self.held
     }
 
@@ -244,7 +359,7 @@ impl PendingTransfers {
     }
 
     pub(super) fn look_at(&mut self, position: u32, date: Date) {
-        self.set(position, Some(PendingRow { look_at: Some(date), ..*self.at(position) }));
+        self.set(position, Some(PendingRow { look_at: Some(date), ..self.at(position) }));
     }
 
     /// Replaces what is at a position, which may be the one after the last, and returns it.
@@ -252,31 +367,37 @@ impl PendingTransfers {
         if position == self.positions() {
             self.rows.push(None);
         }
-        let old = self.rows.at_mut(position as usize).take();
+        let old = self.rows.at(position as usize).as_ref().map(StoredRow::row);
         old.iter().for_each(|row| self.count(position, row, false));
+        *self.rows.at_mut(position as usize) = new.as_ref().map(StoredRow::of);
         new.iter().for_each(|row| self.count(position, row, true));
         match new {
             Some(_) => self.vacant.remove(&position),
             None => self.vacant.insert(position),
         };
-        *self.rows.at_mut(position as usize) = new;
         old
     }
 
-    /// Adds a row to the sums and indexes, or removes it.
+    /// Adds the row at a position to the sums and indexes, or removes it.
     fn count(&mut self, position: u32, row: &PendingRow, is_added: bool) {
+        const ONCE: &str = "a pending transfer begins once, and ends once";
         let change = |sum: &mut u128, by: u128| *sum = sum.wrapping_add(if is_added { by } else { by.wrapping_neg() });
-        let Transfer { ledger, amount, .. } = row.pending.transfer;
+        let (Transfer { ledger, amount, .. }, hash) = (row.pending.transfer, self.hasher.hash_one(row.txn()) as u32);
         change(&mut self.sum, row.hash(position));
-        for (side, account) in row.sides() {
-            let (debits, credits) = self.held.entry(ledger).or_default();
-            change(if side == Side::Debit { debits } else { credits }, amount);
-            let before = self.set_position(row.txn(), side, if is_added { position } else { ABSENT });
-            assert_eq!(before == ABSENT, is_added, "a pending transfer begins once, and ends once");
-            match is_added {
-                true => self.by_account.insert((account, row.rank()), position),
-                false => self.by_account.remove(&(account, row.rank())),
-            };
+        for (side, _) in row.sides() {
+            assert!(!is_added || self.position(row.txn(), side).is_none(), "{ONCE}");
+            let (held, entry) = (self.held.entry(ledger).or_default(), entry(position, side));
+            change(if side == Side::Debit { &mut held.debits } else { &mut held.credits }, amount);
+            let key = |entry| account_key(&self.rows, entry);
+            if is_added {
+                held.sides += 1;
+                self.by_id.insert((hash, entry));
+                self.by_account.insert(entry, key);
+            } else {
+                held.sides -= 1;
+                assert!(self.by_id.remove(&(hash, entry)), "{ONCE}");
+                self.by_account.remove(entry, key);
+            }
         }
         if let Some(date) = row.look_at {
             match is_added {
@@ -309,7 +430,7 @@ impl PendingTransfers {
     /// A copy of the current rows, which shares their chunks.
     pub(super) fn freeze(&mut self) -> FrozenRows {
         // The remaining fields are derived from the rows.
-        let PendingTransfers { rows, vacant: _, by_id: _, by_account: _, due: _, held: _, sum: _ } = self;
+        let PendingTransfers { rows, vacant: _, hasher: _, by_id: _, by_account: _, due: _, held: _, sum: _ } = self;
         rows.freeze()
     }
 }
@@ -334,7 +455,7 @@ impl PendingSnapshot {
     }
 
     /// Removes and returns the last chunk of rows.
-    pub(crate) fn pop(&mut self) -> Option<Arc<Vec<Option<PendingRow>>>> {
+    pub(crate) fn pop(&mut self) -> Option<Arc<Vec<Option<StoredRow>>>> {
         loop {
             if let Some((_, rows)) = self.0.last_mut()?.1.pop() {
                 return Some(rows);
@@ -355,6 +476,6 @@ impl Rows for PendingSnapshot {
 
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
         let (shard, rows) = &self.0[part];
-        (shard, rows.at(row)).encode(out);
+        (shard, frozen_row(rows, row)).encode(out);
     }
 }

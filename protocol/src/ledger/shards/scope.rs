@@ -108,7 +108,7 @@ impl<'a> Scope<'a> {
     }
 
     /// The row of an open pending transfer in the shard of its debit account; if that is not here, in that of its credit account.
-    pub(crate) fn pending(self, named: PendingRef) -> Option<&'a PendingRow> {
+    pub(crate) fn pending(self, named: PendingRef) -> Option<PendingRow> {
         match self.pending_at(named.txn.first) {
             Some(rows) => rows.get(named.txn, Side::Debit),
             None => self.pending_at(named.credit)?.get(named.txn, Side::Credit),

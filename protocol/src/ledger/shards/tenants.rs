@@ -145,7 +145,7 @@ pub(crate) fn guests(shards: &Shards, shard: ShardId) -> Option<GuestList> {
 }
 
 /// The first `limit` open pending transfers of an account of this group.
-pub(crate) fn holds(shards: &Shards, account: AccountId, limit: usize) -> Vec<&PendingRow> {
+pub(crate) fn holds(shards: &Shards, account: AccountId, limit: usize) -> Vec<PendingRow> {
     let rows = shards.scope(None).pending_at(account);
     rows.into_iter().flat_map(|rows| rows.of_account(account, ALL_RANKS)).take(limit).collect()
 }
@@ -210,7 +210,7 @@ fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow) {
 /// Otherwise the move was cancelled long ago, or its source is faulty.
 pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
     let hosts = copy.hosts();
-    let is_new = |row: &PendingRow| {
+    let is_new = |row: PendingRow| {
         row.sides().all(|(side, account)| {
             let host = hosts.host(account).and_then(|host| shards.own.get(host));
             host.is_some_and(|host| host.pending.get(row.txn(), side).is_none())
@@ -245,7 +245,7 @@ pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Ter
     }
     for row in copy.shard.pending.iter() {
         let host = row.sides().find_map(|(_, account)| hosts.host(account)).expect("its account has a host");
-        reserve::change(shards, host, |rows| rows.insert(row.clone()));
+        reserve::change(shards, host, |rows| rows.insert(row));
     }
     moves::carry_in(shards, &copy.summary());
     next_terms(shards, crossings, planted!(Bug::HostTermTooLow => Term(0), else left));
