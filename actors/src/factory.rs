@@ -7,6 +7,7 @@ use drachma_config::NodeConfig;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::memory::Capacities;
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
@@ -37,8 +38,8 @@ pub trait RoleFactory: Send + Sync {
     fn build(&self, birth: RoleInit) -> Roles;
 }
 
-/// Creates the real roles of a node.
-pub(crate) struct RealRoles(pub(crate) NodeConfig);
+/// Creates the real roles of a node, whose groups get these limits while it leads them.
+pub(crate) struct RealRoles(pub(crate) NodeConfig, pub(crate) Capacities);
 
 // Random per process, because clients choose the ids and must not be able to predict their positions in hash tables.
 pub(crate) fn seed() -> u64 {
@@ -66,7 +67,7 @@ impl RoleFactory for RealRoles {
             leader_timeout: config.timers.leader_timeout,
             restart_wait: LeaderConfig::restart_wait(config.timers.leader_timeout),
             promise: recovered.promise,
-            capacity: config.capacity,
+            capacity: self.1,
             known_level,
             first_level: fact.level,
             seed: seed(),

@@ -43,6 +43,7 @@ use crate::disk::DiskWatch;
 use crate::group_view::GroupView;
 use crate::keeper::MapKeeper;
 use crate::mailbox::{EndOfTurn, Gauge, Halt, Learned, MailboxRegistry, Replies};
+use crate::memory::MemoryWatch;
 use crate::metrics::http::{Page, Scrape};
 use crate::metrics::{self, Snapshot};
 use crate::outcomes::Outcomes;
@@ -227,6 +228,7 @@ pub(crate) struct About {
     pub(crate) view: View,
     pub(crate) keeper: Rc<MapKeeper>,
     pub(crate) disk: Rc<DiskWatch>,
+    pub(crate) memory: Arc<MemoryWatch>,
     /// Set while the node reaches no group's majority.
     pub(crate) is_cut_off: Arc<AtomicBool>,
     /// The links of the main thread.
@@ -482,6 +484,7 @@ impl GatewayActor {
             counters: self.about.counters.all().into_iter().chain(log).chain(tls).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_level: self.about.known_level,
+            memory: self.about.memory.status().into(),
         }
     }
 
@@ -598,6 +601,7 @@ impl GatewayActor {
         let oversized = counters.link_oversized_dropped.get() + counters.responses_oversized.get();
         Vitals {
             space: disk.space(),
+            memory: Some(self.about.memory.status()),
             stalled: disk.stalled_for(now),
             links: links.states(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::factory::{RoleFactory, RoleInit};
 use crate::mailbox::{Gauge, GroupMailboxes, Halt, Mailbox, MailboxRegistry};
+use crate::memory::MemoryWatch;
 use crate::role_actor::{ActorRole, RoleActor};
 use crate::security::Security;
 use crate::shell::{Log, Shell, Wiring};
@@ -34,6 +35,8 @@ pub(crate) struct Environment {
     pub(crate) identity: Identity,
     /// Maximum number of bytes that wait for one peer.
     pub(crate) link_bytes: usize,
+    pub(crate) mailbox_bytes: usize,
+    pub(crate) memory: Arc<MemoryWatch>,
     /// Time after which an unused link may be closed.
     pub(crate) link_idle: Duration,
     pub(crate) bells: Bells,
@@ -88,20 +91,20 @@ impl LinkObserver for GroupObserver {
 /// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry has its mailboxes.
 /// Without `shared` links it gets its own, which end with the thread.
 pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc<Links>>) -> StartedGroup {
-    let Environment { identity, clock, registry, log, counters, tasks, .. } = environment.clone();
+    let Environment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
     let (node, group, has_own_links) = (identity.node, init.group, shared.is_none());
     let links = shared.unwrap_or_else(|| environment.links(group));
-    let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters };
+    let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters, memory };
     let shell = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
     let (mut mailboxes, mut halts) = (GroupMailboxes::default(), Vec::new());
     for (kind, role) in environment.factory.build(init) {
         let (mailbox, halt) = match kind {
-            RoleKind::Replica => start_role::<Replica>(role, &shell),
-            RoleKind::Leader => start_role::<Leader>(role, &shell),
-            RoleKind::Coordinator => start_role::<Coordinator>(role, &shell),
-            RoleKind::Participant => start_role::<Participant>(role, &shell),
-            RoleKind::Mover => start_role::<Mover>(role, &shell),
-            RoleKind::Placer => start_role::<Placer>(role, &shell),
+            RoleKind::Replica => start_role::<Replica>(role, &shell, environment.mailbox_bytes),
+            RoleKind::Leader => start_role::<Leader>(role, &shell, environment.mailbox_bytes),
+            RoleKind::Coordinator => start_role::<Coordinator>(role, &shell, environment.mailbox_bytes),
+            RoleKind::Participant => start_role::<Participant>(role, &shell, environment.mailbox_bytes),
+            RoleKind::Mover => start_role::<Mover>(role, &shell, environment.mailbox_bytes),
+            RoleKind::Placer => start_role::<Placer>(role, &shell, environment.mailbox_bytes),
         };
         mailboxes[kind as usize] = Some(mailbox);
         halts.push(halt);
@@ -126,10 +129,11 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
 fn start_role<R: ActorRole>(
     role: Box<dyn Role>,
     shell: &impl Fn(RoleKind, Box<dyn Role>) -> Shell,
+    mailbox_bytes: usize,
 ) -> (Mailbox, Recipient<Halt>) {
     let context = Context::<RoleActor<R>>::new();
     let address = context.address();
-    let gauge = Arc::new(Gauge::default());
+    let gauge = Arc::new(Gauge::new(mailbox_bytes));
     context.run(RoleActor::new(shell(R::KIND, role), gauge.clone(), address.clone()));
     (Mailbox::new(address.clone().recipient(), gauge), address.recipient())
 }

@@ -29,6 +29,7 @@ mod host;
 mod keeper;
 pub mod logging;
 mod mailbox;
+mod memory;
 mod metrics;
 pub mod node;
 mod outcomes;

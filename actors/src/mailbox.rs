@@ -25,9 +25,6 @@ use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
 use tokio::runtime::Handle;
 
-/// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are dropped.
-pub(crate) const MAILBOX_BYTES: u64 = 64 * 1024 * 1024;
-
 /// A batch of inputs for a role.
 pub(crate) struct Inbound {
     /// The inputs, in order.
@@ -90,14 +87,28 @@ impl Message for Learned {
 }
 
 /// Counts the messages that wait in a mailbox, and those that were handled.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Gauge {
+    /// The bytes from outside beyond which messages from peers are dropped.
+    limit: u64,
     depth: AtomicU64,
     bytes: AtomicU64,
     handled: AtomicU64,
 }
 
+#[cfg(test)]
+impl Default for Gauge {
+    fn default() -> Gauge {
+        Gauge::new(drachma_config::NodeLimits::default().mailbox_bytes)
+    }
+}
+
 impl Gauge {
+    /// The gauge of an empty mailbox that takes `limit` bytes from outside.
+    pub(crate) fn new(limit: usize) -> Gauge {
+        Gauge { limit: limit as u64, depth: 0.into(), bytes: 0.into(), handled: 0.into() }
+    }
+
     /// Counts a message that was sent.
     pub(crate) fn sent(&self, bytes: usize) {
         self.depth.fetch_add(1, Ordering::Relaxed);
@@ -145,7 +156,7 @@ impl Mailbox {
 
     /// Whether a peer's message must be dropped.
     pub(crate) fn is_full(&self) -> bool {
-        self.gauge.bytes.load(Ordering::Relaxed) > MAILBOX_BYTES
+        self.gauge.bytes.load(Ordering::Relaxed) > self.gauge.limit
     }
 }
 
@@ -182,7 +193,7 @@ impl GatewayMailbox {
                 other => inputs.push(other),
             }
         }
-        let has_room = self.gauge.bytes.load(Ordering::Relaxed) <= MAILBOX_BYTES;
+        let has_room = self.gauge.bytes.load(Ordering::Relaxed) <= self.gauge.limit;
         if has_room && !calls.is_empty() {
             self.gauge.sent(bytes);
             self.calls.do_send(PlacerCalls { group, calls, bytes });

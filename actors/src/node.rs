@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context};
 use actix_rt::{Arbiter, System};
-use drachma_config::{NodeConfig, NodeLimits};
+use drachma_config::{NodeConfig, NodeLimits, sharing_groups};
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::ledger::{Genesis, Ledger};
@@ -45,6 +45,7 @@ use crate::host::{self, Host};
 use crate::keeper::MapKeeper;
 use crate::logging;
 use crate::mailbox::{GatewayMailbox, Gauge, Halt, MailboxRegistry};
+use crate::memory::MemoryWatch;
 use crate::metrics::http;
 use crate::panics;
 use crate::security::Security;
@@ -113,7 +114,9 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
         return Err(NodeError::Removed(config.node));
     }
     let peers = view::peer_connections(&map, config.node);
-    let limits = NodeLimits::default().within(raise_file_limit(), peers, config.http.is_some());
+    let limits =
+        NodeLimits::default().within_memory(config.memory).within(raise_file_limit(), peers, config.http.is_some());
+    let roles = RealRoles(config.clone(), config.memory.capacities(sharing_groups(&map, Some(config.node))));
     let disk = || {
         let Opened { directory, map, groups, log } =
             storage::open(&config.data, config.cluster, config.node, config.storage)?;
@@ -128,7 +131,7 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
         stop.make_graceful();
         ready(address);
     };
-    serve(config, limits, Arc::new(RealRoles(config.clone())), Some(api), disk, ready, stop.requested())
+    serve(config, limits, Arc::new(roles), Some(api), disk, ready, stop.requested())
 }
 
 // Loads the snapshots at which the logs begin, of all groups concurrently, because the node serves nothing before the
@@ -277,10 +280,11 @@ async fn assemble(
     clock: Clock,
     security: Option<Arc<Security>>,
 ) -> Node {
-    let (context, gauge) = (Context::<GatewayActor>::new(), Arc::new(Gauge::default()));
+    let (context, gauge) = (Context::<GatewayActor>::new(), Arc::new(Gauge::new(limits.mailbox_bytes)));
     let gateway = context.address();
     let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge.clone()));
     let seeds = seeds::of(config, &disk.map);
+    let memory = Arc::new(MemoryWatch::new(config.memory, sharing_groups(&disk.map, Some(config.node))));
     let (view, saved) = View::new(disk.map, &config.nodes);
     let environment = Environment {
         factory,
@@ -291,6 +295,8 @@ async fn assemble(
             process: ProcessId(factory::seed().into()),
             view,
         },
+        memory,
+        mailbox_bytes: limits.mailbox_bytes,
         link_bytes: limits.link_bytes,
         link_idle: duration(limits.link_idle),
         bells: Bells::default(),
@@ -360,6 +366,7 @@ fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, 
         view: identity.view,
         keeper,
         disk: Rc::default(),
+        memory: environment.memory.clone(),
         is_cut_off: Arc::default(),
         links,
         founding: Founding { configuration, settings, access: String::new() },

@@ -32,6 +32,7 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry, name};
+use crate::memory::MemoryWatch;
 use crate::panics;
 use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError};
 use crate::transport::Links;
@@ -231,6 +232,7 @@ pub(crate) struct Wiring {
     pub(crate) links: Rc<Links>,
     pub(crate) log: Arc<dyn Log>,
     pub(crate) counters: Arc<Counters>,
+    pub(crate) memory: Arc<MemoryWatch>,
 }
 
 /// A replica's request to the log. Reads of entries must wait for earlier writes.
@@ -367,6 +369,7 @@ impl Shell {
             self.clock_at = now + CLOCK_EVERY;
             self.role.step(now, Input::Clock(self.wiring.clock.date()), &mut self.effects);
             self.role.step(now, Input::Space(self.wiring.log.free_space()), &mut self.effects);
+            self.role.step(now, Input::Memory(self.wiring.memory.state()), &mut self.effects);
         }
         if !panics::survives(|| self.role.step(now, input, &mut self.effects)) {
             panics::end(

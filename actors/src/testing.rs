@@ -114,7 +114,7 @@ pub(crate) struct Acts<F> {
 
 impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for Acts<F> {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
-        if !matches!(input, Input::Clock(_) | Input::Space(_)) {
+        if !matches!(input, Input::Clock(_) | Input::Space(_) | Input::Memory(_)) {
             (self.act)(now, input, effects, &mut self.deadline);
         }
     }
@@ -214,7 +214,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
             snapshot_every_bytes: u64::MAX,
             known_level: FORMAT,
         },
-        capacity: Capacity::default(),
+        memory: drachma_config::MemorySettings::default(),
         metrics: None,
         http: None,
         tls: None,
@@ -490,7 +490,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         followers: Vec::new(),
         members: None,
     };
-    let nothing = Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0 };
+    let nothing = Capacity::ZERO;
     let replica = ReplicaStatus {
         promise: ballot,
         accepted: ballot,
@@ -500,7 +500,8 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         maybe_truncated: false,
         foreign: false,
         capacity: nothing.into(),
-        used: nothing,
+        used: nothing.into(),
+        holds: Box::default(),
         announced: Some(Slot(5_010)),
         read_only: false,
         start: Slot(0),

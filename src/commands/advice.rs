@@ -158,6 +158,9 @@ fn hint(error: &Error) -> Option<String> {
         Error::UpgradeNeedsNode(_) => {
             "start it with the new version, or replace and remove it; then repeat the command"
         }
+        Error::UpgradeNearLimit { .. } => {
+            "set that limit on all nodes, or give them more memory; then restart them one at a time"
+        }
         Error::RaiseBusy(_) => "repeat the command when `drachma member list` shows no change",
         Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",
         Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",

@@ -42,6 +42,10 @@ pub fn check(globals: &Globals) -> Outcome {
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
     let directory = tls::directory(&settings, &data_dir(globals, &settings));
     let users = super::cert::shared_names(&directory).into_iter().chain(super::cert::unbounded_posters(&directory));
+    let memory = settings.memory();
+    // A budget that is set holds for the nodes' machines, whatever this one has.
+    let memory = if memory.budget.is_some() { memory } else { memory.on_this_machine(1) };
+    let users = users.into_iter().chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
     let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);
     let warnings: BTreeSet<String> =
         warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();

@@ -53,6 +53,7 @@ pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -
         is_loopback: true,
         is_cut_off: Default::default(),
         stopping: Default::default(),
+        memory: usize::MAX,
     });
     match context.format {
         Format::Json => output::print(context.format, &["url"], &[vec![Cell::text(&url)]])?,

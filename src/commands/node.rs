@@ -101,7 +101,9 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     };
     let zone = args.zone.or(config.zone.clone()).or(applicant.zone_in_file()?);
     let storage = StorageConfig { known_level: super::version::known_level(), ..config.storage };
-    let config = NodeConfig { seeds: applicant.given_seeds(), zone, storage, ..config };
+    let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
+    let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
+    let config = NodeConfig { seeds: applicant.given_seeds(), zone, storage, memory, ..config };
     start_logging(settings.log())?;
     if super::version::is_debug_build() {
         tracing::info!("this is a debug build; for production, use a package or `cargo build --release`");
@@ -131,8 +133,16 @@ fn api(config: &NodeConfig) -> Api {
         ..Options::from(on_this_machine(&config.listen))
     };
     let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
+    let memory = usize::try_from(config.memory.buffers()).unwrap_or(usize::MAX);
     Box::new(move |tokens, is_cut_off, stopping| {
-        drachma_http::router(Front { options, access: Access::Tokens(tokens), is_loopback, is_cut_off, stopping })
+        drachma_http::router(Front {
+            options,
+            access: Access::Tokens(tokens),
+            is_loopback,
+            is_cut_off,
+            stopping,
+            memory,
+        })
     })
 }
 

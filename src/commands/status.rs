@@ -292,6 +292,7 @@ mod tests {
                     counters,
                     version: String::new(),
                     known_level: 1,
+                    memory: Box::default(),
                 },
             )
         };

@@ -34,7 +34,7 @@ pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
             let survey = Survey::take(admin).await?;
             output::print(context.format, &HEADERS, &rows(&survey))?;
             let target = survey.target();
-            if let Err(error) = survey.check_nodes() {
+            if let Err(error) = survey.check_nodes().and_then(|()| survey.check_limits()) {
                 output::remark(format!("hint: {error}"));
             } else if survey.groups.values().any(|group| group.level < target) {
                 output::remark(unfinished(target));

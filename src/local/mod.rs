@@ -37,6 +37,9 @@ pub use lock::DirectoryLock;
 pub use temporary::temporary_directory;
 pub use variant::Variant;
 
+/// Tells a node how many nodes share its machine's memory. It is no argument, because the node may be of an older version.
+pub const NODES_VARIABLE: &str = "DRACHMA_LOCAL_NODES";
+
 /// How long a node may take to shut down before it is killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -349,6 +352,7 @@ impl LocalCluster {
             config: &self.config,
             data: &self.data,
             owned: self.owned,
+            nodes: self.settings.nodes().len(),
             more,
         };
         let process = Process::start(&start)?;

@@ -42,6 +42,8 @@ pub(super) struct Start<'a> {
     pub(super) config: &'a Path,
     pub(super) data: &'a Path,
     pub(super) owned: bool,
+    /// The number of nodes that share this machine.
+    pub(super) nodes: usize,
     /// Further arguments.
     pub(super) more: &'a [String],
 }
@@ -64,6 +66,7 @@ impl Process {
         }
         // That identity is the caller's.
         command.env_remove("DRACHMA_IDENTITY");
+        command.env(super::NODES_VARIABLE, start.nodes.to_string());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         // A Ctrl-C in the terminal is meant for the command, which shuts the nodes down gracefully.
         command.process_group(0);

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use drachma_protocol::message::memory::MemoryStatus;
+
 use super::{Labels, Snapshot, Writer, flag, seconds};
 use crate::storage::Space;
 
@@ -33,6 +35,13 @@ impl Snapshot {
         writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|it| it.free))?;
         writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|it| it.total))?;
         writer.gauges(("log_size_bytes", "Size of the log on disk"), space(|it| it.log))?;
+        let memory =
+            |bytes: fn(&MemoryStatus) -> u64| self.vitals.memory.as_ref().map(|it| (Labels::new(), bytes(it) as f64));
+        writer.gauges(("memory_budget_bytes", "The node's memory budget: [limits] memory"), memory(|it| it.budget))?;
+        writer.gauges(
+            ("memory_used_bytes", "Resident memory that counts against the budget"),
+            memory(|it| it.resident),
+        )?;
         let stalled = [(Labels::new(), seconds(self.vitals.stalled.0))];
         writer.gauges(("disk_stalled_seconds", "How long the disk has not responded"), stalled)
     }

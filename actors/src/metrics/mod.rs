@@ -165,12 +165,6 @@ fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
-/// The resident memory of the process in bytes.
-fn resident() -> Option<f64> {
-    let pages: f64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as f64)
-}
-
 impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut writer = Writer(encoder);
@@ -197,7 +191,7 @@ impl Snapshot {
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
         writer.gauges(("build_info", "Always 1; the version is a label"), [(version, 1.0)])?;
         writer.gauges(("uptime_seconds", "Time since the process started"), [(Labels::new(), seconds(self.uptime))])?;
-        let resident = resident().map(|bytes| (Labels::new(), bytes));
+        let resident = crate::memory::resident().map(|(bytes, _)| (Labels::new(), bytes as f64));
         writer.gauges(("resident_memory_bytes", "Resident memory of the process"), resident)?;
         let expires = self.vitals.certificate_expires.map(|left| (Labels::new(), left as f64));
         writer.gauges(("certificate_expires_seconds", "Time until a certificate in use expires"), expires)?;
@@ -335,7 +329,7 @@ impl Snapshot {
 
     fn replicas(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
-        const ROWS: [Row; 15] = [
+        const ROWS: [Row; 17] = [
             ("format_level_known", "Highest format level that this node knows", |it| f64::from(it.known_level)),
             (
                 "format_level",
@@ -349,6 +343,10 @@ impl Snapshot {
             ("key_bytes", "Bytes of the group's keys and values", |it| it.used.key_bytes as f64),
             ("key_bytes_limit", "Maximum size of the group's keys and values: [limits] key_bytes", |it| {
                 it.capacity.key_bytes as f64
+            }),
+            ("holds", "Open holds of the group; one between two groups counts half in each", |it| it.holds.open as f64),
+            ("holds_limit", "Maximum number of open holds of the group: [limits] holds; 0 for none", |it| {
+                it.holds.limit as f64
             }),
             ("key_change_bytes", "Bytes of the recent changes of keys that the group keeps", |it| {
                 it.used.key_change_bytes as f64

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_config::MemorySettings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::load::DeadNode;
+use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
@@ -25,6 +27,7 @@ const CLOCK_ERROR: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Vitals {
     pub(crate) space: Option<Space>,
+    pub(crate) memory: Option<MemoryStatus>,
     /// How long the disk has completed nothing.
     pub(crate) stalled: Span,
     /// Whether each open link is up. In a large cluster, most peers have none.
@@ -110,6 +113,7 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     if let Some(Space { free, total, .. }) = vitals.space.filter(|space| disk::is_low(*space)) {
         found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
     }
+    vitals.memory.iter().for_each(|memory| of_memory(memory, found));
     for (peer, _) in vitals.links.iter().filter(|(_, is_up)| !is_up) {
         found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
     }
@@ -235,6 +239,19 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
     found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
 }
 
+fn of_memory(memory: &MemoryStatus, found: &mut Findings) {
+    let (used, budget) = (memory.resident >> 20, memory.budget >> 20);
+    if memory.is_full {
+        found.add(&kinds::MEMORY_FULL, format!("its groups may refuse writes: {used} of {budget} MiB of memory used"));
+    }
+    if is_near(memory.resident, memory.budget) {
+        found.add(&kinds::MEMORY_LOW, format!("memory nearly full: {used} of {budget} MiB used"));
+    } else if memory.budget < MemorySettings::RECOMMENDED {
+        let least = MemorySettings::RECOMMENDED >> 20;
+        found.add(&kinds::MEMORY_LOW, format!("only {budget} MiB of memory; a busy node needs {least}"));
+    }
+}
+
 fn of_placer(view: &GroupView, found: &mut Findings) {
     let dead = view.placement.iter().flat_map(|page| &page.outlook.dead).filter_map(DeadNode::complaint);
     let dead = dead.collect::<Vec<_>>().join("; ");
@@ -265,11 +282,16 @@ fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
 /// Resources used to at least four fifths of `[limits]`.
 fn near_limits(replica: &ReplicaStatus) -> Option<String> {
     let (used, most) = (&replica.used, &replica.capacity);
-    let parts = [("accounts", used.accounts, most.accounts), ("key_bytes", used.key_bytes, most.key_bytes)];
-    let percent = |used: u64, most: u64| u128::from(used) * 100 / u128::from(most.max(1));
-    let full = parts.into_iter().filter(|(_, used, most)| percent(*used, *most) >= 80);
-    let texts: Vec<String> =
-        full.map(|(name, used, most)| format!("{}% of [limits] {name}", percent(used, most))).collect();
+    let HoldsStatus { open, limit, ledger } = *replica.holds;
+    let holds = ledger.map_or("holds".to_owned(), |ledger| format!("holds (most are in ledger {ledger})"));
+    let parts = [
+        ("accounts", used.accounts, most.accounts),
+        ("key_bytes", used.key_bytes, most.key_bytes),
+        (&*holds, open, limit),
+    ];
+    let full = parts.into_iter().filter(|(_, used, most)| *most > 0 && is_near(*used, *most));
+    let text = |(name, used, most)| format!("{}% of [limits] {name}", u128::from(used) * 100 / u128::from(most));
+    let texts: Vec<String> = full.map(text).collect();
     (!texts.is_empty()).then(|| list(&texts))
 }
 

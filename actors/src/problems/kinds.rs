@@ -55,6 +55,8 @@ kinds! {
     NODE_DEAD: "node_dead", Warning, logged_after(0), "start the dead node, provide a spare with `drachma node mark NEW --spare`, or run `drachma member replace OLD NEW`";
     ZONE_MAJORITY: "zone_majority", Warning, logged_after(0), "move a replica of GROUP to another zone with `drachma member replace OLD NEW`";
     NEAR_LIMIT: "near_limit", Warning, logged_after(0), "raise the limit on all nodes, or move shards to other groups";
+    MEMORY_LOW: "memory_low", Warning, logged_after(0), "give NODE more memory, or move shards to groups on other nodes";
+    MEMORY_FULL: "memory_full", Warning, logged_after(0), "restart NODE with more memory; or end holds, delete keys, or move shards to groups on other nodes";
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
     LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";
     DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma member replace NODE NEW`";

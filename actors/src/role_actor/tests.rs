@@ -63,6 +63,8 @@ where
             view: View::new(Default::default(), &[]).0,
         },
         link_bytes: 0,
+        mailbox_bytes: usize::MAX,
+        memory: Arc::new(crate::memory::MemoryWatch::new(drachma_config::MemorySettings::default(), 1)),
         link_idle: Duration::from_secs(30),
         bells: Bells::default(),
         clock: Clock::start(),

@@ -76,7 +76,8 @@ fn surround(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (Shell, 
     registry.insert(GROUP, mailboxes);
     let counters = Arc::new(Counters::default());
     let links = Rc::new(Links::new(0, Default::default(), counters.clone()));
-    let wiring = Wiring { clock: Clock::start(), registry, links, log: log.clone(), counters };
+    let memory = Arc::new(MemoryWatch::new(drachma_config::MemorySettings::default(), 1));
+    let wiring = Wiring { clock: Clock::start(), registry, links, log: log.clone(), counters, memory };
     (Shell::new(me(role), pure, wiring), seen)
 }
 

@@ -229,6 +229,12 @@ pub enum Error {
     /// An upgrade cannot be finished without this node.
     #[error("{0} does not respond, so it may still run the old version")]
     UpgradeNeedsNode(NodeId),
+    /// A raise would give a group a default limit that it has nearly reached.
+    #[error(
+        "{group} has {}, and by the memory of {} format level 2 would set [limits] {} to {}",
+        .near.used, .near.node, .near.setting, .near.limit
+    )]
+    UpgradeNearLimit { group: GroupId, near: crate::upgrade::NearLimit },
     /// A group's level cannot be raised now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
@@ -290,6 +296,7 @@ impl Error {
             | Error::NewerEntry { .. }
             | Error::NotUpgraded { .. }
             | Error::UpgradeNeedsNode(_)
+            | Error::UpgradeNearLimit { .. }
             | Error::RaiseBusy(_)
             | Error::NoSnapshotSinceRaise { .. }
             | Error::NeedsDowntime { .. }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{RaiseCall, RaiseDone, RaiseResult};
-use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::memory::is_near;
+use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus};
 use tokio::time::{Instant, sleep};
 
 use crate::{Admin, Error, node};
@@ -31,6 +33,21 @@ pub struct GroupLevel {
     pub level: u8,
     /// The replicas that have no snapshot of that level yet, or do not respond.
     pub behind: Vec<NodeId>,
+    /// The limits that format level 2 would derive from the memory of its nodes, and that it has nearly reached.
+    pub crowded: Vec<NearLimit>,
+}
+
+/// A limit that a group would nearly have reached after the raise.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct NearLimit {
+    /// The node whose memory gives the limit.
+    pub node: NodeId,
+    /// Its name in `[limits]`.
+    pub setting: String,
+    /// What the group has.
+    pub used: u64,
+    /// The limit.
+    pub limit: u64,
 }
 
 impl Survey {
@@ -47,9 +64,12 @@ impl Survey {
             admin.ask_replicas(&replicas, OperatorCall::LeaderStatus(NoArguments {})),
             admin.ask_replicas(&replicas, OperatorCall::ReplicaStatus(NoArguments {})),
         );
-        let nodes = map.present_nodes().map(|fact| (fact.node, statuses.remove(&fact.node))).collect();
-        let mut groups: BTreeMap<GroupId, GroupLevel> =
-            map.open_groups().map(|fact| (fact.group, GroupLevel { level: fact.level, behind: Vec::new() })).collect();
+        let nodes: BTreeMap<NodeId, Option<NodeStatus>> =
+            map.present_nodes().map(|fact| (fact.node, statuses.remove(&fact.node))).collect();
+        let mut groups: BTreeMap<GroupId, GroupLevel> = map
+            .open_groups()
+            .map(|fact| (fact.group, GroupLevel { level: fact.level, behind: Vec::new(), crowded: Vec::new() }))
+            .collect();
         // The map lags behind the logs.
         for ((_, group), answer) in replicas.iter().zip(leaders) {
             if let (Ok(OperatorAnswer::LeaderStatus(status)), Some(group)) = (answer, groups.get_mut(group)) {
@@ -57,10 +77,14 @@ impl Survey {
             }
         }
         for ((node, group), answer) in replicas.iter().zip(stored) {
-            if let Some(group) = groups.get_mut(group)
-                && !has_snapshot(answer.ok().as_ref(), group.level)
-            {
+            let (Some(group), answer) = (groups.get_mut(group), answer.ok()) else { continue };
+            if !has_snapshot(answer.as_ref(), group.level) {
                 group.behind.push(*node);
+            }
+            if let (Some(OperatorAnswer::ReplicaStatus(replica)), Some(Some(status))) = (answer, nodes.get(node))
+                && group.level < SECOND
+            {
+                group.crowded.extend(near_limits(&replica, status));
             }
         }
         Ok(Survey { nodes, groups })
@@ -86,6 +110,25 @@ impl Survey {
         let silent = self.nodes.iter().find(|(_, status)| status.is_none());
         silent.map_or(Ok(()), |(node, _)| Err(Error::UpgradeNeedsNode(*node)))
     }
+
+    /// Checks that no group would soon reject requests because of a limit that no operator has chosen.
+    ///
+    /// # Errors
+    /// The first such limit.
+    pub fn check_limits(&self) -> Result<(), Error> {
+        let first = self.groups.iter().find_map(|(group, known)| Some((*group, known.crowded.first()?.clone())));
+        first.map_or(Ok(()), |(group, near)| Err(Error::UpgradeNearLimit { group, near }))
+    }
+}
+
+fn near_limits(replica: &ReplicaStatus, status: &NodeStatus) -> Vec<NearLimit> {
+    let used =
+        [("accounts", replica.used.accounts), ("key_bytes", replica.used.key_bytes), ("holds", replica.holds.open)];
+    let near = |(setting, limit): &(String, u64)| {
+        let (_, used) = used.into_iter().find(|(name, used)| *name == setting.as_str() && is_near(*used, *limit))?;
+        Some(NearLimit { node: status.node, setting: setting.clone(), used, limit: *limit })
+    };
+    status.memory.derived.iter().filter_map(near).collect()
 }
 
 /// Whether a replica's answer shows a snapshot of this level. Its node may respond while the replica hangs, so silence does not.
@@ -97,7 +140,7 @@ fn has_snapshot(answer: Option<&OperatorAnswer>, level: u8) -> bool {
 /// Calls `raised` with each group and its new level. From the first raise on, no node can go back to its old version.
 ///
 /// # Errors
-/// At once if a node is down or has an older version; otherwise if a group makes no progress for a minute, or for the timeout if
+/// At once if a node is down or has an older version, or a group is near a new default limit; otherwise if a group makes no progress for a minute, or for the timeout if
 /// that is longer. Call it again to continue.
 pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Result<u8, Error> {
     let limit = admin.timeout.max(STEP_TIMEOUT);
@@ -106,6 +149,7 @@ pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Resul
         // Again each time, because a group may be founded at the old level meanwhile.
         let survey = Survey::take(admin).await?;
         survey.check_nodes()?;
+        survey.check_limits()?;
         let (target, mut obstacle, mut is_done) = (survey.target(), None, true);
         for (group, known) in survey.groups {
             if known.level < target {

@@ -12,12 +12,12 @@ use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::ledger::Limits;
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::command::Capacity;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;
 use drachma_protocol::time::Span;
 use toml::Spanned;
 
+use super::MemorySettings;
 use super::raw::{self, Number, Raw, Value};
 use super::{
     Fsync, GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, OwnAddresses, REPLICAS_LIMIT, Settings,
@@ -127,7 +127,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         timers: timers(source, &raw.timers)?,
         storage: storage(source, &raw.storage)?,
         limits: limits(source, &raw.limits)?,
-        capacity: capacity(source, &raw.limits)?,
+        memory: memory(source, &raw.limits)?,
         accounts,
         initial_balance,
         restore: super::restore::check(source, &raw)?,
@@ -403,13 +403,17 @@ fn limits(source: &Source<'_>, raw: &raw::Limits) -> Result<Limits, SettingsErro
     })
 }
 
-fn capacity(source: &Source<'_>, raw: &raw::Limits) -> Result<Capacity, SettingsError> {
-    let default = Capacity::default();
-    let count = |name, value, default| source.number(name, value, u128::from(default), 1..=1 << 40);
-    Ok(Capacity {
-        accounts: count("accounts", &raw.accounts, default.accounts)? as u64,
-        key_bytes: count("key_bytes", &raw.key_bytes, default.key_bytes)? as u64,
-        key_change_bytes: count("key_change_bytes", &raw.key_change_bytes, default.key_change_bytes)? as u64,
+fn memory(source: &Source<'_>, raw: &raw::Limits) -> Result<MemorySettings, SettingsError> {
+    let number = |name, value: &Value<Number>, allowed| {
+        source.number(name, value, 0, allowed).map(|number| value.is_some().then_some(number as u64))
+    };
+    let count = |name, value| number(name, value, 1..=1 << 40);
+    Ok(MemorySettings {
+        budget: number("memory", &raw.memory, 64 << 20..=1 << 50)?,
+        accounts: count("accounts", &raw.accounts)?,
+        key_bytes: count("key_bytes", &raw.key_bytes)?,
+        key_change_bytes: count("key_change_bytes", &raw.key_change_bytes)?,
+        holds: count("holds", &raw.holds)?,
     })
 }
 

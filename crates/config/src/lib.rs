@@ -8,6 +8,7 @@ pub mod address;
 mod check;
 mod http;
 mod local;
+mod memory;
 mod node;
 mod placement;
 mod present;
@@ -27,7 +28,6 @@ use drachma_formats::text_file::{self, TextError};
 use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
-use drachma_protocol::message::command::Capacity;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::map::ShardMap;
 
@@ -47,6 +47,7 @@ pub use address::OwnAddresses;
 pub use check::Source;
 pub use drachma_protocol::model::REPLICAS_LIMIT;
 pub use http::HttpConfig;
+pub use memory::{MemorySettings, sharing_groups};
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
 pub use tls::TlsMode;
@@ -151,7 +152,7 @@ pub struct Settings {
     timers: Timers,
     storage: StorageConfig,
     limits: Limits,
-    capacity: Capacity,
+    memory: MemorySettings,
     accounts: u64,
     initial_balance: u128,
     restore: restore::Restore,
@@ -349,6 +350,11 @@ impl Settings {
         }
     }
 
+    /// The settings that concern memory.
+    pub fn memory(&self) -> MemorySettings {
+        self.memory
+    }
+
     /// The configuration of a node; `data` is its own directory. Nothing if the node does not exist.
     pub fn node_config(&self, node: NodeId, data: PathBuf) -> Option<NodeConfig> {
         let own = self.nodes.iter().find(|known| known.id == node)?;
@@ -367,7 +373,7 @@ impl Settings {
             genesis: self.genesis(GroupId::NONE),
             timers: self.timers,
             storage: self.storage,
-            capacity: self.capacity,
+            memory: self.memory,
             metrics: self.metrics_address(node),
             http: self.http_config(node),
             faults: self.chaos,

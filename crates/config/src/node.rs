@@ -4,8 +4,10 @@ use std::path::PathBuf;
 
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::ledger::Genesis;
-use drachma_protocol::message::command::Capacity;
 use drachma_protocol::time::Span;
+use drachma_protocol::wire::frame::LIMIT_PEER;
+
+use super::MemorySettings;
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
@@ -37,8 +39,8 @@ pub struct NodeConfig {
     pub timers: Timers,
     /// The log.
     pub storage: StorageConfig,
-    /// Memory limits of a group while this node leads it.
-    pub capacity: Capacity,
+    /// The memory budget, and the limits of a group while this node leads it.
+    pub memory: MemorySettings,
     /// The address on which metrics are served, as `host:port`; `None` for no metrics.
     pub metrics: Option<String>,
     /// The HTTP API; `None` if it is not served.
@@ -107,7 +109,7 @@ pub enum Fsync {
     Never,
 }
 
-/// Resource limits of a node. Fixed in operation; tests use small values.
+/// Resource limits of a node. A small memory budget lowers the defaults; tests use small values.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeLimits {
     /// Maximum number of connected clients. Another one replaces an idle client, or gets `Goodbye(Overloaded)`.
@@ -146,6 +148,8 @@ pub struct NodeLimits {
     pub answer_bytes: usize,
     /// See [`answer_bytes`](NodeLimits::answer_bytes).
     pub answer_bytes_reserved: usize,
+    /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are dropped.
+    pub mailbox_bytes: usize,
     /// Maximum number of bytes that wait for a peer's socket. Further frames are dropped and counted.
     pub link_bytes: usize,
     /// Minimum time without a frame after which a link that was opened on demand is closed.
@@ -173,6 +177,7 @@ impl Default for NodeLimits {
             answer_bytes_per_client: 8 * MIB,
             answer_bytes: 256 * MIB,
             answer_bytes_reserved: 16 * 1024,
+            mailbox_bytes: 64 * MIB,
             link_bytes: 8 * MIB,
             link_idle: Span::from_millis(30_000),
         }
@@ -183,6 +188,29 @@ impl NodeLimits {
     /// The limits for a node with TLS, where the connections without a Hello are on two threads.
     pub fn with_tls(self) -> NodeLimits {
         NodeLimits { before_hello: self.before_hello / 2, ..self }
+    }
+
+    /// Reduces the buffers in proportion until they fit their share of the budget. Each keeps room for two frames, because one owner
+    /// gets half of it. Idle connections may take half as much again.
+    pub fn within_memory(self, memory: MemorySettings) -> NodeLimits {
+        const CONNECTION_BYTES: u64 = 24 * 1024;
+        let all =
+            (self.request_bytes + self.partial_bytes + self.peer_bytes + self.answer_bytes + 2 * self.mailbox_bytes)
+                as u64;
+        let share = memory.buffers().min(all);
+        let part = |bytes: usize| ((bytes as u64 * share / all) as usize).max(2 * LIMIT_PEER);
+        let connections = |most: usize| (memory.buffers() / 2 / CONNECTION_BYTES).min(most as u64) as usize;
+        NodeLimits {
+            clients: connections(self.clients),
+            http_connections: connections(self.http_connections),
+            tunnels: connections(4 * self.tunnels) / 4,
+            request_bytes: part(self.request_bytes),
+            partial_bytes: part(self.partial_bytes),
+            peer_bytes: part(self.peer_bytes),
+            answer_bytes: part(self.answer_bytes),
+            mailbox_bytes: part(self.mailbox_bytes),
+            ..self
+        }
     }
 
     /// Reduces the number of connections so that the process can always open files on disk, given that it may have
@@ -203,7 +231,17 @@ impl NodeLimits {
 
 #[cfg(test)]
 mod tests {
-    use super::NodeLimits;
+    use super::{MemorySettings, NodeLimits};
+
+    #[test]
+    fn buffers_shrink_with_the_budget_down_to_two_frames() {
+        let limits = |mebibytes: u64| {
+            let settings = MemorySettings { budget: Some(mebibytes << 20), ..MemorySettings::default() };
+            let it = NodeLimits::default().within_memory(settings);
+            (it.request_bytes >> 20, it.partial_bytes >> 20, it.mailbox_bytes >> 20, it.clients)
+        };
+        assert_eq!([5_120, 512, 64].map(limits), [(256, 128, 64, 12_000), (25, 12, 8, 2_184), (8, 8, 8, 273)]);
+    }
 
     #[test]
     fn connections_leave_files_for_the_disk() {

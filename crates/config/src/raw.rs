@@ -133,6 +133,8 @@ pub(super) struct Limits {
     pub(super) accounts: Value<Number>,
     pub(super) key_bytes: Value<Number>,
     pub(super) key_change_bytes: Value<Number>,
+    pub(super) holds: Value<Number>,
+    pub(super) memory: Value<Number>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -117,9 +117,7 @@ fn write_founding(
     writeln!(out, "session_lifetime = \"{}\"", units::show_span(limits.session_lifetime))?;
     writeln!(out, "in_doubt_per_group = {}", limits.in_doubt_per_group)?;
     if whole {
-        let capacity = &settings.capacity;
-        writeln!(out, "accounts = {}\nkey_bytes = {}", capacity.accounts, capacity.key_bytes)?;
-        writeln!(out, "key_change_bytes = {}", capacity.key_change_bytes)?;
+        settings.memory.write(out)?;
     }
     Ok(())
 }

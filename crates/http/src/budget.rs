@@ -7,6 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The bytes that all requests of a front may be charged together.
 const BUDGET: usize = 256 << 20;
 
+/// The counter of all charges of a front that should use `memory` bytes. It begins with the part of the budget that the front must
+/// not use, but the largest batch always fits.
+pub(crate) fn counter(memory: usize) -> Arc<AtomicUsize> {
+    Arc::new(AtomicUsize::new(BUDGET - memory.clamp(BUDGET / 2 + BUDGET / 32, BUDGET)))
+}
+
 /// One token's part of a front's budget.
 pub(crate) struct Share {
     own: AtomicUsize,

@@ -52,6 +52,8 @@ pub struct Front {
     pub is_cut_off: Arc<AtomicBool>,
     /// Cancelled when its node stops. Long polls then end with their cursors.
     pub stopping: CancellationToken,
+    /// The bytes that requests in progress should take. The front keeps it between 136 and 256 MiB.
+    pub memory: usize,
 }
 
 /// Looks up the rights of a token's user; `None` if the token is unknown or revoked.
@@ -82,9 +84,9 @@ struct Shared {
 /// # Panics
 /// If `front.options.cluster` is not set.
 pub fn router(front: Front) -> Router {
-    let Front { options, access, is_loopback, is_cut_off, stopping } = front;
+    let Front { options, access, is_loopback, is_cut_off, stopping, memory } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
-    let users = Users::new(options, access);
+    let users = Users::new(options, access, memory);
     let shared = Shared { users, cluster: cluster.to_string(), is_cut_off, stopping };
     api::routes()
         .merge(console::routes())

@@ -92,10 +92,10 @@ pub(crate) enum Users {
 }
 
 impl Users {
-    pub(crate) fn new(options: Options, access: Access) -> Users {
+    pub(crate) fn new(options: Options, access: Access, memory: usize) -> Users {
         match access {
             Access::Tokens(rights) => {
-                Users::Tokens { rights, options, sessions: Arc::default(), charged: Arc::default() }
+                Users::Tokens { rights, options, sessions: Arc::default(), charged: crate::budget::counter(memory) }
             }
             Access::Console { code } => {
                 let (session, expires) = (Session::new(options, Arc::default()), Instant::now() + CODE_LIFETIME);
@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn the_consoles_code_works_once_and_expires() {
-        let console = || Users::new(Options::from(Vec::<String>::new()), Access::Console { code: "code".to_owned() });
+        let console =
+            || Users::new(Options::from(Vec::<String>::new()), Access::Console { code: "code".to_owned() }, 0);
         let users = console();
         assert_eq!(["wrong", "code", "code"].map(|code| users.exchange(code).is_ok()), [false, true, false]);
         let mut users = console();

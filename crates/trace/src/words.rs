@@ -204,6 +204,7 @@ impl Words {
             Command::Forget(forget) => {
                 forget.ended.iter().for_each(|(txn, _)| self.add(txn.id, format!("forget {txn}")));
             }
+            Command::Capacity(capacity) => self.part(format!("limit of {} holds", capacity.holds)),
             Command::Advance(to) => self.part(format!("advance to {}", to.0)),
             Command::Read(read) => self.part(format!("read account {}", read.account)),
             Command::Cancel(cancel) => self.add(cancel.txn.id, format!("cancel {}", cancel.txn)),
@@ -392,6 +393,7 @@ fn of_local(message: &LocalMessage) -> Words {
         | LocalMessage::Remembered(_)
         | LocalMessage::Lineage(_)
         | LocalMessage::Room(_)
+        | LocalMessage::MemoryFull(_)
         | LocalMessage::WentBack(_)
         | LocalMessage::OpenShards(_) => {}
     }

@@ -110,6 +110,8 @@ bugs! {
     NoRest = "no-rest", Safety: "Balancing moves a shard again at once (hazard P8).";
     DiskLimitIgnored = "disk-limit-ignored", Safety: "The placer begins a copy to a disk beyond `disk_limit` (hazard P11).";
     FullDiskTakesCopy = "full-disk-takes-copy", Safety: "A group takes the copy of a shard although a disk has no room for it.";
+    OwnMemoryRejects = "own-memory-rejects", Safety: "A replica rejects holds while its own node lacks memory (hazard D17).";
+    FullGroupKeepsHolds = "full-group-keeps-holds", Safety: "A group beyond its limit of holds rejects releases, too (hazard D18).";
     DigestIgnored = "digest-ignored", Liveness: "Replicas tell digests of their states, and nobody compares them.";
     LogTimeBack = "log-time-back", Safety: "Log time is the entry's own, even if it goes back (hazard S26).";
     OwnClockTrusted = "own-clock-trusted", Safety: "A leader dates entries by its own wall clock alone.";

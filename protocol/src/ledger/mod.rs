@@ -120,6 +120,11 @@ impl From<LedgerState> for Ledger {
 }
 
 impl Ledger {
+    /// Makes applying wait while more than `bytes` of the history wait behind a flush. No result depends on it.
+    pub fn limit_backlog(&mut self, bytes: u64) {
+        self.state.history.backlog_limit = bytes;
+    }
+
     /// The state before the first entry. `seed` is for the hash tables and may differ between replicas.
     ///
     /// # Panics

@@ -98,10 +98,7 @@ impl Restore {
     /// level of a new cluster, whichever level the backup has.
     pub fn offer(shard: ShardId) -> Offer {
         let id = MoveId { shard, term: Term(1), source: GroupId::NONE, ..MoveId::default() };
-        Offer {
-            stream: StreamId { id, level: FORMAT, ..StreamId::default() },
-            size: Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0 },
-        }
+        Offer { stream: StreamId { id, level: FORMAT, ..StreamId::default() }, size: Capacity::ZERO }
     }
 
     /// Makes a complete copy serve. Send the first one when all copies are complete.

@@ -606,6 +606,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         }
     }
 
+    /// About the bytes of the full chunks behind the batch that is flushed next.
+    pub(crate) fn backlog_bytes(&self) -> u64 {
+        self.kept.full.get(CHUNKS).map_or(0, |chunk| chunk.bytes() * (self.kept.full.len() - CHUNKS) as u64)
+    }
+
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
         self.kept.full.len() > CHUNKS * (BEHIND / T::WEIGHT).max(2)

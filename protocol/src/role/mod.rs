@@ -48,6 +48,15 @@ impl FreeSpace {
     }
 }
 
+/// The memory of a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct MemoryState {
+    /// Whether it has all but used up its budget.
+    pub is_full: bool,
+    /// The bytes of a group's history that may wait behind a flush before applying waits, too.
+    pub backlog: u64,
+}
+
 /// An input of a role.
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -122,6 +131,8 @@ pub enum Input {
     Clock(Date),
     /// The free space on the node's disk. Replicas get it together with the clock.
     Space(FreeSpace),
+    /// The node's memory. Replicas get it together with the clock.
+    Memory(MemoryState),
     /// No more inputs are waiting: propose or apply entries now.
     Turn,
 }

@@ -27,6 +27,7 @@ use crate::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
 use crate::message::local::Serve;
 use crate::message::output::{InDoubt, TxnOutput};
 use crate::message::txn::{Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
+use crate::model::Action;
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary, Timer};
 use crate::time::{Moment, Span, Time};
@@ -128,6 +129,11 @@ impl Serving {
         }
         if self.attempts.len() >= cx.shared.limits.in_progress {
             return ignore::<Serving>("a prepare beyond the limit", cx);
+        }
+        if cx.shared.limits.is_memory_full && prepare.action.decode().is_none_or(|action| takes_memory(&action)) {
+            // An abort is always safe, so this vote needs no entry. Silence would keep the coordinator's places from releases.
+            let vote = Some((VoteKind::Expired, prepare.age.counter, Moment::default()));
+            return Entry { vote, ..Entry::new(Some(from.node), cx) }.tell(key, cx);
         }
         let entry = Entry::new(Some(from.node), cx);
         let entry = planted!(Bug::VotedOnReceipt => entry.voted(key, prepare.age, cx), else entry);
@@ -260,6 +266,15 @@ impl Serving {
             entry.due = due;
             self.timers.insert((due, key));
         }
+    }
+}
+
+/// Whether an action must wait while the group lacks memory. An expiry frees some (hazard D18).
+fn takes_memory(action: &Action) -> bool {
+    match action {
+        Action::Transfer(_) => true,
+        Action::Transaction(transaction) => transaction.takes_memory(),
+        Action::Expire(_) => false,
     }
 }
 

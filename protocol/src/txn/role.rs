@@ -8,6 +8,7 @@ use super::guests::Guests;
 use super::leaders::Leaders;
 use super::outbox::Outbox;
 use super::paths::Paths;
+use crate::format::FIRST;
 use crate::ids::{AccountId, GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
@@ -15,6 +16,7 @@ use crate::message::client::{Refused, Request, Why};
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
+use crate::message::txn::VoteKind;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
 use crate::model::{Action, Grant};
 use crate::placement::Participants;
@@ -68,11 +70,21 @@ pub(super) struct Limits {
     pub(super) in_progress: usize,
     pub(super) per_peer: usize,
     pub(super) bundles: usize,
+    /// While the group lacks memory, nothing begins that takes more.
+    pub(super) is_memory_full: bool,
     /// For the hash tables, whose keys clients choose.
     pub(super) seed: u64,
 }
 
 impl Shared {
+    /// This group's own vote, as all groups can read it. Its reason becomes the outcome in each of them.
+    pub(super) fn readable(&self, vote: VoteKind) -> VoteKind {
+        match vote {
+            VoteKind::No(it) if !self.leaders.all_have(it.reason.level()) => VoteKind::No(it.reason.at(FIRST).into()),
+            vote => vote,
+        }
+    }
+
     /// The group that has an account, as far as this role knows.
     pub(super) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
         self.guests.directory.owner_of(&self.map, account)
@@ -219,7 +231,7 @@ impl<S: Service> GroupRole<S> {
             answers: ReplyQueue::default(),
             probe_after,
             inquire_after,
-            limits: Limits { in_progress: limit, per_peer: peer_limit, bundles, seed },
+            limits: Limits { in_progress: limit, per_peer: peer_limit, bundles, is_memory_full: false, seed },
         };
         GroupRole { shared, phase: Phase::Following(Follow { leader: None, no_quorum: false }) }
     }
@@ -240,9 +252,18 @@ impl<S: Service> GroupRole<S> {
                 phase.follow(Follow { leader: Some(cx.shared.me.node), no_quorum: false }, &mut cx);
                 *phase = Phase::Serving(Box::new(S::begin(serve, &mut cx)));
             }
-            (LocalMessage::Follow(follow), phase) => phase.follow(follow, &mut cx),
+            (LocalMessage::Follow(follow), phase) => {
+                cx.shared.limits.is_memory_full = false;
+                phase.follow(follow, &mut cx);
+            }
+            (LocalMessage::MemoryFull(is_full), _) => cx.shared.limits.is_memory_full = is_full,
             (LocalMessage::Events(events), Phase::Serving(serving)) => {
-                events.into_iter().for_each(|event| serving.on_event(event, &mut cx));
+                for mut event in events {
+                    if let TxnOutput::Voted { vote, .. } = &mut event {
+                        *vote = cx.shared.readable(*vote);
+                    }
+                    serving.on_event(event, &mut cx);
+                }
             }
             (LocalMessage::Pulled(pulled), Phase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
             (LocalMessage::Room(room), Phase::Serving(serving)) => serving.on_room(room),
@@ -382,6 +403,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::TaskDone
             | Input::Clock(_)
             | Input::Space(_)
+            | Input::Memory(_)
             | Input::SnapshotDue
             | Input::SnapshotDamaged(_)
             | Input::Quarantine(_)

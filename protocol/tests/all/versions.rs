@@ -36,6 +36,7 @@ struct NewerNodeStatus {
     counters: Vec<Counter>,
     version: String,
     known_level: u8,
+    memory: Box<drachma_protocol::message::memory::MemoryStatus>,
     #[serde(default)]
     zone: Option<String>,
     #[serde(default)]
@@ -98,11 +99,12 @@ fn node_status() -> NodeStatus {
         counters: vec![counter],
         version: "0.2.0".to_owned(),
         known_level: 1,
+        memory: Box::default(),
     }
 }
 
 fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) -> NewerNodeStatus {
-    let NodeStatus { node, process, uptime, actors, counters, version, known_level } = node_status();
+    let NodeStatus { node, process, uptime, actors, counters, version, known_level, memory } = node_status();
     let newer = |ActorStatus { group, role, depth, handled }| NewerActorStatus { group, role, depth, handled, busy };
     let actors = actors.into_iter().map(newer).collect();
     NewerNodeStatus {
@@ -113,6 +115,7 @@ fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) 
         counters,
         version,
         known_level,
+        memory,
         zone: zone.map(str::to_owned),
         load,
     }

@@ -130,6 +130,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
             | Command::TxnBundle(_)
             | Command::Move(_)
             | Command::Catalog(_)
+            | Command::Capacity(_)
             | Command::Advance(_) => (None, None),
         };
         let (group, node) = (reader.group(), reader.node().to_string());
@@ -147,9 +148,12 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
         // It does not name its transfers, but their records are in the same entry.
         Command::BundleEnd(_) => !records.is_empty(),
         Command::Client(_) => !records.is_empty() && Words::of_command(command).txns.contains(&txn),
-        Command::Read(_) | Command::TxnBundle(_) | Command::Move(_) | Command::Catalog(_) | Command::Advance(_) => {
-            false
-        }
+        Command::Read(_)
+        | Command::TxnBundle(_)
+        | Command::Move(_)
+        | Command::Catalog(_)
+        | Command::Capacity(_)
+        | Command::Advance(_) => false,
     };
     let mut steps: Vec<Step> = commands.iter().filter(is_meant).map(step).collect();
     match steps.last_mut() {

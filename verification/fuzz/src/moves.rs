@@ -67,7 +67,12 @@ impl Draw<'_> {
     fn offer(&mut self) -> Offer {
         Offer {
             stream: self.stream(),
-            size: Capacity { accounts: self.number(), key_bytes: self.number(), key_change_bytes: self.number() },
+            size: Capacity {
+                accounts: self.number(),
+                key_bytes: self.number(),
+                key_change_bytes: self.number(),
+                holds: 0,
+            },
         }
     }
 

@@ -218,6 +218,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 room: u64::MAX,
                 known_level: FORMAT,
                 stored_level: FORMAT,
+                is_memory_full: round % 4 == 3,
             })
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),

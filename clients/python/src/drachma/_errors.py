@@ -26,6 +26,7 @@ class Reason(Word):
     EXCEEDS_PENDING_AMOUNT = "exceeds_pending_amount"
     EXCEEDS_REVERSIBLE = "exceeds_reversible"
     EXISTS_DIFFERENT = "exists_different"
+    HOLDS_LIMIT = "holds_limit"
     KEY_BYTES_LIMIT = "key_bytes_limit"
     LEDGER_MISMATCH = "ledger_mismatch"
     NO_SUCH_ACCOUNT = "no_such_account"

@@ -22,7 +22,7 @@ const READER: Standing = Standing::Member(Role::ReadOnly);
 const LEARNER: Standing = Standing::Joining(Role::Voter);
 
 fn status(standing: Standing) -> ReplicaStatus {
-    let (end, nothing) = (Slot(100), Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0 });
+    let (end, nothing) = (Slot(100), Capacity::ZERO);
     ReplicaStatus {
         promise: Ballot::default(),
         accepted: Ballot::default(),
@@ -32,7 +32,8 @@ fn status(standing: Standing) -> ReplicaStatus {
         maybe_truncated: false,
         foreign: false,
         capacity: nothing.into(),
-        used: nothing,
+        used: nothing.into(),
+        holds: Box::default(),
         announced: Some(end),
         witness: standing == WITNESS,
         start: Slot(0),

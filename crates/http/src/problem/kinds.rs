@@ -91,6 +91,7 @@ static REJECTIONS: &[Kind] = &[
     rejection("exists_different", "Exists with other content", "An account exists with another rule, code or history."),
     rejection("accounts_limit", "Too many accounts", "A group has reached `[limits] accounts`."),
     rejection("key_bytes_limit", "Too many keys", "A group has reached `[limits] key_bytes`."),
+    rejection("holds_limit", "Too many holds", "A group has reached `[limits] holds`."),
     rejection("not_a_hold", "Not a hold", "The transaction to capture or release holds nothing."),
     rejection("pending_not_found", "No such hold", "The hold does not exist."),
     rejection("pending_already_posted", "Hold already captured", "The hold was captured before."),

@@ -513,7 +513,7 @@ impl Response {
         match self {
             Response::Grant(grant) => Some(Response::Grant(grant.clone().with_max_amount(None))),
             Response::Cut(CutAnswer::Sums(sums)) => Some(Response::Cut(CutAnswer::Sums(sums.without_carries()))),
-            _ => None,
+            _ => self.with_first_reasons(),
         }
     }
 

@@ -137,10 +137,21 @@ pub struct Capacity {
     pub key_bytes: u64,
     /// Bytes of the recent changes of keys. Beyond it the oldest are dropped; nothing is refused.
     pub key_change_bytes: u64,
+    /// Open holds; one between two groups counts half in each. As a limit, 0 is none. Always 0 at format level 1.
+    pub holds: u64,
 }
-wire_struct!(Capacity { accounts, key_bytes, key_change_bytes });
+wire_struct!(Capacity { accounts, key_bytes, key_change_bytes; holds });
 
 impl Capacity {
+    /// No data at all.
+    pub const ZERO: Capacity = Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0, holds: 0 };
+
+    /// The same without what a format level lacks.
+    #[must_use]
+    pub fn at(self, level: u8) -> Capacity {
+        Capacity { holds: if level > FIRST { self.holds } else { 0 }, ..self }
+    }
+
     /// An estimate of the bytes that this many accounts and keys take in a snapshot or in the log.
     pub fn disk_bytes(self) -> u64 {
         self.accounts.saturating_mul(64).saturating_add(self.key_bytes).saturating_add(self.key_change_bytes)
@@ -148,9 +159,9 @@ impl Capacity {
 }
 strict_field!(Capacity);
 impl Default for Capacity {
-    /// About 1.5 GB for accounts, 1 GiB for keys, and 64 MiB for their changes.
+    /// About 1.5 GB for accounts, 1 GiB for keys, 64 MiB for their changes, and no limit of holds.
     fn default() -> Capacity {
-        Capacity { accounts: 10_000_000, key_bytes: 1 << 30, key_change_bytes: 64 << 20 }
+        Capacity { accounts: 10_000_000, key_bytes: 1 << 30, key_change_bytes: 64 << 20, holds: 0 }
     }
 }
 
@@ -185,10 +196,12 @@ pub enum Command {
     Advance(Timestamp),
     /// Any group of a transaction: many `Begin` and `Decide`, or many `Prepare` and `Resolve` commands.
     TxnBundle(TxnBundle),
+    /// From format level 2 on: the limits of a leader whose first entry had level 1.
+    Capacity(Capacity),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 20 => Catalog,
+    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 14 => Capacity, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -215,6 +228,7 @@ impl Command {
             | Command::BundleEnd(_)
             | Command::Move(_)
             | Command::Catalog(_)
+            | Command::Capacity(_)
             | Command::Advance(_) => &[],
         }
     }

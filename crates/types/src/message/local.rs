@@ -55,6 +55,8 @@ pub enum LocalMessage {
     OpenShards(Vec<ShardId>),
     /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
     Room(u64),
+    /// Leader to coordinator, participant and mover: whether the group lacks memory. It does not once this node follows.
+    MemoryFull(bool),
     /// Mover to replica: make the next piece of a stream.
     Pull(Pull),
     /// Replica to mover: the piece.
@@ -96,6 +98,7 @@ kinds!(
     WentBack,
     OpenShards,
     Room,
+    MemoryFull,
     Pull,
     Pulled,
     Release,

@@ -14,6 +14,7 @@ use crate::message::members::{
     AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
     RaiseCall, RaiseDone,
 };
+use crate::message::memory::{HoldsStatus, MemoryStatus};
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
@@ -398,7 +399,7 @@ pub struct ReplicaStatus {
     /// The memory limits of the group.
     pub capacity: Box<Capacity>,
     /// The memory used here.
-    pub used: Capacity,
+    pub used: Box<Capacity>,
     /// The chosen length according to the leader's last heartbeat; `None` if there was none since the node started.
     #[serde(default)]
     pub announced: Option<Slot>,
@@ -435,6 +436,9 @@ pub struct ReplicaStatus {
     /// Whether it has no state to serve from, until its peers have sent a snapshot or entries.
     #[serde(default)]
     pub is_restoring: bool,
+    /// Its open holds. `capacity` and `used` leave them out, because older programs decode those strictly.
+    #[serde(default)]
+    pub holds: Box<HoldsStatus>,
 }
 
 /// A replica's disk space, and the work on its history.
@@ -468,6 +472,9 @@ pub struct NodeStatus {
     /// The highest format level that it knows.
     #[serde(default)]
     pub known_level: u8,
+    /// Its memory.
+    #[serde(default)]
+    pub memory: Box<MemoryStatus>,
 }
 
 /// The status of an actor.

@@ -333,8 +333,11 @@ pub struct HeartbeatAck {
     pub known_level: u8,
     /// The format level of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
     pub stored_level: u8,
+    /// Whether its node has used up its memory. A group at format level 1 may have a leader that cannot decode it, so there it only
+    /// goes to the own node.
+    pub is_memory_full: bool,
 }
-wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level });
+wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

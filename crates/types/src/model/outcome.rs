@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::format::{FIRST, SECOND};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_tags};
 
 /// The reason for a rejection.
@@ -72,6 +73,8 @@ pub enum Reason {
     /// A reason that the connection's version of the protocol does not have. Later nodes send it in place of their new ones,
     /// because no other reason fits every case: after `Condition`, for example, a client would read again and retry.
     Other,
+    /// The group has reached its limit of open holds, `[limits] holds`. From format level 2 on.
+    HoldsLimit,
 }
 wire_tags!(Reason {
     1 => ExceedsCredits, 2 => ExceedsDebits, 3 => NoSuchAccount, 4 => SameAccount, 5 => ZeroAmount,
@@ -80,8 +83,21 @@ wire_tags!(Reason {
     17 => PendingExpired, 18 => ExceedsPendingAmount, 19 => PendingDifferentAccounts, 20 => LinkedEventFailed,
     21 => LinkedEventChainOpen, 22 => ExistsDifferent, 23 => AccountsLimit, 24 => KeyBytesLimit, 25 => NoHistory,
     26 => ZeroId, 27 => ExceedsReversible, 28 => NotAHold, 29 => NotReversible, 30 => NoSuchTransaction, 31 => NotEmpty,
-    32 => Other,
+    32 => Other, 33 => HoldsLimit,
 });
+
+impl Reason {
+    /// The first [format level](crate::format) that has it.
+    pub fn level(self) -> u8 {
+        if self == Reason::HoldsLimit { SECOND } else { FIRST }
+    }
+
+    /// The reason for a group or a client that only knows a format level.
+    #[must_use]
+    pub fn at(self, level: u8) -> Reason {
+        if self.level() <= level { self } else { Reason::Other }
+    }
+}
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -118,6 +134,7 @@ impl fmt::Display for Reason {
             Reason::NoSuchTransaction => "no_such_transaction",
             Reason::NotEmpty => "not_empty",
             Reason::Other => "other",
+            Reason::HoldsLimit => "holds_limit",
         })
     }
 }

@@ -137,6 +137,17 @@ impl Transaction {
         if self.conditions.iter().any(is_new) { SECOND } else { FIRST }
     }
 
+    /// Whether a group that lacks memory delays it. It still takes one that ends holds and begins none, whatever else that does, and
+    /// one that only reads, deletes keys or closes accounts (hazard D18).
+    pub fn takes_memory(&self) -> bool {
+        use Operation::{Close, Delete, Get, Read};
+        let any = |is: fn(&Operation) -> bool| self.operations.iter().any(is);
+        if any(|it| matches!(it, Operation::Post(_) | Operation::Void(_))) {
+            return any(|it| matches!(it, Operation::Pend(_)));
+        }
+        any(|it| !matches!(it, Delete(_) | Close(_) | Get(_) | Operation::Scan(_) | Read(_)))
+    }
+
     /// The same transaction under a name, which replaces its id.
     #[must_use]
     pub fn named(self, naming: impl Into<Naming>) -> Transaction {
@@ -345,6 +356,8 @@ impl Transaction {
                 Condition::Never(Reason::Cancelled | Reason::IdConflict | Reason::ZeroId) => {
                     return Some("a reason other than `cancelled`, `id_conflict` and `zero_id`");
                 }
+                // Version 0.2.0 could not decode it.
+                Condition::Never(reason) if reason.level() > FIRST => return Some("a reason that a client may give"),
                 _ => {}
             }
         }

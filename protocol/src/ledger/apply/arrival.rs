@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::departure::output;
 use crate::format::NEXT;
-use crate::ids::{MoveId, ShardId, Term};
+use crate::ids::{GroupId, MoveId, ShardId, Term};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
 use crate::ledger::history::residents::Stay;
@@ -90,6 +90,15 @@ fn has_room(state: &LedgerState, size: Capacity) -> bool {
     let all = || state.moves.arrivals.values().map(|arrival| arrival.size).chain([size, state.view().used()]);
     all().map(|size| size.accounts).fold(0, u64::saturating_add) <= state.capacity.accounts
         && all().map(|size| size.key_bytes).fold(0, u64::saturating_add) <= state.capacity.key_bytes
+        && (size.holds == 0
+            || state.capacity.holds == 0
+            || all().map(|size| size.holds).fold(0, u64::saturating_add) <= state.capacity.holds)
+}
+
+/// The room that a copy needs. A restore ignores the limit of holds, because their money is reserved whatever the limit is.
+fn needed(id: MoveId, copy: &ShardCopy) -> Capacity {
+    let size = copy.size();
+    Capacity { holds: if id.source == GroupId::NONE { 0 } else { size.holds }, ..size }
 }
 
 /// The first host that cannot take the accounts of a copy, which is not among the arrivals.
@@ -221,7 +230,9 @@ impl Importing {
             Some(seal) if differs(seal) => CopyState::Differs,
             Some(_) if progress.refusal.is_some() || !is_possible(copy) => CopyState::Partial,
             // The shard and this group may both have grown since the offer.
-            Some(_) if !has_room(state, copy.size()) || !state.shards.has_room_for(copy.ledgers()) => CopyState::NoRoom,
+            Some(_) if !has_room(state, needed(id, copy)) || !state.shards.has_room_for(copy.ledgers()) => {
+                CopyState::NoRoom
+            }
             Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
             Some(_) => CopyState::Complete,
         };

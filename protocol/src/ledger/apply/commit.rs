@@ -8,9 +8,9 @@ use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::QueuedKind;
-use crate::ledger::apply::names;
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::apply::transfer::{OperationError, alone, stop_waiting};
+use crate::ledger::apply::{holds, names};
 use crate::ledger::commit::table::{self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, Record, ResolveRow};
 use crate::ledger::commit::{CoordinatorRecord, Participation};
 use crate::ledger::history::outcomes::Known;
@@ -254,6 +254,7 @@ impl LedgerState {
         let mut examined = Evaluation::default();
         let checked = transaction.map_or(Ok(()), |it| evaluate_new(scope, it, self.capacity.key_bytes, &mut examined));
         self.admission.budget.charge_bytes(held.by, examined.bytes);
+        let checked = checked.and_then(|()| transaction.map_or(Ok(()), |it| holds::check_room(self, scope, it)));
         if let Err(rejection) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
             return VoteKind::No(rejection);
         }

@@ -114,7 +114,7 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     };
     let replaced = state.moves.departures.extract_if(.., is_replaced);
     outputs.extend(replaced.map(|(id, _)| output(MoveOutput::Forgotten(id))));
-    let (size, _) = state.shards.own().size(id.shard).expect("the shard has its term here");
+    let size = state.shards.own().size(id.shard).expect("the shard has its term here").0.at(state.clock.level());
     state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });
     enter(state, id, COPYING, outputs);
     OrderResult::Accepted
@@ -148,7 +148,7 @@ fn start_accounts(
         let no_host = || state.shards.map().ownership(it.host).is_none().then_some(Skip::NoHost);
         wrong.or_else(no_host).or_else(|| take_holds(state, it, &mut room))
     });
-    let size = Capacity { accounts: order.count, key_bytes: 0, key_change_bytes: 0 };
+    let size = Capacity { accounts: order.count, ..Capacity::ZERO };
     state.moves.orders.push(Order { end: order.accounts.is_empty().then_some(ALL_SKIPPED), ..order });
     if size.accounts > 0 {
         state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });

@@ -260,11 +260,12 @@ impl LedgerState {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
         self.clock.lineage.push(Leadership { ballot: start.ballot, slot: self.clock.applied, date: work.date() });
-        self.capacity = start.capacity;
+        let level = entry::level(&work.entry).unwrap_or(FIRST);
+        self.capacity = start.capacity.at(level);
         departure::reopen_all(self, &mut Vec::new());
         planted!(Bug::HoldsLostAtFailover => super::planted::lose_holds(self, Date(u64::MAX)), else {});
         if self.clock.members.is_none() {
-            self.clock.members = start.first_members(entry::level(&work.entry).unwrap_or(FIRST));
+            self.clock.members = start.first_members(level);
         }
     }
 
@@ -298,6 +299,7 @@ impl LedgerState {
                 let (number, command) = *numbered;
                 outputs.push(Output::Catalog(number, Arc::make_mut(&mut self.catalog).apply(command, self.clock.date)));
             }
+            Command::Capacity(capacity) => self.capacity = capacity.at(self.clock.level()),
             Command::Advance(timestamp) => self.clock.raise(timestamp),
             Command::Read(read) => self.read_in_turn(read, outputs),
             Command::Cancel(cancel) => {

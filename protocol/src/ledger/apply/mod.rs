@@ -9,6 +9,7 @@ mod commit;
 mod departure;
 pub(super) mod entry;
 mod execute;
+mod holds;
 mod names;
 mod needs;
 mod pending;

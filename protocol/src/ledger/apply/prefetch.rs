@@ -31,6 +31,7 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::TxnBundle(_)
         | Command::Move(_)
         | Command::Catalog(_)
+        | Command::Capacity(_)
         | Command::Advance(_) => return,
     };
     history.prefetch(txn);

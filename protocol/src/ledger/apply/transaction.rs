@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::names;
 use super::transfer::{OperationError, Submitted};
+use super::{holds, names};
 use crate::ids::{Age, TransferId, TxnId};
 use crate::ledger::access::{Access, viewer};
 use crate::ledger::admission::Fit;
@@ -140,7 +140,8 @@ impl LedgerState {
         let here = self.shards.scope(None);
         let mut examined = Evaluation::default();
         let checked = check_pending_transfers(here, &self.history, transaction, self.clock.date)
-            .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes, &mut examined));
+            .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes, &mut examined))
+            .and_then(|()| holds::check_room(self, here, transaction));
         self.admission.budget.charge_bytes(by, examined.bytes);
         if let Err(rejection) = checked {
             return self.in_trouble(it, &OperationError::Never(rejection));

@@ -24,6 +24,7 @@ use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::evaluate::nested_ids;
 use crate::ledger::shards::moves::Cargo;
+use crate::ledger::shards::reserve::added_sides;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Verdict;
@@ -68,6 +69,10 @@ impl Participation {
         shards.scope(Some(self.listed(shards)))
     }
 
+    fn added_sides(&self, shards: &Shards) -> u64 {
+        self.action.transaction().map_or(0, |transaction| added_sides(self.scope(shards), transaction))
+    }
+
     /// Whether a client may already know a record of this id that this group lacks, because another group decides it.
     /// Not the case for a single transfer: the deciding group has its complete record, so a search for the id need not
     /// wait for this group.
@@ -104,6 +109,8 @@ pub(crate) struct CommitRecords {
     unacknowledged: BTreeMap<GroupId, usize>,
     /// The ids of transfers inside prepared transactions, as far as this group is responsible for them.
     nested: Table<TxnId, ()>,
+    /// The sides of holds that the prepared attempts add here.
+    sides: u64,
     attached: usize,
     rows: RowCounts,
 }
@@ -133,6 +140,7 @@ impl CommitRecords {
             prepared: BTreeMap::new(),
             unacknowledged: BTreeMap::new(),
             nested: Table::new(seed, PARTS),
+            sides: 0,
             attached: 0,
             rows: RowCounts::default(),
         }
@@ -208,6 +216,11 @@ impl CommitRecords {
     /// The number of attempts that have voted yes and are not resolved.
     pub(crate) fn prepared_len(&self) -> usize {
         self.prepared.values().sum()
+    }
+
+    /// The sides of holds that these attempts add here if they commit.
+    pub(crate) fn prepared_sides(&self) -> u64 {
+        self.sides
     }
 
     /// The number of attempts that are prepared or wait to be prepared.
@@ -319,6 +332,7 @@ impl CommitRecords {
             assert!(self.nested.insert(nested, ()).is_none(), "only one attempt is prepared under an id");
         }
         count(&mut self.prepared, held.attempt.home, true);
+        self.sides += held.added_sides(shards);
         self.insert_held(held);
     }
 
@@ -335,6 +349,7 @@ impl CommitRecords {
                 assert!(self.nested.remove(&nested).is_some(), "a prepared attempt holds the ids of its transfers");
             }
             count(&mut self.prepared, held.attempt.home, false);
+            self.sides -= held.added_sides(shards);
         }
         Some(held)
     }
@@ -370,6 +385,10 @@ impl CommitRecords {
     pub(crate) fn check(&self) {
         assert!(self.prepared_len() <= self.participations.len(), "every prepared attempt is held");
         assert!(self.unacknowledged.is_empty() || !self.coordinated.is_empty(), "only records await acknowledgements");
+        assert!(
+            self.sides == 0 || !self.prepared.is_empty(),
+            "only prepared attempts count against the limit of holds"
+        );
         assert!(self.attached == 0 || !self.coordinated.is_empty(), "only undecided records have requesters");
         self.bundles.check();
     }
@@ -473,6 +492,7 @@ impl CommitRecords {
             prepared: _,
             unacknowledged: _,
             nested: _,
+            sides: _,
             attached: _,
             rows: _,
         } = self;
@@ -505,6 +525,7 @@ impl CommitRecords {
                 }
             }
             count(&mut self.prepared, held.attempt.home, true);
+            self.sides += held.added_sides(shards);
         }
         self.insert_held(held);
         Ok(())

@@ -217,6 +217,7 @@ impl History {
             rows_by_shard,
             is_stale: _,
             meter: _,
+            backlog_limit: _,
         } = self;
         let logs =
             [posted.snapshot(), outcomes.snapshot(), balances.snapshot(), transitions.snapshot(), records.snapshot()];

@@ -66,6 +66,8 @@ pub(crate) struct History {
     is_stale: bool,
     /// The recent operations, for load reports.
     pub(crate) meter: Meter,
+    /// The bytes of rows that may wait behind a flush. Replicas differ in it.
+    pub(crate) backlog_limit: u64,
 }
 
 impl History {
@@ -78,6 +80,7 @@ impl History {
             transitions: RowLog::new(seed, parts),
             records: RowLog::new(seed, parts),
             prefetch: Prefetch::default(),
+            backlog_limit: u64::MAX,
             rows_by_shard: vec![0; residents.shards.len()],
             residents: Arc::new(residents),
             is_stale: false,
@@ -175,7 +178,8 @@ impl History {
 
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
-        Log::ALL.into_iter().any(|log| in_log!(self, log, rows => rows.flush_lags()))
+        let backlog: u64 = Log::ALL.into_iter().map(|log| in_log!(self, log, rows => rows.backlog_bytes())).sum();
+        backlog > self.backlog_limit || Log::ALL.into_iter().any(|log| in_log!(self, log, rows => rows.flush_lags()))
     }
 
     /// Asserts the invariants that hold between two entries.

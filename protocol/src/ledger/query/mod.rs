@@ -26,6 +26,7 @@ use crate::ledger::commit::table::RowCounts;
 use crate::ledger::shards::{key_changes, reserve};
 use crate::ledger::state::View;
 use crate::message::command::Capacity;
+use crate::message::memory::{HoldsStatus, is_near};
 use crate::message::moves::{CopyProgress, Departure};
 use crate::model::Members;
 use crate::placement::map::ShardMap;
@@ -54,7 +55,15 @@ impl<'a> View<'a> {
             accounts: shards.opened(),
             key_bytes: shards.key_sums().bytes,
             key_change_bytes: key_changes::bytes(shards),
+            holds: shards.hold_sides().div_ceil(2),
         }
+    }
+
+    /// The open holds, for operators.
+    pub fn holds(self) -> HoldsStatus {
+        let (open, limit) = (self.state.shards.hold_sides().div_ceil(2), self.state.capacity.holds);
+        let ledger = (limit > 0 && is_near(open, limit)).then(|| reserve::busiest_ledger(&self.state.shards)).flatten();
+        HoldsStatus { open, limit, ledger }
     }
 
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets

@@ -112,7 +112,8 @@ impl Shard {
 
     /// The part of a group's capacity that it takes.
     fn size(&self) -> Capacity {
-        Capacity { accounts: self.opened(), key_bytes: self.key_sums.bytes, key_change_bytes: self.key_changes.bytes() }
+        let (key_bytes, key_change_bytes) = (self.key_sums.bytes, self.key_changes.bytes());
+        Capacity { accounts: self.opened(), key_bytes, key_change_bytes, holds: self.pending.sides().div_ceil(2) }
     }
 }
 
@@ -151,6 +152,8 @@ struct AccountCounts {
     opened: usize,
     /// The accounts with the ids from 1 to this number exist since the founding, in any group.
     opening: u64,
+    /// The sides of open pending transfers at all accounts.
+    hold_sides: u64,
 }
 
 /// The data of a group in a snapshot.
@@ -282,6 +285,7 @@ impl Shards {
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self) {
         assert!(self.accounts.opened <= self.accounts.all, "reserved accounts count, too");
+        assert_eq!(self.accounts.hold_sides, self.own.pending().map(PendingTransfers::sides).sum::<u64>());
         self.flows.values().for_each(Flow::check);
         assert!(self.due.len() <= self.own.0.len(), "each shard has at most one next date");
         let is_here = |leaving: &Leaving| match *leaving {

@@ -153,6 +153,7 @@ pub(crate) fn take(shards: &mut Shards, id: ShardId, target: GroupId, summary: &
     assert_eq!(shards.closing.remove(&Leaving::Shard(id)), Some(Closing::Frozen), "only a frozen shard leaves");
     shards.map.learn([Ownership { term: Term(own.term.0.saturating_add(1)), owner: target, ..own }]);
     shard.pending.next_due().map(|due| shards.due.remove(&(due, id)));
+    shards.accounts.hold_sides -= shard.pending.sides();
     shards.accounts.all -= shard.live();
     shards.accounts.opened -= shard.opened() as usize;
     shards.keys.remove(id, &shard);
@@ -194,6 +195,7 @@ pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, term: Term) {
     );
     shard.tenants.guests.iter().for_each(|guest| shards.stays.set(*guest, Some((id, shard.stay))));
     shards.due.extend(shard.pending.next_due().map(|due| (due, id)));
+    shards.accounts.hold_sides += shard.pending.sides();
     shards.accounts.all += shard.live();
     shards.accounts.opened += shard.opened() as usize;
     shards.keys.add(id, &shard);

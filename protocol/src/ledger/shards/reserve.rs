@@ -18,6 +18,11 @@ use crate::planted::{Bug, planted};
 use crate::time::Date;
 
 impl Shards {
+    /// The number of sides of open pending transfers: two for each within the group.
+    pub(crate) fn hold_sides(&self) -> u64 {
+        self.accounts.hold_sides
+    }
+
     /// Reserves an amount that was granted at these accounts, debit and credit. Returns the pending transfer, with its sides in this
     /// group, unless it has none.
     ///
@@ -119,13 +124,35 @@ fn rows(debit: Option<AccountRef>, credit: Option<AccountRef>) -> impl Iterator<
 /// Changes the pending transfers of a shard, and with them the date at which it is due.
 pub(super) fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce(&mut PendingTransfers) -> R) -> R {
     let rows = &mut shards.own.get_mut(shard).expect("only pending transfers of this group change").pending;
-    let before = rows.next_due();
+    let (before, sides) = (rows.next_due(), rows.sides());
     let result = change(rows);
+    shards.accounts.hold_sides = shards.accounts.hold_sides + rows.sides() - sides;
     if rows.next_due() != before {
         before.map(|date| shards.due.remove(&(date, shard)));
         shards.due.extend(rows.next_due().map(|date| (date, shard)));
     }
     result
+}
+
+/// How many more sides of holds a transaction begins in a scope than it ends there.
+pub(crate) fn added_sides(scope: Scope<'_>, transaction: &Transaction) -> u64 {
+    let sides = |debit, credit| i64::from(scope.carries(debit)) + i64::from(scope.carries(credit));
+    let change = |operation: &Operation| match operation {
+        Operation::Pend(Pend { transfer, .. }) => sides(transfer.debit, transfer.credit),
+        Operation::Post(post) => -sides(post.debit, post.credit),
+        Operation::Void(void) => -sides(void.debit, void.credit),
+        _ => 0,
+    };
+    transaction.operations.iter().map(change).sum::<i64>().max(0) as u64
+}
+
+/// The ledger with the most open pending transfers.
+pub(crate) fn busiest_ledger(shards: &Shards) -> Option<u32> {
+    let mut sides = BTreeMap::<u32, u64>::new();
+    for (ledger, held) in shards.own.pending().flat_map(PendingTransfers::held) {
+        *sides.entry(*ledger).or_default() += held.sides;
+    }
+    sides.into_iter().max_by_key(|(_, sides)| *sides).map(|(ledger, _)| ledger)
 }
 
 /// A pending transfer whose expiry has to be handled.

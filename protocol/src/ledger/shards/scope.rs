@@ -73,6 +73,15 @@ impl<'a> Scope<'a> {
         shard.filter(|_| self.listed.is_none_or(|it| it.relocated.shard_of(&self.shards.map, account) == shard))
     }
 
+    /// Whether an account's side of a transfer is carried out here. For an attempt, only its share decides, so the answer never
+    /// changes.
+    pub(super) fn carries(self, account: AccountId) -> bool {
+        match self.listed {
+            Some(listed) => listed.relocated.shard_of(&self.shards.map, account).is_some_and(|shard| self.has(shard)),
+            None => self.shards.locate(account).is_some(),
+        }
+    }
+
     /// Looks up an id. Accounts in other shards are [`Remote`](Lookup::Remote).
     pub(crate) fn lookup(self, account: AccountId) -> Lookup {
         let found = seen(self.shards, self.viewer, account, self.shards.lookup(account));

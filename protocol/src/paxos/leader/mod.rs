@@ -21,8 +21,8 @@ mod watchers;
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin};
 use crate::message::address::Address;
 use crate::message::client::{Call, Request, Response};
-use crate::message::command::Capacity;
 use crate::message::local::{HeartbeatSeen, MembersApplied};
+use crate::message::memory::Capacities;
 use crate::message::operator::{OperatorAnswer, OperatorCall};
 use crate::message::paxos::{Promise, Refused};
 use crate::message::{LocalMessage, Message, PaxosMessage};
@@ -63,7 +63,7 @@ pub struct LeaderConfig {
     /// The recovered promise of this node's replica.
     pub promise: Ballot,
     /// Memory limits of the group while this node leads it.
-    pub capacity: Capacity,
+    pub capacity: Capacities,
     /// The highest [format level](crate::format) that the node knows.
     pub known_level: u8,
     /// The level at which the group begins, if this node proposes its first entry.
@@ -498,6 +498,7 @@ impl Role for Leader {
             | Input::TaskDone
             | Input::Clock(_)
             | Input::Space(_)
+            | Input::Memory(_)
             | Input::Groups(_)
             | Input::Owners(_)
             | Input::Map(_)

@@ -38,12 +38,13 @@ pub(super) struct Common {
     pub(super) answers: ReplyQueue,
 }
 
-/// The free space of the disk, and what this replica needs of it.
+/// The free space of the disk, what this replica needs of it, and whether memory is left.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Space {
     pub(super) disk: FreeSpace,
     // The bytes that the last offered snapshot needs, if it was refused.
     pub(super) wanted: u64,
+    pub(super) is_memory_full: bool,
 }
 
 /// Everything that a handler may use besides the fields of its part.
@@ -63,7 +64,7 @@ impl Common {
             leader: None,
             announced: None,
             mark: None,
-            space: Space { disk: FreeSpace::UNLIMITED, wanted: 0 },
+            space: Space { disk: FreeSpace::UNLIMITED, wanted: 0, is_memory_full: false },
             hint: Follow { leader: None, no_quorum: false },
             answers: ReplyQueue::default(),
             config,

@@ -279,6 +279,7 @@ impl Replica {
             room: cx.common.space.disk.room(),
             known_level: cx.common.config.known_level,
             stored_level: self.transfer.stored_level(cx.common),
+            is_memory_full: cx.common.tells_memory_full(node),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
         let synchronised = acceptor.is_synchronised(ballot);
@@ -411,6 +412,7 @@ impl Role for Replica {
             Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,
+            Input::Memory(memory) => self.on_memory(memory),
             Input::Timer => {
                 self.retry_catch_up(effects);
                 let cx = &mut self.common.with(effects);

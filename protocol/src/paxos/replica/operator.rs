@@ -1,5 +1,6 @@
 //! Responds to operators from applied state.
 
+use crate::format::FIRST;
 use crate::ids::Origin;
 use crate::message::client::{Response, Why};
 use crate::message::damage::DamageStatus;
@@ -81,8 +82,9 @@ impl Replica {
                 .view()
                 .members()
                 .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
-            capacity: ledger.view().capacity().into(),
-            used: ledger.view().used(),
+            capacity: ledger.view().capacity().at(FIRST).into(),
+            used: ledger.view().used().at(FIRST).into(),
+            holds: ledger.view().holds().into(),
             announced: self.common.announced,
             went_back: self.memory.neighbours.went_back(),
             lacks_space: self.common.lacks_space(),

@@ -3,11 +3,27 @@
 //! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve alone: it takes
 //! no entries until there is room again. A voter takes entries until the disk is full, because its group may need it.
 
+use crate::format::SECOND;
+use crate::ids::NodeId;
 use crate::message::PaxosMessage;
+use crate::role::MemoryState;
 
+use super::Replica;
 use super::common::Common;
 
+impl Replica {
+    pub(super) fn on_memory(&mut self, memory: MemoryState) {
+        self.common.space.is_memory_full = memory.is_full;
+        self.executor.ledger.limit_backlog(memory.backlog);
+    }
+}
+
 impl Common {
+    /// Whether this replica tells the leader on a node that its own node lacks memory.
+    pub(super) fn tells_memory_full(&self, leader: NodeId) -> bool {
+        self.space.is_memory_full && (leader == self.config.node || self.membership.level() >= Some(SECOND))
+    }
+
     /// Whether the group can do without this replica. A retired voter must still learn that it is released.
     fn is_spare(&self) -> bool {
         let is_retired = self.membership.known().is_some_and(|members| members.retired.contains(&self.config.node));

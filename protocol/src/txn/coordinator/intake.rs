@@ -24,6 +24,14 @@ enum Asked {
 }
 
 impl Asked {
+    /// Whether all of it must wait while the group lacks memory.
+    fn takes_memory(&self) -> bool {
+        match self {
+            Asked::Transactions(all) => all.iter().all(Transaction::takes_memory),
+            Asked::Transfers(_) => true,
+        }
+    }
+
     /// Decodes a request; `None` if the number of items differs from the envelope's or exceeds the limit. That is checked before
     /// decoding, because a body of small items takes many times its size when decoded.
     fn of(command: &ClientCommand) -> Option<Asked> {
@@ -67,6 +75,7 @@ pub(super) fn on_command(
         Asked::Transfers(all) => (all.len(), 0, DEADLINE_LIMIT),
     };
     let has_room = count <= free
+        && !(cx.shared.limits.is_memory_full && asked.takes_memory())
         && is_within_share(by.user().is_some(), serving.requests.of_user(&by), free)
         && has_memory(serving, &by, memory);
     if !has_room {
@@ -95,6 +104,9 @@ fn admit(
     // Otherwise all its groups would log it before they deny it.
     if !transaction.is_within(by) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
+    }
+    if cx.shared.limits.is_memory_full && transaction.takes_memory() {
+        return serving.requests.finish(item, &TransferResult::Retry.into(), cx.effects);
     }
     if !transaction.keeps_id(by) {
         transaction.id = TransferId(cx.shared.rng.next_u128());

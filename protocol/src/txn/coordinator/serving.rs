@@ -169,7 +169,7 @@ impl Serving {
         current.given_up = past;
         current.answers = values;
         if let Some(vote) = vote {
-            current.vote(0, vote);
+            current.vote(0, cx.shared.readable(vote));
         }
         self.peers.add(others, cx.now);
         if let Action::Expire(expire) = &action {

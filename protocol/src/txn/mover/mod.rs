@@ -197,6 +197,8 @@ impl Serving {
         match message {
             MoveMessage::Offer(offer) if !self.has_room(offer.size.disk_bytes()) => refuse(offer.stream, cx),
             MoveMessage::Piece(piece) if !self.has_room(piece.rows.len() as u64) => refuse(piece.stream, cx),
+            // The source sends them again.
+            MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.is_memory_full => {}
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
             MoveMessage::Piece(piece) => {
                 if self.imports.admit(piece.stream, piece.number) {

@@ -66,7 +66,8 @@ impl Serving {
         if !self.restoring.awaited.contains(&id.shard) {
             return answer(origin, None, cx);
         }
-        if self.restoring.calls.len() >= ORDERS_LIMIT {
+        let lacks_memory = cx.shared.limits.is_memory_full && matches!(command, MoveCommand::Import(_));
+        if self.restoring.calls.len() >= ORDERS_LIMIT || lacks_memory {
             return cx.effects.reply(origin, Response::refused(Why::Overloaded));
         }
         if let MoveCommand::Import(piece) = &command {

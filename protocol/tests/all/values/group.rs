@@ -77,6 +77,7 @@ fn command() -> BoxedStrategy<Command> {
         moves::command().prop_map(Command::Move).boxed(),
         placer::command(),
         cut::timestamp().prop_map(Command::Advance).boxed(),
+        capacity().prop_map(Command::Capacity).boxed(),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
         (txn(), grant(), option::of(txn_name())).prop_map(|(txn, by, name)| Command::Cancel(Cancel { txn, by, name })),
     ]
@@ -358,6 +359,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     room: round,
                     known_level: round as u8,
                     stored_level: life as u8,
+                    is_memory_full: life % 2 == 1,
                 })
             }
         ),

@@ -91,10 +91,11 @@ ids! {
 }
 
 pub(crate) fn capacity() -> impl Strategy<Value = Capacity> {
-    (u64s(), u64s(), u64s()).prop_map(|(accounts, key_bytes, key_change_bytes)| Capacity {
+    (u64s(), u64s(), u64s(), u64s()).prop_map(|(accounts, key_bytes, key_change_bytes, holds)| Capacity {
         accounts,
         key_bytes,
         key_change_bytes,
+        holds,
     })
 }
 

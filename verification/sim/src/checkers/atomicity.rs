@@ -121,6 +121,7 @@ impl Atomicity {
             | Command::BundleEnd(_)
             | Command::Move(_)
             | Command::Catalog(_)
+            | Command::Capacity(_)
             | Command::Advance(_) => {}
         }
         Ok(())

@@ -95,6 +95,7 @@ fn is_true(end: &End<'_>, accounts: &BTreeMap<AccountId, Account>, transfer: &Tr
         | Reason::ExistsDifferent
         | Reason::AccountsLimit
         | Reason::KeyBytesLimit
+        | Reason::HoldsLimit
         | Reason::NoHistory => false,
         // Only the conditions of named transactions give these.
         Reason::ExceedsReversible

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::open_shards::OpenShards;
 use crate::ids::{CommandRef, Origin, Slot};
+use crate::message::LocalMessage;
+use crate::message::address::RoleKind;
 use crate::message::client::{
     CreatedDone, OutcomeDone, Refused, Response, TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
 };
-use crate::message::command::{COMMAND_LIMIT, Command};
+use crate::message::command::{COMMAND_LIMIT, Capacity, Command};
 use crate::message::level::{Level, WriteDone, WriteResult};
 use crate::message::local::LARGE_ENTRY;
 use crate::message::output::{ClientOutput, CommandResult};
@@ -21,15 +23,16 @@ use crate::wire::codec::{Encode, Nothing};
 use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, Pending};
 use super::door::Door;
+use super::relief::{self, Passing, Thinned};
 use super::shares::Shares;
 
 /// Maximum size of an entry's commands in bytes; a larger command gets its own entry. Limited, because one step copies
 /// the entry for up to six followers.
 const ENTRY_BYTES: usize = 512 * 1024;
-/// Maximum number of expired commands that are refused at once.
-const EXPIRED_SLICE: usize = 256;
-/// How long a client should wait before it retries, if about a second's work is waiting.
-const OVERLOADED_FOR: Span = Span::from_millis(50);
+/// Maximum number of waiting commands that are refused at once.
+const REFUSED_SLICE: usize = 256;
+/// The refusal of a command for which there is no room: about a second's work is waiting, or memory is full.
+const OVERLOADED: Refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(50) };
 
 /// The commands that are not applied yet, and the clients that wait for their results.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +44,9 @@ pub(super) struct Commands {
     unwritten: VecDeque<CommandRef>,
     // Whether the last entry had no room for any of the waiting clients' commands.
     clients_first: bool,
+    // The limits that this leader has last proposed.
+    capacity: Capacity,
+    is_memory_full: bool,
     pub(super) open: OpenShards,
     pub(super) shares: Shares,
 }
@@ -59,11 +65,13 @@ struct Waiting {
     // Whether each result is sent as soon as it exists. Then these are the ones that arrived early.
     at_once: bool,
     held: Vec<TransactionItem>,
+    // Set if only a part of the batch was proposed.
+    thinned: Option<Box<Thinned>>,
 }
 
 impl Waiting {
-    fn new(origin: Origin, wanted: AckLevel, at_once: bool) -> Waiting {
-        Waiting { origin, wanted, items: Vec::new(), open: None, early: 0, at_once, held: Vec::new() }
+    fn new(origin: Origin, wanted: AckLevel, at_once: bool, thinned: Option<Box<Thinned>>) -> Waiting {
+        Waiting { origin, wanted, items: Vec::new(), open: None, early: 0, at_once, held: Vec::new(), thinned }
     }
 
     fn is_complete(&self) -> bool {
@@ -71,7 +79,8 @@ impl Waiting {
     }
 
     /// Adds a result. Returns the response once it is complete.
-    fn on_result(&mut self, result: CommandResult) -> Option<Response> {
+    fn on_result(&mut self, mut result: CommandResult) -> Option<Response> {
+        self.thinned.iter().for_each(|thinned| thinned.restore(&mut result));
         match result {
             CommandResult::Transfers { items, .. } if self.at_once => {
                 return Some(Response::Transfers(TransfersDone { items }));
@@ -125,6 +134,43 @@ impl Waiting {
 }
 
 impl Commands {
+    /// No commands, after a first entry with this capacity.
+    pub(super) fn new(capacity: Capacity) -> Commands {
+        Commands { capacity, ..Commands::default() }
+    }
+
+    /// Proposes the limits of the group's format level, if that has risen since the first entry.
+    pub(super) fn follow_level(&mut self, cx: &Context<'_>) {
+        let Some(capacity) = cx.common.membership.level().map(|level| cx.common.config.capacity.at(level)) else {
+            return;
+        };
+        if std::mem::replace(&mut self.capacity, capacity) != capacity {
+            self.batch.push_internal(Command::Capacity(capacity));
+        }
+    }
+
+    /// Begins or ends refusing what takes memory, here and in the roles that other groups send to.
+    pub(super) fn set_memory_full(&mut self, is_full: bool, effects: &mut Effects) {
+        if std::mem::replace(&mut self.is_memory_full, is_full) != is_full {
+            for role in [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
+                effects.send_local(role, LocalMessage::MemoryFull(is_full));
+            }
+        }
+    }
+
+    /// What is proposed of a client's command, or its refusal. `waited` is the time since its arrival.
+    fn admit(&self, pending: &mut Pending, waited: Span) -> Result<Option<Box<Thinned>>, Refused> {
+        match &mut pending.command {
+            _ if waited >= pending.deadline => Err(Refused { why: Why::Expired, leader: None, after: Span(0) }),
+            ClientWork::Command(command) if self.is_memory_full => match relief::sift(command) {
+                Passing::All => Ok(None),
+                Passing::Part(thinned) => Ok(Some(Box::new(thinned))),
+                Passing::Nothing => Err(OVERLOADED),
+            },
+            _ => Ok(None),
+        }
+    }
+
     /// The number of commands that are not proposed yet.
     pub(super) fn len(&self) -> usize {
         self.batch.len()
@@ -147,8 +193,7 @@ impl Commands {
         let origin = pending.origin;
         self.shares.on_command(&pending.by, pending.arrived);
         if !self.batch.push(pending) {
-            let refused = Refused { why: Why::Overloaded, leader: None, after: OVERLOADED_FOR };
-            effects.reply(origin, Response::Refused(refused));
+            effects.reply(origin, Response::Refused(OVERLOADED));
         }
     }
 
@@ -158,10 +203,11 @@ impl Commands {
         cx.common.answers.tell(self.batch.take_clients().into_origins().map(refused), cx.effects);
     }
 
-    /// The commands of the entry at `slot`; `None` if there are none. Refuses expired clients' commands.
+    /// The commands of the entry at `slot`; `None` if there are none. Refuses clients' commands that have expired, or for
+    /// which there is no memory.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
         let (mut commands, blocked) = (Vec::new(), self.shares.blocked(now));
-        let (mut bytes, mut expired) = (0, 0);
+        let (mut bytes, mut refused) = (0, 0);
         let room = |commands: &[Command], bytes| match commands {
             [] => usize::MAX,
             _ => ENTRY_BYTES.saturating_sub(bytes),
@@ -178,15 +224,18 @@ impl Commands {
         let internal = commands.len();
         while let Some(mut pending) = self.batch.pop(room(&commands, bytes), &blocked) {
             let waited = now.since(pending.arrived);
-            if waited >= pending.deadline {
-                effects.reply(pending.origin, Response::refused(Why::Expired));
-                expired += 1;
-                if expired == EXPIRED_SLICE {
-                    effects.push(Effect::Continue); // After a pause, thousands may have expired.
-                    break;
+            let thinned = match self.admit(&mut pending, waited) {
+                Ok(thinned) => thinned,
+                Err(refusal) => {
+                    effects.reply(pending.origin, Response::Refused(refusal));
+                    refused += 1;
+                    if refused == REFUSED_SLICE {
+                        effects.push(Effect::Continue); // After a pause, thousands may have expired.
+                        break;
+                    }
+                    continue;
                 }
-                continue;
-            }
+            };
             bytes += pending.bytes();
             let place = CommandRef { slot, index: commands.len() as u32 };
             let at_once = matches!(&pending.command, ClientWork::Command(it) if it.kind.is_answered_at_once());
@@ -195,7 +244,7 @@ impl Commands {
             {
                 pending.wanted = AckLevel::At(Level::Session, until); // The client gets the real results.
             }
-            let before = self.waiting.insert(place, Waiting::new(pending.origin, pending.wanted, at_once));
+            let before = self.waiting.insert(place, Waiting::new(pending.origin, pending.wanted, at_once, thinned));
             assert!(before.is_none(), "each command has its own place in the log");
             if matches!(pending.wanted, AckLevel::At(Level::Any, _)) {
                 assert!(self.unwritten.back().is_none_or(|last| *last < place), "commands are proposed in order");

@@ -42,6 +42,7 @@ pub(super) struct Follower {
     pub(super) members: ReplicaId,
     // The bytes that copies of shards may take on its disk.
     room: Option<u64>,
+    is_memory_full: bool,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
     // The missing entries last sent to it, and when.
@@ -86,6 +87,7 @@ impl Follower {
             accepted: Slot(0),
             heard: now,
             room: None,
+            is_memory_full: false,
             connection_lost: None,
             resent: None,
             life: None,
@@ -217,6 +219,14 @@ impl Followers {
         Some(rooms.fold(own, u64::min))
     }
 
+    /// Whether the leader's node lacks memory, or the group would have no quorum without the voters whose nodes do.
+    pub(super) fn lack_memory(&self, common: &Common) -> bool {
+        let is_full = |it: &Follower| it.is_memory_full && it.voter.is_some() && it.responds(common);
+        let can_go_on = |member: &Member| self.member(member).is_some_and(|it| it.responds(common) && !is_full(it));
+        self.get(self.own).is_some_and(|own| own.is_memory_full)
+            || self.all.values().any(is_full) && !common.membership.is_quorum_of(can_go_on)
+    }
+
     /// The order in which members should stand for election if this leader fails: the longest log first.
     pub(super) fn succession(&self) -> Vec<ReplicaId> {
         let mut order: Vec<(NodeId, &Follower)> =
@@ -316,7 +326,7 @@ impl Followers {
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.life, now)?;
         (follower.chosen, follower.members) = (follower.chosen.max(ack.chosen), follower.members.max(ack.members));
-        follower.room = Some(ack.room);
+        (follower.room, follower.is_memory_full) = (Some(ack.room), ack.is_memory_full);
         let report = LevelReport { round: ack.round, known: ack.known_level, stored: ack.stored_level };
         if let Some(life) = follower.life.as_mut().filter(|life| life.levels.is_none_or(|last| last.round <= ack.round))
         {

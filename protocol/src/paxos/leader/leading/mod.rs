@@ -2,7 +2,7 @@
 //!
 //! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
-//! time. [`clients`] converts requests, [`batch`] collects commands, [`shares`] paces large ones, [`door`] guards level 1,
+//! time. [`clients`] converts requests, [`batch`] collects commands, [`shares`] paces large ones, [`door`] guards level 1, [`relief`] full memory,
 //! [`commands`] responds to them, [`reads`] confirms reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
 //! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`] and [`raise`], and [`digests`] compares the
 //! replicas' states.
@@ -24,6 +24,7 @@ mod open_shards;
 mod planted;
 mod raise;
 mod reads;
+mod relief;
 mod replication;
 mod shares;
 
@@ -95,7 +96,8 @@ impl Leading {
         let log = Window::new(result.start, result.ballot, result.entries);
         let clock = planted!(Bug::ServesUnapplied => LogClock::started(clocks, now), else LogClock::new(clocks));
         let mut replication = Replication::new(result.ballot, log, clock, common);
-        let start = LeaderStart { ballot: result.ballot, members: result.members, capacity: common.config.capacity };
+        let capacity = common.config.capacity.at(common.membership.level().unwrap_or(common.config.first_level));
+        let start = LeaderStart { ballot: result.ballot, members: result.members, capacity };
         replication.append(Content::LeaderStart(start), cx);
         let log = replication.log();
         let (open, mut lineage) = (log.from(log.start(), log.length(), usize::MAX), cx.common.past.lineage.clone());
@@ -108,7 +110,7 @@ impl Leading {
         }
         let mut leading = Leading {
             replication,
-            commands: Commands::default(),
+            commands: Commands::new(capacity),
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
             health: Health::new(now, cx.common.config.heartbeat),
@@ -271,6 +273,7 @@ impl Leading {
             if !self.is_serving() || !self.has_room() {
                 return;
             }
+            self.commands.follow_level(cx);
             let (slot, now) = (self.replication.log().length(), cx.common.now);
             let Some(mut commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
             // In the simulator, a node that only knows level 1 stands in for 0.2.0, which has no door.
@@ -324,6 +327,7 @@ impl Leading {
         let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
         self.go_on_changing_members(cx);
         let Some(voter) = voter else { return };
+        self.commands.set_memory_full(self.replication.followers.lack_memory(cx.common), cx.effects);
         if let Some(room) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
             && self.room.replace(room) != Some(room)
         {

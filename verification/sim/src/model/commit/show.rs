@@ -117,9 +117,12 @@ fn show_command(command: &Command) -> String {
         Command::BundleEnd(e) => format!("BundleEnd {} {:?}", e.id, e.refused),
         Command::TxnBundle(bundle) => show_bundle(bundle),
         Command::Move(m) => m.kind().to_owned(),
-        Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Catalog(_) | Command::Advance(_) => {
-            "a client's command".to_owned()
-        }
+        Command::Client(_)
+        | Command::Read(_)
+        | Command::Cancel(_)
+        | Command::Catalog(_)
+        | Command::Capacity(_)
+        | Command::Advance(_) => "a client's command".to_owned(),
     }
 }
 

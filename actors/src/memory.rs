@@ -1,0 +1,76 @@
+//! Watches the node's resident memory.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use drachma_config::MemorySettings;
+use drachma_protocol::message::memory::MemoryStatus;
+use drachma_protocol::role::MemoryState;
+
+/// What a small node keeps free for the work that is under way when its groups begin to refuse more.
+const HEADROOM: u64 = 64 << 20;
+
+/// Compares the node's memory with its budget, whenever it is asked.
+#[derive(Debug)]
+pub(crate) struct MemoryWatch {
+    settings: MemorySettings,
+    groups: u64,
+    is_full: AtomicBool,
+}
+
+impl MemoryWatch {
+    /// `groups` share the budget.
+    pub(crate) fn new(settings: MemorySettings, groups: u64) -> MemoryWatch {
+        MemoryWatch { settings, groups, is_full: AtomicBool::new(false) }
+    }
+
+    /// What replicas are told.
+    pub(crate) fn state(&self) -> MemoryState {
+        MemoryState { is_full: self.judge(anonymous()), backlog: self.settings.backlog(self.groups) }
+    }
+
+    /// What operators are told.
+    pub(crate) fn status(&self) -> MemoryStatus {
+        let (resident, derived) = (anonymous(), self.settings.derived(self.groups));
+        MemoryStatus { budget: self.settings.bytes(), resident, is_full: self.judge(resident), derived }
+    }
+
+    /// The node is full at 95 % of its budget, a small one from 85 % on. It stays full until it has 3 % less, so that writes do not
+    /// stop and start with every measurement.
+    fn judge(&self, resident: u64) -> bool {
+        let (budget, percent) = (self.settings.bytes(), self.settings.bytes() / 100);
+        let full = budget - HEADROOM.clamp(5 * percent, 15 * percent);
+        let is_full = resident >= if self.is_full.load(Relaxed) { full - 3 * percent } else { full };
+        self.is_full.store(is_full, Relaxed);
+        is_full
+    }
+}
+
+/// The resident bytes of the process: all, and those that are pages of files.
+pub(crate) fn resident() -> Option<(u64, u64)> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let bytes = |field| Some(text.split(' ').nth(field)?.parse::<u64>().ok()? * rustix::param::page_size() as u64);
+    bytes(1).zip(bytes(2))
+}
+
+/// The resident bytes that the kernel cannot drop; 0 if they are unknown.
+fn anonymous() -> u64 {
+    resident().map_or(0, |(all, files)| all.saturating_sub(files))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_full_shortly_before_its_budget_and_stays_so_for_a_while() {
+        for (budget, full, free) in [(10_000u64, 9_500, 9_199), (512, 448, 432), (100, 85, 81)] {
+            let mut settings = MemorySettings::default();
+            settings.budget = Some(budget << 20);
+            let watch = MemoryWatch::new(settings, 1);
+            let judged = [full - 1, full, free + 2, free, full - 1].map(|mebibytes: u64| watch.judge(mebibytes << 20));
+            assert_eq!(judged, [false, true, true, false, false], "{budget} MiB");
+        }
+        assert!(anonymous() > 0);
+    }
+}

@@ -1,0 +1,198 @@
+//! A node's memory budget, and everything that is sized from it.
+//!
+//! | share | for |
+//! |---|---|
+//! | 20 % | the buffers of connections, and mailboxes |
+//! | 10 % | rows of the history that are not flushed yet |
+//! | 35 % | accounts, keys and open holds, in equal parts for the node's groups |
+//! | 35 % | a second state while a snapshot is fetched, and the history's filters |
+
+use std::fmt::Write;
+use std::path::Path;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::command::Capacity;
+use drachma_protocol::message::memory::Capacities;
+use drachma_protocol::placement::cluster::ClusterMap;
+
+const MIB: u64 = 1 << 20;
+/// The memory of an account, also while a snapshot is written.
+const ACCOUNT_BYTES: u64 = 200;
+/// The memory of an open hold with both sides in the group.
+const HOLD_BYTES: u64 = 500;
+
+/// The settings of `[limits]` that concern memory; `None` for each that the configuration leaves open.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct MemorySettings {
+    /// `memory`: a node's budget in bytes.
+    pub budget: Option<u64>,
+    pub(crate) accounts: Option<u64>,
+    pub(crate) key_bytes: Option<u64>,
+    pub(crate) key_change_bytes: Option<u64>,
+    pub(crate) holds: Option<u64>,
+}
+
+impl MemorySettings {
+    /// A smaller budget than this many bytes is reported as a problem.
+    pub const RECOMMENDED: u64 = 512 * MIB;
+
+    /// The settings for one of `nodes` nodes that share this machine. A budget never exceeds what the machine has.
+    #[must_use]
+    pub fn on_this_machine(self, nodes: u64) -> MemorySettings {
+        let Some(all) = available(Path::new("/")) else { return self };
+        MemorySettings { budget: Some(self.budget.unwrap_or(all / nodes.max(1)).min(all)), ..self }
+    }
+
+    /// The budget in bytes; without one, more than any machine has.
+    pub fn bytes(self) -> u64 {
+        self.budget.unwrap_or(1 << 50)
+    }
+
+    /// The bytes for buffers and mailboxes.
+    pub fn buffers(self) -> u64 {
+        self.bytes() / 5
+    }
+
+    /// The bytes of history that may wait behind a flush, in each of `groups` groups. The other half of the share is for the rows
+    /// that are being flushed.
+    pub fn backlog(self, groups: u64) -> u64 {
+        self.bytes() / 20 / groups
+    }
+
+    /// The bytes for the state of each of `groups` groups.
+    fn state(self, groups: u64) -> u64 {
+        self.bytes() / 100 * 35 / groups
+    }
+
+    /// The limits of each of `groups` groups. A default fills half of the group's share, since few groups are full of everything.
+    pub fn capacities(self, groups: u64) -> Capacities {
+        let set = |defaults: Capacity| Capacity {
+            accounts: self.accounts.unwrap_or(defaults.accounts),
+            key_bytes: self.key_bytes.unwrap_or(defaults.key_bytes),
+            key_change_bytes: self.key_change_bytes.unwrap_or(defaults.key_change_bytes),
+            holds: self.holds.unwrap_or(defaults.holds),
+        };
+        let (half, most) = (self.state(groups) / 2, Capacity::default());
+        let derived = Capacity {
+            accounts: most.accounts.min(half / ACCOUNT_BYTES),
+            key_bytes: most.key_bytes.min(half),
+            key_change_bytes: most.key_change_bytes.min(half / 2),
+            holds: (half / HOLD_BYTES).max(1),
+        };
+        Capacities { first: set(most), later: set(derived) }
+    }
+
+    /// The limits that reject requests, and that the budget lowers at format level 2, by name.
+    pub fn derived(self, groups: u64) -> Vec<(String, u64)> {
+        let Capacities { first, later } = self.capacities(groups);
+        let all = [
+            ("accounts", first.accounts, later.accounts),
+            ("key_bytes", first.key_bytes, later.key_bytes),
+            ("holds", first.holds, later.holds),
+        ];
+        let lowered = all.into_iter().filter(|(_, first, later)| first != later);
+        lowered.map(|(name, _, limit)| (name.to_owned(), limit)).collect()
+    }
+
+    /// A warning if the limits that the configuration sets allow more than the share of one of `groups` groups.
+    pub fn warning(self, groups: u64) -> Option<String> {
+        let parts =
+            [(self.accounts, ACCOUNT_BYTES), (self.key_bytes, 1), (self.key_change_bytes, 1), (self.holds, HOLD_BYTES)];
+        let allowed: u64 = parts.into_iter().filter_map(|(limit, each)| Some(limit? * each)).sum();
+        (allowed > self.state(groups)).then(|| {
+            let (allowed, share, budget) = (allowed / MIB, self.state(groups) / MIB, self.bytes() / MIB);
+            format!(
+                "[limits] allow {allowed} MiB for each group, but its share of a node with {budget} MiB is {share} MiB; \
+                 lower `accounts`, `holds` or `key_bytes`, or remove them, so that they follow from `memory`"
+            )
+        })
+    }
+
+    /// Writes the settings that are set. Earlier versions refuse keys that they do not know.
+    pub(crate) fn write(self, out: &mut String) -> std::fmt::Result {
+        let MemorySettings { budget, accounts, key_bytes, key_change_bytes, holds } = self;
+        let all = [
+            ("memory", budget),
+            ("accounts", accounts),
+            ("key_bytes", key_bytes),
+            ("key_change_bytes", key_change_bytes),
+            ("holds", holds),
+        ];
+        all.into_iter().try_for_each(|(name, value)| value.map_or(Ok(()), |value| writeln!(out, "{name} = {value}")))
+    }
+}
+
+/// The number of groups that share a node's memory; at least 1. A node without any, such as a spare, may take the place of the
+/// busiest one.
+pub fn sharing_groups(map: &ClusterMap, node: Option<NodeId>) -> u64 {
+    let of = |node: NodeId| {
+        let full =
+            map.data_groups().filter(|fact| fact.nodes().any(|it| it == node) && !fact.witnesses.contains(&node));
+        full.count() as u64
+    };
+    let own = node.map(of).filter(|groups| *groups > 0);
+    own.or_else(|| map.present_nodes().map(|fact| of(fact.node)).max()).unwrap_or(1).max(1)
+}
+
+/// The machine's memory in bytes, or the limit of this process's cgroup or of one above it, whichever is the least.
+fn available(root: &Path) -> Option<u64> {
+    let read = |path: &Path| std::fs::read_to_string(root.join(path)).ok();
+    let meminfo = read(Path::new("proc/meminfo"))?;
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let mut least = total.split_whitespace().next()?.parse::<u64>().ok()?.saturating_mul(1024);
+    for line in read(Path::new("proc/self/cgroup")).unwrap_or_default().lines() {
+        let (mount, file, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", cgroup] => ("sys/fs/cgroup", "memory.max", cgroup),
+            [_, controllers, cgroup] if controllers.split(',').any(|it| it == "memory") => {
+                ("sys/fs/cgroup/memory", "memory.limit_in_bytes", cgroup)
+            }
+            _ => continue,
+        };
+        // In a container, the mount's root may be the process's own cgroup, whatever its path.
+        let limit = |cgroup: &Path| read(&Path::new(mount).join(cgroup).join(file))?.trim().parse::<u64>().ok();
+        least = Path::new(cgroup.trim_start_matches('/')).ancestors().filter_map(limit).fold(least, u64::min);
+    }
+    Some(least)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budget(mebibytes: u64) -> MemorySettings {
+        MemorySettings { budget: Some(mebibytes * MIB), ..MemorySettings::default() }
+    }
+
+    #[test]
+    fn the_least_of_the_machine_and_its_cgroups_counts() {
+        let found = |cgroups: &str, files: &[(&str, &str)]| {
+            let root = tempfile::tempdir().unwrap();
+            let always = [("proc/meminfo", "MemTotal:  1000 kB\nMemFree: 1 kB\n"), ("proc/self/cgroup", cgroups)];
+            for (path, text) in always.iter().chain(files) {
+                let path = root.path().join(path);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, text).unwrap();
+            }
+            available(root.path()).unwrap()
+        };
+        assert_eq!(found("0::/a\n", &[("sys/fs/cgroup/a/memory.max", "max\n")]), 1_024_000);
+        let nested = [("sys/fs/cgroup/a/b/memory.max", "900\n"), ("sys/fs/cgroup/a/memory.max", "700\n")];
+        assert_eq!(found("0::/a/b\n", &nested), 700);
+        let container = [("sys/fs/cgroup/memory/memory.limit_in_bytes", "500\n")];
+        assert_eq!(found("1:cpu:/\n4:memory:/docker/1\n0::/\n", &container), 500);
+    }
+
+    #[test]
+    fn defaults_follow_from_the_budget_at_level_2_and_settings_win() {
+        let Capacities { first, later } = budget(1_000).capacities(2);
+        assert_eq!(first, Capacity::default());
+        assert_eq!((later.accounts, later.key_bytes, later.holds), (458_752, 91_750_400, 183_500));
+        let large = budget(64 << 10).capacities(1).later;
+        assert_eq!(Capacity { holds: 0, ..large }, Capacity::default());
+        let set = MemorySettings { accounts: Some(2_000_000), holds: Some(5), ..budget(1_000) };
+        assert_eq!(set.derived(2), [("key_bytes".to_owned(), 91_750_400)]);
+        assert_eq!([1, 2].map(|level| set.capacities(2).at(level).holds), [0, 5]);
+        assert!(set.warning(1).unwrap().starts_with("[limits] allow 381 MiB for each group, but its share"));
+        assert_eq!((budget(64).warning(64), MemorySettings { accounts: Some(9), ..set }.warning(1)), (None, None));
+    }
+}
