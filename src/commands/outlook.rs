@@ -1,6 +1,7 @@
 //! Describes the placer's conclusions for `placement` and `status`: load, advice, dead nodes and zones.
 
 use drachma_admin::placement::{Outlook, Overview};
+use drachma_protocol::message::load::DeadNode;
 use serde_json::{Value, json};
 
 use crate::output::{self, Cell};
@@ -32,20 +33,21 @@ pub(super) fn lines(outlook: &Outlook) -> Vec<String> {
         .dead
         .iter()
         .map(|it| it.complaint().unwrap_or_else(|| format!("{} is dead, and gets a spare", it.node)));
-    lines.extend(dead.map(|text| format!("{text}.")));
+    lines.extend(dead.chain(outlook.failing.iter().map(DeadNode::disk_verdict)).map(|text| format!("{text}.")));
     lines.extend(outlook.crowded.iter().map(|it| format!("A majority of {} is in zone {}.", it.group, it.zone)));
     lines.iter().map(|line| output::visible(line).into_owned()).collect()
 }
 
 /// The same for `--output json`.
 pub(super) fn object(outlook: &Outlook) -> Value {
-    let dead = outlook.dead.iter().map(|it| json!({ "node": it.node.to_string(), "obstacle": it.obstacle }));
+    let node = |it: &DeadNode| json!({ "node": it.node.to_string(), "obstacle": it.obstacle });
     let crowded = outlook.crowded.iter().map(|it| json!({ "group": it.group.to_string(), "zone": it.zone }));
     json!({
         "overloaded": outlook.overloaded.map(|group| group.to_string()),
         "advice": outlook.advice.as_ref().map(|it| json!({ "commands": it.commands, "reason": it.reason })),
         "obstacle": outlook.obstacle,
-        "dead": Vec::from_iter(dead),
+        "dead": Vec::from_iter(outlook.dead.iter().map(node)),
+        "failing": Vec::from_iter(outlook.failing.iter().map(node)),
         "zone_majorities": Vec::from_iter(crowded),
     })
 }

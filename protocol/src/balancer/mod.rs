@@ -4,7 +4,7 @@
 //! [`assess`] then proposes at most one event. Nothing here is replicated: a new placer starts with a new observer, and so
 //! waits for a whole period of load, and for a whole `dead_after` of silence (hazards P10, P13).
 //!
-//! - `repair` replaces a dead node by a spare. It comes first, and has its own switch (hazard P15).
+//! - `repair` replaces a dead node, or one with a failing disk, by a spare. It comes first, and has its own switch (hazard P15).
 //! - `balance` has one objective, the load of the busiest group (hazard P9); `relief` searches the shards that lower it.
 //! - [`Observer::check_copy`] and [`check_zones`] also apply to the events of operators.
 

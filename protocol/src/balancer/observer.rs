@@ -40,6 +40,7 @@ pub(super) struct NodeState {
     /// How long it had been up and answering by then.
     up: Span,
     disk: Option<DiskUse>,
+    pub(super) is_disk_failing: bool,
     /// The highest format level that it knew by then.
     pub(super) known_level: u8,
     /// When an open event was last seen to replace it.
@@ -55,6 +56,7 @@ impl NodeState {
             reported: None,
             up: Span(0),
             disk: None,
+            is_disk_failing: false,
             known_level: FIRST,
             was_replaced: None,
         }
@@ -131,7 +133,7 @@ impl Observer {
             (None, _) => report.uptime,
         };
         (state.heard, state.reported, state.disk) = (now, Some(now), report.disk);
-        state.known_level = report.known_level.max(FIRST);
+        (state.known_level, state.is_disk_failing) = (report.known_level.max(FIRST), report.is_disk_failing);
         for report in report.groups.iter().take(GROUPS_PER_NODE_LIMIT + 1) {
             let may_lead = |fact: &&GroupFact| {
                 fact.stage == GroupStage::Open && fact.voters.contains(&from) && !fact.witnesses.contains(&from)
@@ -223,6 +225,11 @@ impl Observer {
     /// Whether a node has missed several polls, and no leader hears it.
     pub(super) fn is_silent(&self, node: NodeId, situation: &Situation<'_>) -> bool {
         self.silence(node, situation.now) > report_timeout(situation.policy)
+    }
+
+    /// Whether a node's last report said that its disk is failing.
+    pub(super) fn is_failing(&self, node: NodeId) -> bool {
+        self.node(node).is_some_and(|state| state.is_disk_failing)
     }
 
     /// Whether a node has been up for `up_for`, still reports, and is not in maintenance.

@@ -1,4 +1,4 @@
-//! Finds dead nodes, and a spare for one of them.
+//! Finds dead nodes and failing disks, and a spare for one of them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,17 +20,22 @@ fn groups_of(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = &GroupFact>
     map.open_groups().filter(move |fact| members(fact).any(|member| member == node))
 }
 
-/// Lists the dead nodes and the free spares in `outlook`, and proposes the next replacement.
+/// Lists the dead nodes, the failing ones and the free spares in `outlook`, and proposes the next replacement.
 pub(super) fn propose(observer: &Observer, situation: &Situation<'_>, outlook: &mut Outlook) -> Option<Proposal> {
     let Situation { now, map, policy, .. } = *situation;
-    let is_free = |node: &NodeId| observer.is_steady(*node, situation) && !map.open_groups().any(|it| it.has(*node));
+    let is_free = |node: &NodeId| is_fit(observer, *node, situation) && !map.open_groups().any(|it| it.has(*node));
     outlook.spares = situation.spares.iter().copied().filter(is_free).collect();
     // A node that was replaced, but is not removed from the cluster yet, is no sign of an outage.
     let in_use: BTreeSet<NodeId> = map.open_groups().flat_map(members).collect();
     let silent: Vec<NodeId> = in_use.iter().copied().filter(|node| observer.is_silent(*node, situation)).collect();
     let is_outage = silent.len() > (in_use.len() / 10).max(1);
     let (dead_after, mut proposal) = (policy.span(Setting::DeadAfter), None);
-    for dead in silent.iter().copied().filter(|node| is_dead(observer, *node, situation)) {
+    let all_dead: Vec<NodeId> = silent.iter().copied().filter(|node| is_dead(observer, *node, situation)).collect();
+    let is_failing = |node: &&NodeId| {
+        observer.is_failing(**node) && !all_dead.contains(node) && !situation.maintenance.contains(node)
+    };
+    // Dead nodes come first, because a failing one still votes.
+    for &dead in all_dead.iter().chain(in_use.iter().filter(is_failing)) {
         let spare = match () {
             () if situation.replaced.get(&dead) == Some(&true) => Err("its event is paused".to_owned()),
             () if situation.replaced.contains_key(&dead) => Ok(None),
@@ -44,13 +49,22 @@ pub(super) fn propose(observer: &Observer, situation: &Situation<'_>, outlook: &
         let has_waited =
             observer.node(dead).and_then(|it| it.was_replaced).is_none_or(|at| now.since(at) >= dead_after);
         let is_next = proposal.is_none() && has_waited && situation.replaced.values().all(|is_paused| *is_paused);
+        let (list, cause) = match all_dead.contains(&dead) {
+            true => (&mut outlook.dead, format!("silent for {}", rough(observer.silence(dead, now)))),
+            false => (&mut outlook.failing, "has a failing disk".to_owned()),
+        };
         if let (Ok(Some(spare)), true) = (&spare, is_next) {
-            let reason = format!("{dead} silent for {}; spare {spare}", rough(observer.silence(dead, now)));
+            let reason = format!("{dead} {cause}; spare {spare}");
             proposal = Some(Proposal { action: Action::Replace { dead, spare: *spare }, reason });
         }
-        outlook.dead.push(DeadNode { node: dead, obstacle: spare.err() });
+        list.push(DeadNode { node: dead, obstacle: spare.err() });
     }
     proposal
+}
+
+/// Whether a spare may take replicas.
+fn is_fit(observer: &Observer, node: NodeId, situation: &Situation<'_>) -> bool {
+    observer.is_steady(node, situation) && !observer.is_failing(node)
 }
 
 /// Whether the placer, and each of the node's groups that has a leader, have not heard it for `dead_after` (hazard P13).
@@ -90,7 +104,7 @@ fn choose_spare(
     };
     let may_continue = |spare: &NodeId| {
         situation.unfinished.contains(&(dead, *spare))
-            && observer.is_steady(*spare, situation)
+            && is_fit(observer, *spare, situation)
             && !groups_of(map, dead).any(|fact| fact.has(*spare))
     };
     let mut spares =

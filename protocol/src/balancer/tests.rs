@@ -48,6 +48,7 @@ struct Cluster {
     spares: Vec<NodeId>,
     /// Nodes that run 0.2.0, whose reports have no level.
     old: Vec<NodeId>,
+    failing: Vec<NodeId>,
     maintenance: Vec<NodeId>,
     replaced: Vec<NodeId>,
     unfinished: BTreeSet<(NodeId, NodeId)>,
@@ -86,6 +87,7 @@ impl Cluster {
             disks: BTreeMap::new(),
             spares: ids([10, 11]),
             old: Vec::new(),
+            failing: Vec::new(),
             maintenance: Vec::new(),
             replaced: Vec::new(),
             unfinished: BTreeSet::new(),
@@ -179,7 +181,7 @@ impl Cluster {
             disk: Some(DiskUse { free: (100 - used) * GIB, total: 100 * GIB }),
             groups: led.into_iter().map(|group| self.group_report(group)).collect(),
             known_level: if self.old.contains(&node) { 0 } else { FORMAT },
-            is_disk_failing: false,
+            is_disk_failing: self.failing.contains(&node),
         }
     }
 
@@ -608,6 +610,24 @@ fn p15_repair_neither_waits_for_other_events_nor_shares_the_switch_of_balancing(
     let mut cluster = Cluster::skewed();
     cluster.policy.set(Setting::Repair, 0);
     assert_eq!(cluster.run(MINUTE + 5).len(), 1);
+}
+
+#[test]
+fn a_failing_disk_is_replaced_at_once_by_the_rules_for_dead_nodes() {
+    let run = |change: fn(&mut Cluster)| {
+        let mut cluster = Cluster::new();
+        cluster.run(11 * MINUTE);
+        cluster.failing = ids([5]);
+        change(&mut cluster);
+        let actions = cluster.run(20).into_iter().take(1).collect::<Vec<_>>();
+        (actions, cluster.outlook.failing.iter().filter_map(|it| it.obstacle.clone()).collect::<String>())
+    };
+    assert_eq!(run(|_| {}), (replace(5, 10), String::new()));
+    assert_eq!(run(|it| it.maintenance = ids([5])), (vec![], String::new()));
+    assert_eq!(run(|it| it.replaced = ids([4])), (vec![], String::new()), "one at a time");
+    assert_eq!(run(|it| _ = it.policy.set(Setting::Repair, 0)), (vec![], "repair is off".to_owned()));
+    let (actions, why) = run(|it| it.failing.extend(it.spares.clone()));
+    assert!(actions.is_empty() && why.starts_with("no spare is free"), "a failing spare is not used: {why}");
 }
 
 #[test]

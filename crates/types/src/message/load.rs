@@ -193,7 +193,15 @@ pub struct DeadNode {
 }
 
 impl DeadNode {
-    /// The sentence for operators, if it needs one.
+    /// The sentence for operators about a node whose disk is failing.
+    pub fn disk_verdict(&self) -> String {
+        match &self.obstacle {
+            Some(why) => format!("{} has a failing disk and is not replaced: {why}", self.node),
+            None => format!("{} has a failing disk, and gets a spare", self.node),
+        }
+    }
+
+    /// The sentence for operators about a dead node, if it needs one.
     pub fn complaint(&self) -> Option<String> {
         Some(format!("{} is dead and is not replaced: {}", self.node, self.obstacle.as_ref()?))
     }
