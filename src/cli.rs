@@ -93,6 +93,9 @@ pub(crate) enum Command {
     Restore(commands::restore::RestoreArgs),
     /// Build a new cluster from the disks that survive a lost majority
     Recover(commands::recover::RecoverArgs),
+    /// Check the data directory of a stopped node for damage
+    #[command(subcommand)]
+    Disk(commands::disk::DiskCommand),
     /// Create, renew or show node and user certificates
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
@@ -235,6 +238,7 @@ pub fn main() -> ExitCode {
         Command::Backup(args) => commands::backup::backup(args, globals),
         Command::Restore(args) => commands::restore::restore(&args, globals),
         Command::Recover(args) => commands::recover::recover(&args, globals),
+        Command::Disk(command) => commands::disk::disk(&command, globals.output),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {
@@ -311,6 +315,7 @@ mod tests {
             "recover collect --data a --data b out",
             "recover merge out --backup b --key k --output json",
             "member replace-disk n1 --discard --timeout 5s",
+            "disk check data/n1",
             "member list",
             "member add g1 n4 n5 --dry-run",
             "member add g1 n4,n5 --read-only",

@@ -603,6 +603,7 @@ impl GatewayActor {
             space: disk.space(),
             memory: Some(self.about.memory.status()),
             stalled: disk.stalled_for(now),
+            damage: self.log.damage(),
             links: links.states(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),
             certificate_due: security.as_ref().and_then(|security| security.due()),
@@ -619,14 +620,18 @@ impl GatewayActor {
     fn end_status_poll(&mut self) {
         let Some(mut poll_status) = self.poll_status.take() else { return };
         let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
+        let now = self.about.clock.now();
+        self.problems.update(now, (node, &map), &vitals, &poll_status.views);
+        if self.problems.take_new_damage() {
+            self.log.hurry_scrubber();
+        }
         if !poll_status.reports.is_empty() {
-            let own = (Span(self.about.clock.now().0), vitals.space, self.about.known_level);
+            let own = (Span(now.0), vitals.space, self.about.known_level, self.problems.is_disk_failing(now));
             let report =
                 self.reporter.report(own, &mut poll_status.views, &self.registry, |it| self.about.guests.host(it));
             let response = Response::Operator(OperatorAnswer::Load(report));
             poll_status.reports.iter().for_each(|origin| self.answer(*origin, &response));
         }
-        self.problems.update(self.about.clock.now(), (node, &map), &vitals, &poll_status.views);
         let problems = self.problems.current();
         let is_cut_off = metrics::is_cut_off(node, &map, &vitals.links, &self.problems.lasting());
         self.about.is_cut_off.store(is_cut_off, Ordering::Relaxed);
@@ -653,6 +658,7 @@ impl GatewayActor {
             syncs: self.log.sync_times(),
             log_credit: self.log.credit(),
             snapshots: self.log.snapshots(),
+            scrub: self.log.scrub_status(),
             actors: self.registry.status(),
             requests: self.recorder.totals(&metrics::BOUNDS),
             groups: poll_status.views,

@@ -124,7 +124,9 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
             return Err(StorageError::UnknownGroup { path: config.data.clone(), group: *group });
         }
         let ledgers = load(config, &map, &groups)?;
-        let start = Box::new(move |sink| Arc::new(log.start(sink)) as Arc<dyn Log>);
+        let every = config.storage.scrub_every;
+        let start =
+            Box::new(move |sink: Sink| Arc::new(log.start(sink.clone()).with_scrubber(every, sink)) as Arc<dyn Log>);
         Ok(Disk { directory, map, groups, ledgers, start })
     };
     let ready = |address| {

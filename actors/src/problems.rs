@@ -6,6 +6,7 @@
 //! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in `deploy/prometheus/alerts.yml` and a
 //! section in `docs/guides/runbook.md`.
 
+mod damage;
 mod elections;
 mod find;
 mod kinds;
@@ -22,6 +23,7 @@ use drachma_protocol::time::{Span, Time};
 use tracing::field::display;
 
 use crate::group_view::GroupView;
+use damage::Damage;
 use elections::Elections;
 use find::Finding;
 pub(crate) use find::Vitals;
@@ -38,6 +40,7 @@ const RECENT: Span = Span::from_millis(120_000);
 pub(crate) struct Problems {
     open: BTreeMap<Key, Open>,
     elections: BTreeMap<GroupId, Elections>,
+    damage: Damage,
 }
 
 type Key = (Option<GroupId>, &'static str, Option<NodeId>);
@@ -61,9 +64,15 @@ impl Problems {
         views: &BTreeMap<GroupId, GroupView>,
     ) {
         let mut ended = std::mem::take(&mut self.open);
-        for finding in find::all(node, map, vitals, views).into_iter().chain(self.repeated_elections(now, views)) {
+        let mut findings = find::all(node, map, vitals, views);
+        findings.extend(self.repeated_elections(now, views));
+        findings.extend(self.damage.check(now, &vitals.damage, views));
+        for finding in findings {
             let (kind, key) = (finding.kind, (finding.group, finding.kind.name, finding.peer));
-            let (since, mut logged) = ended.remove(&key).map_or((now, None), |open| (open.since, open.logged));
+            // A problem is logged again when its impact changes.
+            let is_same = |open: &Open| (open.problem.impact, open.problem.is_past) == (kind.impact, kind.is_past);
+            let before = ended.remove(&key).filter(is_same);
+            let (since, mut logged) = before.map_or((now, None), |open| (open.since, open.logged));
             let problem = describe(node, finding);
             if logged.map_or(now.since(since) >= kind.delay, |at| now.since(at) >= REPEAT) {
                 logged = Some(now);
@@ -77,7 +86,16 @@ impl Problems {
         }
     }
 
-    /// The only findings that depend on earlier states of the groups.
+    /// Whether the problem `disk_failing` exists.
+    pub(crate) fn is_disk_failing(&self, now: Time) -> bool {
+        self.damage.health.failing(now).is_some()
+    }
+
+    /// Whether a file was found damaged since the last call.
+    pub(crate) fn take_new_damage(&mut self) -> bool {
+        std::mem::take(&mut self.damage.is_new)
+    }
+
     fn repeated_elections(&mut self, now: Time, views: &BTreeMap<GroupId, GroupView>) -> Vec<Finding> {
         let check = |(group, view): (&GroupId, &GroupView)| {
             let text = self.elections.entry(*group).or_default().check(now, view.leader.as_ref()?)?;
@@ -105,7 +123,7 @@ fn describe(node: NodeId, Finding { kind, group, peer, text }: Finding) -> Probl
     let advice = (kind.advice.replace("NODE", &node.to_string()))
         .replace("GROUP", &group.unwrap_or(GroupId::NONE).to_string())
         .replace("PEER", &peer.unwrap_or(node).to_string());
-    Problem { kind: kind.name.to_owned(), impact: kind.impact, group, peer, text, advice }
+    Problem { kind: kind.name.to_owned(), impact: kind.impact, group, peer, text, advice, is_past: kind.is_past }
 }
 
 fn log(node: NodeId, Problem { kind, impact, group, text, advice, .. }: &Problem) {

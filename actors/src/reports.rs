@@ -25,7 +25,7 @@ impl Reporter {
     /// The report from a poll that has asked for the groups' load. `host` locates accounts that have moved.
     pub(crate) fn report(
         &mut self,
-        (uptime, space, known_level): (Span, Option<Space>, u8),
+        (uptime, space, known_level, is_disk_failing): (Span, Option<Space>, u8, bool),
         views: &mut BTreeMap<GroupId, GroupView>,
         registry: &MailboxRegistry,
         host: impl Fn(AccountId) -> Option<ShardId>,
@@ -42,6 +42,6 @@ impl Reporter {
         // The replicas count their entries, but not the rest of the log's segments.
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
         let disk = space.map(|Space { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
-        NodeReport { uptime, disk, groups, known_level, is_disk_failing: false }
+        NodeReport { uptime, disk, groups, known_level, is_disk_failing }
     }
 }

@@ -22,9 +22,11 @@ use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
+use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Event, FreeSpace, Input, Role, Trace};
+use drachma_protocol::scrub::ScrubStatus;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::frame::LIMIT_PEER;
@@ -108,6 +110,16 @@ pub(crate) trait Log: Send + Sync {
     }
     /// Blocks until the disk has completed a small write.
     fn probe(&self) {}
+    /// The damage of the files that belong to no single replica.
+    fn damage(&self) -> DamageStatus {
+        DamageStatus::default()
+    }
+    /// The progress of the scrubber, if it runs.
+    fn scrub_status(&self) -> Option<ScrubStatus> {
+        None
+    }
+    /// See [`LogHandle::hurry_scrubber`].
+    fn hurry_scrubber(&self) {}
     /// The progress of its thread.
     fn progress(&self) -> Progress {
         Progress::default()
@@ -168,6 +180,18 @@ impl Log for LogHandle {
 
     fn probe(&self) {
         LogHandle::probe(self);
+    }
+
+    fn damage(&self) -> DamageStatus {
+        LogHandle::damage(self).status()
+    }
+
+    fn scrub_status(&self) -> Option<ScrubStatus> {
+        LogHandle::scrub_status(self)
+    }
+
+    fn hurry_scrubber(&self) {
+        LogHandle::hurry_scrubber(self);
     }
 
     fn progress(&self) -> Progress {

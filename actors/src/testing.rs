@@ -212,6 +212,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
             fsync: Fsync::Never,
             segment_bytes: 1 << 20,
             snapshot_every_bytes: u64::MAX,
+            scrub_every: Span::from_millis(3_600_000),
             known_level: FORMAT,
         },
         memory: drachma_config::MemorySettings::default(),

@@ -170,6 +170,38 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} does not respond"
           runbook: docs/guides/runbook.md#disk_stalled
+      - alert: DrachmaDiskDamaged
+        expr: drachma_problem{kind="disk_damaged"}
+        labels: { severity: warning }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} has damaged a file"
+          runbook: docs/guides/runbook.md#disk_damaged
+      - alert: DrachmaDamageNotRepaired
+        expr: drachma_damage_open > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has had unrepaired damage for fifteen minutes"
+          runbook: docs/guides/runbook.md#disk_damaged
+      - alert: DrachmaDataLost
+        expr: drachma_problem{kind="data_lost"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} has data without a good copy"
+          runbook: docs/guides/runbook.md#data_lost
+      - alert: DrachmaDiskFailing
+        expr: drachma_problem{kind="disk_failing"}
+        labels: { severity: critical }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is failing"
+          runbook: docs/guides/runbook.md#disk_failing
+      - alert: DrachmaScrubOverdue
+        expr: drachma_scrub_age_seconds > drachma_scrub_period_seconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not verified its {{ $labels.files }} in time"
+          runbook: docs/guides/runbook.md#scrub_overdue
       - alert: DrachmaDiskLow
         expr: drachma_problem{kind="disk_low"}
         labels: { severity: warning }

@@ -13,6 +13,7 @@
 //! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
 //! | interface of the roles | [`role`] |
 //! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
+//! | damaged disks | [`scrub`]: reads all files in the background, and verifies their checksums |
 //! | disasters | [`recover`]: merges the surviving replicas into a backup |
 
 pub mod balancer;
@@ -25,6 +26,7 @@ pub mod paxos;
 pub mod placer;
 pub mod recover;
 pub mod role;
+pub mod scrub;
 pub mod twin;
 pub mod txn;
 pub mod wal;

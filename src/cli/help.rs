@@ -27,7 +27,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config"]),
     ("Upgrade", &["rolling-restart", "upgrade"]),
-    ("Backup and recovery", &["backup", "restore", "recover"]),
+    ("Backup and recovery", &["backup", "restore", "recover", "disk"]),
     ("Other", &["shell", "run", "completions", "man", "version"]),
     (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),
 ];

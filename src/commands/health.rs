@@ -26,7 +26,7 @@ const HEADERS: [&str; 5] = ["problem", "node", "group", "detail", "advice"];
 /// Lists everything that needs an operator, or that forbids stopping the given nodes.
 ///
 /// # Errors
-/// Exit status 2 for an unknown node. The exit status is 1 if something was found, and 3 if a group does not serve.
+/// Exit status 2 for an unknown node. The exit status is 1 if something was found that is not over, and 3 if a group does not serve.
 pub async fn health(context: &Context, args: &HealthArgs) -> Outcome {
     let health = Health::take(&context.admin()).await;
     let (mut findings, verdict) = if args.may_stop.is_empty() {
@@ -38,20 +38,22 @@ pub async fn health(context: &Context, args: &HealthArgs) -> Outcome {
         (findings, format!("yes: no group depends on {}", output::list(&args.may_stop)))
     };
     findings.retain(|finding| !args.ignore.contains(&finding.kind));
-    if findings.is_empty() {
+    if !findings.is_empty() {
+        print(context.format, &findings)?;
+    }
+    if findings.iter().all(|finding| finding.is_past) {
         if context.format == Format::Table {
             output::line(verdict)?;
         }
         return Ok(Exit::Done);
     }
-    print(context.format, &findings)?;
     Ok(if findings.iter().any(Finding::is_outage) { Exit::Unavailable } else { Exit::Failed })
 }
 
 /// Tables have the advice below them, each piece once.
 fn print(format: Format, findings: &[Finding]) -> std::io::Result<()> {
     let width = HEADERS.len() - usize::from(format == Format::Table);
-    let row = |Finding { kind, node, group, detail, advice }: &Finding| {
+    let row = |Finding { kind, node, group, detail, advice, .. }: &Finding| {
         [Cell::text(kind), Cell::maybe(*node), Cell::maybe(*group), Cell::text(detail), Cell::text(advice)][..width]
             .to_vec()
     };

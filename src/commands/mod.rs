@@ -14,6 +14,7 @@ pub mod config;
 pub mod console;
 mod context;
 pub mod db;
+pub mod disk;
 pub mod events;
 pub mod export;
 pub mod group;

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
+use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::memory::MemoryStatus;
+use drachma_protocol::scrub::PassStatus;
 
 use super::{Labels, Snapshot, Writer, flag, seconds};
 use crate::storage::Space;
@@ -44,6 +46,27 @@ impl Snapshot {
         )?;
         let stalled = [(Labels::new(), seconds(self.vitals.stalled.0))];
         writer.gauges(("disk_stalled_seconds", "How long the disk has not responded"), stalled)
+    }
+
+    pub(super) fn damage(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        let rows = |value: fn(&DamageStatus) -> u64| -> Vec<Row> {
+            let replicas =
+                self.groups.iter().filter_map(|(group, view)| Some((Some(group), &*view.replica.as_ref()?.damage)));
+            let parts = [(None, &self.vitals.damage)].into_iter().chain(replicas);
+            parts.map(|(group, damage)| (vec![label("group", group)], value(damage) as f64)).collect()
+        };
+        writer.counters(("damage_found", "Files found damaged or missing"), borrowed(&rows(|it| it.found)))?;
+        writer.counters(("damage_repaired", "Damaged files repaired"), borrowed(&rows(|it| it.repaired)))?;
+        writer.gauges(("damage_open", "Holes that are not repaired yet"), borrowed(&rows(|it| it.open)))?;
+        let passes = |value: fn(&PassStatus) -> f64| {
+            let passes = self.scrub.iter().flat_map(|it| [("log", &it.log), ("history", &it.history)]);
+            passes.map(move |(files, pass)| (vec![("files", files)], value(pass)))
+        };
+        let help = "Time since the scrubber began its last complete pass";
+        writer.gauges(("scrub_age_seconds", help), passes(|it| seconds(it.age.0)))?;
+        let help = "Time within which the scrubber should find damage";
+        writer.gauges(("scrub_period_seconds", help), passes(|it| seconds(it.period.0)))?;
+        writer.counters(("scrub_read_bytes", "Bytes that the scrubber has read"), passes(|it| it.bytes as f64))
     }
 
     pub(super) fn outcomes(&self, writer: &mut Writer<'_>) -> fmt::Result {

@@ -20,6 +20,7 @@ use drachma_protocol::message::operator::{
     ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, ReplicaStatus,
 };
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::scrub::ScrubStatus;
 use drachma_protocol::time::Span;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
@@ -67,6 +68,7 @@ pub(crate) struct Snapshot {
     /// The number of bytes that can still be queued for the log.
     pub(crate) log_credit: usize,
     pub(crate) snapshots: Vec<(GroupId, SnapshotState)>,
+    pub(crate) scrub: Option<ScrubStatus>,
     pub(crate) actors: Vec<ActorStatus>,
     pub(crate) requests: Vec<KindTotals>,
     pub(crate) groups: BTreeMap<GroupId, GroupView>,
@@ -170,6 +172,7 @@ impl Collector for Snapshot {
         let mut writer = Writer(encoder);
         self.node(&mut writer)?;
         self.health(&mut writer)?;
+        self.damage(&mut writer)?;
         self.log(&mut writer)?;
         self.snapshots(&mut writer)?;
         self.requests(&mut writer)?;

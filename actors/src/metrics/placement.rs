@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::message::load::{GroupFigures, Outlook};
+use drachma_protocol::message::load::{DeadNode, GroupFigures, Outlook};
 use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
 use drachma_protocol::placement::event::EventState;
 use drachma_protocol::placement::policy::{Setting, Unit};
@@ -50,9 +50,11 @@ fn outlook(outlook: Option<&Outlook>, writer: &mut Writer<'_>) -> fmt::Result {
     let plain = |value: fn(&Outlook) -> f64| outlook.map(|outlook| (Vec::new(), value(outlook)));
     write(writer, ("balance_advice", "1 while the placer has advice"), plain(|it| flag(it.advice.is_some())))?;
     write(writer, ("spare_nodes", "Spares that are up and in no group"), plain(|it| it.spares.len() as f64))?;
-    let dead = outlook.iter().flat_map(|outlook| &outlook.dead);
-    let dead =
-        dead.map(|it| (vec![label("peer", Some(it.node)), label("replaceable", Some(it.obstacle.is_none()))], 1.0));
+    let row =
+        |it: &DeadNode| (vec![label("peer", Some(it.node)), label("replaceable", Some(it.obstacle.is_none()))], 1.0);
+    let failing = outlook.iter().flat_map(|outlook| &outlook.failing).map(row);
+    write(writer, ("failing_node", "1 for each member of a group whose disk is failing"), failing)?;
+    let dead = outlook.iter().flat_map(|outlook| &outlook.dead).map(row);
     write(writer, ("dead_node", "1 for each dead member of a group"), dead)?;
     let crowded = outlook.iter().flat_map(|outlook| &outlook.crowded);
     let crowded = crowded.map(|it| (vec![label("group", Some(it.group)), label("zone", Some(&it.zone))], 1.0));

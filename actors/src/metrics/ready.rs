@@ -137,6 +137,7 @@ mod tests {
             peer,
             text: "broken".to_owned(),
             advice: String::new(),
+            is_past: false,
         };
         let (leader, replica) = follower();
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
@@ -157,7 +158,7 @@ mod tests {
     fn b31_a_node_is_cut_off_once_it_reaches_no_group() {
         let problem = |kind: &str, group, peer| {
             let (kind, text, advice) = (kind.to_owned(), String::new(), String::new());
-            Problem { kind, impact: Impact::Warning, group, peer, text, advice }
+            Problem { kind, impact: Impact::Warning, group, peer, text, advice, is_past: false }
         };
         let lost = |peer| problem("link_down", None, Some(NodeId(peer)));
         let mut map = map();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_config::MemorySettings;
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
@@ -30,6 +31,8 @@ pub(crate) struct Vitals {
     pub(crate) memory: Option<MemoryStatus>,
     /// How long the disk has completed nothing.
     pub(crate) stalled: Span,
+    /// The damage of the files that belong to no single replica.
+    pub(crate) damage: DamageStatus,
     /// Whether each open link is up. In a large cluster, most peers have none.
     pub(crate) links: Vec<(NodeId, bool)>,
     /// Seconds until the node's certificate expires; `None` without TLS.

@@ -3,7 +3,7 @@
 use drachma_protocol::message::health::Impact;
 use drachma_protocol::time::Span;
 
-/// A kind of problem.
+/// A kind of problem. Kinds that differ only in their impact share a name.
 #[derive(Debug)]
 pub(crate) struct Kind {
     /// Its name in reports, logs and metrics.
@@ -13,6 +13,8 @@ pub(crate) struct Kind {
     pub(crate) delay: Span,
     /// Whether it also occurs briefly in a healthy cluster. Then `status`, too, shows it only after the delay.
     pub(crate) is_routine: bool,
+    /// Whether it only reports that something is over.
+    pub(crate) is_past: bool,
     /// What to do. `GROUP`, `NODE` and `PEER` stand for the ids.
     pub(crate) advice: &'static str,
 }
@@ -24,6 +26,7 @@ macro_rules! kinds {
             impact: Impact::$impact,
             delay: Span::from_millis($seconds * 1_000),
             is_routine: kinds!(@is_routine $when),
+            is_past: kinds!(@is_past $when),
             advice: $advice,
         };)+
 
@@ -32,6 +35,9 @@ macro_rules! kinds {
     };
     (@is_routine shown_after) => { true };
     (@is_routine logged_after) => { false };
+    (@is_routine past) => { false };
+    (@is_past past) => { true };
+    (@is_past $other:ident) => { false };
 }
 
 kinds! {
@@ -60,6 +66,12 @@ kinds! {
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
     LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";
     DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma member replace NODE NEW`";
+    DISK_DAMAGED: "disk_damaged", Warning, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing, and read its kernel's log";
+    DISK_DAMAGED_STOPS: "disk_damaged", Replica, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing, and read its kernel's log";
+    DISK_REPAIRED: "disk_damaged", Warning, past(0), "read the kernel's log of NODE and the counters of its disk; this warning ends a day after the last repair";
+    DATA_LOST: "data_lost", Warning, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/guides/runbook.md";
+    DATA_LOST_STOPS: "data_lost", Group, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/guides/runbook.md";
+    DISK_FAILING: "disk_failing", Warning, logged_after(0), "keep NODE running; provide a spare with `drachma node mark NEW --spare`, or run `drachma member replace NODE NEW`";
     DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space: NODE stops when its disk is full";
     CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "replace the identity file of NODE, from `drachma cert renew NODE` or your CA; it needs no restart";
     NO_ROOM_FOR_COPY: "no_room_for_copy", Replica, logged_after(0), "add disk space to NODE, or give its place in GROUP to another node";

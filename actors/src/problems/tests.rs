@@ -1,5 +1,6 @@
 //! Tests how problems are derived and reported, and that each has an alert.
 
+use drachma_protocol::message::damage::Hole;
 use drachma_protocol::message::load::{DeadNode, GroupFigures, Outlook};
 use drachma_protocol::message::members::FollowerStatus;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
@@ -55,6 +56,51 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
+}
+
+#[test]
+fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_continue() {
+    let found = |change: &dyn Fn(&mut ReplicaStatus)| {
+        let problems = after(2, |_, _, replica| change(replica)).current();
+        problems.iter().map(|it| format!("{} {:?}: {}", it.kind, it.impact, it.text)).collect::<Vec<_>>().join(" | ")
+    };
+    let with = |hole: &Hole, waits: bool| {
+        found(&|replica| {
+            replica.damage.add(hole.clone());
+            replica.chosen.0 += u64::from(waits);
+        })
+    };
+    let rows = Hole::range("rows", 64..128);
+    assert_eq!(with(&rows, false), "disk_damaged Warning: damaged, being repaired: rows 64 to 127");
+    assert_eq!(with(&rows, true), "disk_damaged Replica: damaged, being repaired: rows 64 to 127; applying waits");
+    assert_eq!(
+        with(&Hole::covered("the snapshot"), true),
+        "disk_damaged Warning: damaged, being repaired: the snapshot"
+    );
+    let lost = rows.lost_if(true);
+    assert_eq!(with(&lost, false), "data_lost Warning: no replica has a good copy of rows 64 to 127");
+    assert!(with(&lost, true).starts_with("data_lost Group: "));
+    assert!(found(&|replica| replica.is_restoring = true).starts_with("disk_damaged Replica: no state"));
+    assert!(found(&|replica| replica.damage.found = 10).contains("disk_failing Warning"));
+}
+
+#[test]
+fn repaired_damage_is_a_warning_for_a_day() {
+    let mut problems = after(0, |vitals, _, _| {
+        vitals.damage.found = 1;
+        vitals.damage.add(Hole::covered("map"));
+    });
+    assert!(problems.take_new_damage() && !problems.take_new_damage());
+    let mut vitals = Vitals::default();
+    vitals.damage.found = 1;
+    let are_past = |problems: &Problems| {
+        Vec::from_iter(problems.lasting().iter().filter(|it| it.kind == "disk_damaged").map(|it| it.is_past))
+    };
+    assert_eq!(are_past(&problems), [false]);
+    for (second, expected) in [(1, &[true][..]), (86_399, &[true]), (86_400, &[])] {
+        problems.update(Time(second * SECOND), (NodeId(1), &ClusterMap::default()), &vitals, &BTreeMap::new());
+        assert_eq!(are_past(&problems), expected, "after {second} s");
+    }
 }
 
 #[test]

@@ -41,6 +41,12 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
+    /// The directory to be checked is missing, or has neither an identity nor a log.
+    #[error("{path}: not a data directory. Name the directory of one node, such as `data/n1`")]
+    NoDataDirectory {
+        /// The directory.
+        path: PathBuf,
+    },
     /// The directory to be formatted is already a data directory.
     #[error("{path}: already formatted for {node} of cluster {cluster}")]
     AlreadyFormatted {

@@ -46,6 +46,10 @@ impl Layout {
         self.data.join("boot")
     }
 
+    pub(super) fn scrub_cursor(&self) -> PathBuf {
+        self.data.join("scrub")
+    }
+
     pub(super) fn collected(&self) -> PathBuf {
         self.data.join("collected")
     }

@@ -14,15 +14,18 @@ use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::FreeSpace;
+use drachma_protocol::scrub::{Inventory, ScrubStatus};
+use drachma_protocol::time::Span;
 use drachma_protocol::wal::record::{Record, Recovered};
 
-use super::fatal::fail;
+use super::fatal::{cannot_start, fail};
 use super::files::Layout;
 use super::history::HistoryHandle;
 use super::own_files::OwnFiles;
+use super::scrub::ScrubHandle;
 use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
-use super::{NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
+use super::{LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
 
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
@@ -32,6 +35,7 @@ pub struct LogHandle {
     pub(super) shared: Arc<Shared>,
     pub(super) snapshots: SnapshotHandle,
     pub(super) history: HistoryHandle,
+    pub(super) scrubber: Option<ScrubHandle>,
     pub(super) thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
@@ -75,6 +79,30 @@ pub(super) struct Directory {
 }
 
 impl LogHandle {
+    /// Starts the scrubber, which reads the history within `every`, and runs until the log is closed. It passes the findings that
+    /// concern a replica to `sink`.
+    pub fn with_scrubber(self, every: Span, sink: Arc<dyn Fn(LogEvent) + Send + Sync>) -> LogHandle {
+        let scrubber = ScrubHandle::start(self.clone(), every, sink);
+        LogHandle { scrubber: Some(scrubber.unwrap_or_else(|error| cannot_start("scrub", &error))), ..self }
+    }
+
+    /// The files that the log needs now. Blocks.
+    pub(super) fn inventory(&self) -> Result<Inventory, Closed> {
+        let (done, inventory) = bounded(1);
+        self.queue.send(Work::Inventory(done)).map_err(|_| Closed)?;
+        inventory.recv().map_err(|_| Closed)
+    }
+
+    /// The progress of the scrubber, if it runs.
+    pub fn scrub_status(&self) -> Option<ScrubStatus> {
+        self.scrubber.as_ref().map(ScrubHandle::status)
+    }
+
+    /// Makes the scrubber read everything once more, at full speed.
+    pub fn hurry_scrubber(&self) {
+        self.scrubber.iter().for_each(ScrubHandle::hurry);
+    }
+
     /// The damage of the files that belong to no single replica.
     pub fn damage(&self) -> &NodeDamage {
         &self.directory.damage
@@ -280,6 +308,7 @@ impl LogHandle {
     /// Abandons an unfinished snapshot, writes everything queued, marks the log as closed gracefully, and ends the
     /// threads. Afterwards all handles refuse requests. Must not be called from the sink, which runs on that thread.
     pub fn close(self) {
+        self.scrubber.iter().for_each(ScrubHandle::close);
         self.snapshots.close();
         self.history.close();
         // If the thread has already ended, there is nothing left to write.

@@ -36,7 +36,7 @@ fn ledger() -> Ledger {
     ledger
 }
 
-fn apply(ledger: &mut Ledger, transfers: &[Transfer]) {
+pub(super) fn apply(ledger: &mut Ledger, transfers: &[Transfer]) {
     let command = ClientCommand {
         kind: CommandKind::Transfers,
         session: None,
@@ -121,7 +121,7 @@ fn load(directory: &Directory) -> Result<Ledger, StorageError> {
 }
 
 /// A node with a snapshot of G1 whose history is in files.
-fn with_snapshot(directory: &Directory) -> (Log, Ledger) {
+pub(super) fn with_snapshot(directory: &Directory) -> (Log, Ledger) {
     let mut log = Log::start(directory.open().unwrap());
     let mut ledger = ledger();
     log.run_task(&mut ledger);
@@ -131,7 +131,7 @@ fn with_snapshot(directory: &Directory) -> (Log, Ledger) {
 }
 
 /// Six files of rows and attributes, and three of ids.
-const LINKED: usize = 9;
+pub(super) const LINKED: usize = 9;
 
 #[test]
 fn a_snapshot_links_files_that_are_opened_again_and_linked_by_the_next_one() {

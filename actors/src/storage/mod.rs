@@ -13,6 +13,7 @@
 //! | `snapshots/g1-42.snapshot`, ... | a group's state after 42 entries, see [`drachma_protocol::ledger::snapshot::file`] |
 //! | `snapshots/g1.unfinished`, `log/unfinished` | an incomplete snapshot and segment; useless after a crash |
 //! | `history/*.rows` | the part of the history that a running node does not keep in memory, see [`drachma_protocol::lsm`] |
+//! | `scrub` | where the [scrubber](drachma_protocol::scrub) is in the history; may be lost |
 //! | `aside/g1-ID`, ... | the files of a replica that has left the node |
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
 //! | `collected` | only after `drachma recover` has read the directory: no node starts from it |
@@ -22,8 +23,10 @@
 //! and synced when; this module has the files, threads and queues.
 
 mod aside;
+mod check;
 mod damage;
 mod device;
+mod direct;
 mod error;
 mod fatal;
 mod files;
@@ -38,6 +41,7 @@ mod prepare;
 pub mod private;
 mod quarantine;
 mod reader;
+mod scrub;
 mod shared;
 mod snapshot_files;
 mod snapshot_thread;
@@ -49,6 +53,8 @@ mod twins;
 mod history_tests;
 #[cfg(test)]
 mod map_tests;
+#[cfg(test)]
+mod scrub_tests;
 #[cfg(test)]
 mod snapshot_tests;
 #[cfg(test)]
@@ -63,6 +69,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::record::Recovered;
 
+pub use check::{Checked, check};
 pub use damage::NodeDamage;
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;

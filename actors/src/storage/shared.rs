@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crossbeam_channel::Sender;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
+use drachma_protocol::scrub::Inventory;
 use drachma_protocol::wal::record::{Record, Recovered};
 
 /// Maximum number of bytes that are queued or being written.
@@ -22,6 +23,8 @@ pub(super) enum Work {
     MoveAside(GroupId, bool, Sender<Option<PathBuf>>),
     /// Delete a replica; the channel gets a value when that is durable.
     Leave(GroupId, Sender<()>),
+    /// List the files that the log needs.
+    Inventory(Sender<Inventory>),
     Close,
     /// Ends the thread; for the files this is like a crash.
     #[cfg(test)]

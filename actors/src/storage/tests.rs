@@ -27,8 +27,13 @@ pub(super) const CLUSTER: ClusterId = ClusterId(42);
 pub(super) const NODE: NodeId = NodeId(1);
 pub(super) const G1: GroupId = GroupId(1);
 pub(super) const G2: GroupId = GroupId(2);
-pub(super) const CONFIG: StorageConfig =
-    StorageConfig { fsync: Fsync::Always, segment_bytes: 1 << 20, snapshot_every_bytes: u64::MAX, known_level: FORMAT };
+pub(super) const CONFIG: StorageConfig = StorageConfig {
+    fsync: Fsync::Always,
+    segment_bytes: 1 << 20,
+    snapshot_every_bytes: u64::MAX,
+    scrub_every: Span::from_millis(3_600_000),
+    known_level: FORMAT,
+};
 
 /// The path of a data directory, which does not exist at first and is deleted after the test.
 pub(super) struct Directory(pub(super) PathBuf, #[expect(dead_code, reason = "deletes it when dropped")] TempDir);

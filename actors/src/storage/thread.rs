@@ -10,6 +10,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use drachma_config::Fsync;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
+use drachma_protocol::scrub::Inventory;
 
 use super::fatal::{AbortOnPanic, cannot_start, fail};
 use super::handle::{Directory, LogHandle};
@@ -56,7 +57,15 @@ impl LogFiles {
             })
         };
         let thread = thread.unwrap_or_else(|error| cannot_start("log", &error));
-        LogHandle { queue, directory, shared, snapshots, history, thread: Arc::new(Mutex::new(Some(thread))) }
+        LogHandle {
+            queue,
+            directory,
+            shared,
+            snapshots,
+            history,
+            scrubber: None,
+            thread: Arc::new(Mutex::new(Some(thread))),
+        }
     }
 }
 
@@ -174,6 +183,7 @@ impl LogThread {
                 self.leave(group)?;
                 let _ = done.send(());
             }
+            Work::Inventory(done) => _ = done.send(Inventory::of(&self.files.store, self.files.owner)),
             Work::Close => self.ending = self.ending.or(Some(Ending::InOrder)),
             #[cfg(test)]
             Work::Crash => self.ending = Some(Ending::Abrupt),

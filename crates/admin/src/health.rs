@@ -68,7 +68,14 @@ impl Health {
         let advice = "requests are not affected. Start the nodes of the placement group; if they are lost for good, run `drachma \
                       placement reset`";
         let group = self.placement.as_ref().map(|group| group.id);
-        Some(Finding { kind: PLACEMENT_DOWN.to_owned(), node: None, group, detail, advice: advice.to_owned() })
+        Some(Finding {
+            kind: PLACEMENT_DOWN.to_owned(),
+            node: None,
+            group,
+            detail,
+            advice: advice.to_owned(),
+            is_past: false,
+        })
     }
 
     /// The groups that need one of these nodes; nothing if all of them may stop now.
@@ -186,6 +193,8 @@ pub struct Finding {
     pub detail: String,
     /// What to do, often with a command.
     pub advice: String,
+    /// Whether it only reports that something is over, such as damage that was repaired.
+    pub is_past: bool,
 }
 
 impl Finding {
@@ -195,7 +204,14 @@ impl Finding {
     }
 
     fn of_group(kind: &str, group: &Group, detail: String, advice: &str) -> Finding {
-        Finding { kind: kind.to_owned(), node: None, group: Some(group.id), detail, advice: advice.to_owned() }
+        Finding {
+            kind: kind.to_owned(),
+            node: None,
+            group: Some(group.id),
+            detail,
+            advice: advice.to_owned(),
+            is_past: false,
+        }
     }
 }
 
@@ -229,11 +245,11 @@ fn of_nodes(Health { nodes, groups, reports, .. }: &Health) -> Vec<Finding> {
             state => ("node_unreachable", format!("{node} is {state}, but other nodes hear it: check the network")),
         };
         let detail = format!("no response from {address}");
-        Finding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice }
+        Finding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice, is_past: false }
     });
     let reported = reports.all().map(|(node, problem)| {
-        let Problem { kind, group, text, advice, .. } = problem.clone();
-        Finding { kind, node: Some(node), group, detail: text, advice }
+        let Problem { kind, group, text, advice, is_past, .. } = problem.clone();
+        Finding { kind, node: Some(node), group, detail: text, advice, is_past }
     });
     silent.chain(reported).collect()
 }

@@ -358,6 +358,9 @@ fn timers(source: &Source<'_>, raw: &raw::Timers) -> Result<Timers, SettingsErro
     Ok(Timers { heartbeat, leader_timeout, deadline })
 }
 
+/// The default of `scrub_every`.
+pub(super) const SCRUB_EVERY: Duration = Duration::from_hours(7 * 24);
+
 fn storage(source: &Source<'_>, raw: &raw::Storage) -> Result<StorageConfig, SettingsError> {
     let segment = source.number("segment_bytes", &raw.segment_bytes, 16 * MEBI, MEBI..=1024 * MEBI)?;
     let between = source.number("snapshot_every_bytes", &raw.snapshot_every_bytes, 256 * MEBI, MEBI..=1 << 50)?;
@@ -365,6 +368,12 @@ fn storage(source: &Source<'_>, raw: &raw::Storage) -> Result<StorageConfig, Set
         fsync: fsync(source, &raw.fsync)?,
         segment_bytes: segment as u64,
         snapshot_every_bytes: between as u64,
+        scrub_every: source.span(
+            "scrub_every",
+            &raw.scrub_every,
+            SCRUB_EVERY,
+            Duration::from_secs(1)..=SCRUB_EVERY * 52,
+        )?,
         known_level: FORMAT,
     })
 }

@@ -94,6 +94,8 @@ pub struct StorageConfig {
     pub segment_bytes: u64,
     /// A snapshot of a group is taken after about this many bytes of its log were applied.
     pub snapshot_every_bytes: u64,
+    /// The time within which the scrubber reads the whole history. If it is below an hour, it applies to all other files, too.
+    pub scrub_every: Span,
     /// The highest format level that the node reads and writes. Not a setting: it belongs to the program.
     pub known_level: u8,
 }

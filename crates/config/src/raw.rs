@@ -121,6 +121,7 @@ pub(super) struct Storage {
     pub(super) fsync: Value<String>,
     pub(super) segment_bytes: Value<Number>,
     pub(super) snapshot_every_bytes: Value<Number>,
+    pub(super) scrub_every: Value<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

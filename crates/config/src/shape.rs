@@ -155,6 +155,10 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     let (segment, between) = (settings.storage.segment_bytes, settings.storage.snapshot_every_bytes);
     writeln!(out, "\n[storage]\nfsync = \"{fsync}\"\nsegment_bytes = {segment}")?;
     writeln!(out, "snapshot_every_bytes = {between}")?;
+    // Version 0.2.0 refuses the key.
+    if settings.storage.scrub_every != units::span(crate::check::SCRUB_EVERY) {
+        writeln!(out, "scrub_every = \"{}\"", units::show_span(settings.storage.scrub_every))?;
+    }
     let format = if settings.log.json { "json" } else { "text" };
     writeln!(out, "\n[log]\nlevel = {}\nformat = \"{format}\"", quote(&settings.log.level))?;
     if let Some((host, port)) = &settings.metrics {

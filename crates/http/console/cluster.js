@@ -99,8 +99,11 @@ export function verdicts(report) {
   const say = (tone, items, one, many) => items.length > 0 && [tone, `${list(items.map(it => it.id))} ${items.length > 1 ? many : one}`];
   const [out, serving] = [groups.filter(it => it.outage), groups.filter(it => !it.outage)];
   const waitedFor = unique(stuck(report).flatMap(it => it.waits_for));
+  const having = (kind, items, field) => items.filter(item => report.problems.some(it => it.kind === kind && it[field] === item.id));
   const found = [
     say('bad', out, 'does not serve', 'do not serve'),
+    say('bad', having('data_lost', report.groups, 'group'), 'has lost data', 'have lost data'),
+    say('warn', having('disk_failing', report.nodes, 'node'), 'has a failing disk', 'have failing disks'),
     waitedFor.length > 0 && ['warn', `${stuckText(report)}, waiting for ${list(waitedFor)}`],
     say('warn', report.nodes.filter(it => it.state === 'down'), 'is down', 'are down'),
     say('warn', report.nodes.filter(it => it.state === 'unreachable'), 'is unreachable from here', 'are unreachable from here'),

@@ -105,6 +105,7 @@ bugs! {
     WitnessForgets = "witness-forgets", Safety: "A witness deletes chosen entries that a full replica lacks.";
     TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other (hazard S28).";
     OldCopyVotes = "old-copy-votes", Liveness: "A replica that has lost what it had acknowledged counts like any other.";
+    ScrubSkipsLast = "scrub-skips-last", Liveness: "The scrubber skips the last file of each pass.";
     SilenceInherited = "silence-inherited", Safety:
         "A new placer counts a node's silence from the start of its own process, not from zero (hazard P13).";
     NoRest = "no-rest", Safety: "Balancing moves a shard again at once (hazard P8).";

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::wire::codec::{Decode, Encode, encode_array_len, from_slice};
+use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_slice};
 
 /// Storage for the rows that a ledger does not keep in memory.
 pub trait RowDevice {
@@ -342,6 +342,26 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
         let PageWriter { file, ends, written: bytes, is_packed, .. } = self;
         Ok(Pages { ends: ends.into(), file: Arc::new(file), bytes, is_packed, at_hand: Mutex::default() })
     }
+}
+
+/// Whether `bytes` are this page of the file with this number, including its checksum.
+pub(crate) fn is_intact(number: u64, page: usize, bytes: &[u8]) -> bool {
+    let file = MemoryFile { number, bytes: Vec::new() };
+    bytes.split_at_checked(HEAD).is_some_and(|(head, content)| head == checksum(&file, page, content))
+}
+
+/// Whether an index may begin with these bytes.
+pub(crate) fn may_be_index(bytes: &[u8]) -> bool {
+    let rest = bytes.get(HEAD..).and_then(|rest| rest.strip_prefix(&VERSION.to_be_bytes()));
+    rest.is_some_and(|rest| Reader::new(rest).array_of(3).is_ok())
+}
+
+/// The ends of a file's pages, from its `index`, which begins at `start`; `None` if that is damaged.
+pub(crate) fn page_ends(number: u64, start: u64, index: &[u8]) -> Option<Vec<u64>> {
+    let is_valid = is_intact(number, INDEX, index) && may_be_index(index);
+    let mut reader = Reader::new(index.get(HEAD + size_of::<u16>()..).filter(|_| is_valid)?);
+    let ends = reader.array_len().and_then(|_| Vec::<u64>::decode(&mut reader)).ok()?;
+    (ends.is_sorted() && ends.last().copied().unwrap_or_default() == start).then_some(ends)
 }
 
 #[cfg(test)]

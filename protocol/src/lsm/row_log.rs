@@ -283,6 +283,11 @@ pub(crate) struct LinkedFiles {
 wire_struct!(LinkedFiles { seed, batch, batches, runs, sums });
 
 impl LinkedFiles {
+    /// The numbers of all files.
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.batches.iter().flat_map(|(rows, attributes)| [*rows, *attributes]).chain(self.runs.iter().copied())
+    }
+
     /// The number of rows in the files.
     pub(crate) fn rows(&self) -> u64 {
         self.batch.saturating_mul(self.batches.len() as u64)

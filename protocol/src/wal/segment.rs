@@ -195,6 +195,12 @@ pub fn claimed_length(bytes: &[u8]) -> Option<u32> {
     (HEAD..=MAX_RECORD).contains(&length).then_some(length)
 }
 
+/// As [`claimed_length`], if the head says that it belongs at `offset` of `segment`.
+pub fn length_at(bytes: &[u8], segment: u32, offset: u32) -> Option<u32> {
+    let head = bytes.get(..HEAD as usize)?;
+    claimed_length(head).filter(|_| field(head, 12) == segment.to_be_bytes() && field(head, 16) == offset.to_be_bytes())
+}
+
 /// Decodes the record at the start of `bytes`, if it is intact and says that it belongs at `offset` of `segment`. The
 /// caller must check that it follows the previous record.
 pub fn decode(bytes: &[u8], segment: u32, offset: u32) -> Option<(Head, &[u8])> {

@@ -458,6 +458,11 @@ impl<D: Device> ReadOnly<D> {
         self.appender.groups()
     }
 
+    /// The position after the last record.
+    pub fn position(&self) -> Position {
+        self.appender.position()
+    }
+
     /// See [`Store::entries`].
     ///
     /// # Errors

@@ -25,7 +25,7 @@ const ENGINE: &[&[&str]] = &[
     &["placement", "message", "stream"],
     &["ledger", "balancer", "twin"],
     &["role"],
-    &["paxos", "txn", "placer"],
+    &["paxos", "txn", "placer", "scrub"],
     &["recover"],
 ];
 

@@ -158,7 +158,8 @@ fn a_learner_that_is_too_old_for_its_group_is_restarted_first() {
         members.change.add.push(NodeId(4));
         health.groups[0].members = Some(members);
         let (kind, text, advice) = ("level_unknown".to_owned(), String::new(), String::new());
-        let problem = Problem { kind, impact: Impact::Replica, group: Some(G1), peer: None, text, advice };
+        let problem =
+            Problem { kind, impact: Impact::Replica, group: Some(G1), peer: None, text, advice, is_past: false };
         health.reports.0.insert(NodeId(4), vec![problem]);
     });
     assert_eq!(free(&view), [4, 5]);
@@ -214,7 +215,7 @@ fn a_node_is_back_when_it_votes_and_has_caught_up() {
     assert_eq!(lack(2, |health| health.groups[0].replicas[0].leader = None).unwrap(), "g1: no leader");
     let broken = |health: &mut Health| {
         let (kind, text, advice) = (String::new(), "broken".to_owned(), String::new());
-        let problem = Problem { kind, impact: Impact::Replica, group: None, peer: None, text, advice };
+        let problem = Problem { kind, impact: Impact::Replica, group: None, peer: None, text, advice, is_past: false };
         health.reports.0.insert(NodeId(2), vec![problem]);
     };
     assert_eq!(lack(2, broken).unwrap(), "g1: broken");

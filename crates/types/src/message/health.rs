@@ -31,6 +31,9 @@ pub struct Problem {
     pub text: String,
     /// What to do about it.
     pub advice: String,
+    /// Whether it only reports that something is over, such as damage that was repaired. `health` passes with it.
+    #[serde(default)]
+    pub is_past: bool,
 }
 
 /// What a problem takes out of service.

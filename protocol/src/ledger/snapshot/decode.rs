@@ -145,6 +145,11 @@ impl LinkedRows {
         from_slice(told).map(LinkedRows)
     }
 
+    /// The numbers of all files.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        Log::ALL.into_iter().flat_map(|log| self.0.of(log).numbers())
+    }
+
     /// Some rows from a position on; none after the last. `open` finds a file by its number.
     ///
     /// # Errors

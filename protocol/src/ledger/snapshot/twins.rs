@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 
-use super::file::{HEAD, HEADER, SnapshotError, SnapshotName, claimed, field, is_whole};
+use super::LinkedRows;
+use super::file::{Chunk, HEAD, HEADER, SnapshotError, SnapshotName, claimed, decode, field, is_whole};
 use crate::ids::{ClusterId, GroupId, Slot};
 use crate::wire;
 
@@ -210,4 +211,20 @@ impl Checker {
         self.source = Some(sources[0]);
         Ok(None)
     }
+}
+
+/// The numbers of the history files that a snapshot links; `None` if their list is in neither file.
+///
+/// # Errors
+/// If `read` fails.
+pub fn linked_files<E>(read: ReadAt<'_, E>, name: SnapshotName) -> Result<Option<Vec<u64>>, E> {
+    let Ok(sources) = sources(read, Some(name.cluster), (name.group, name.slot))? else { return Ok(None) };
+    let (mut offset, mut list) = (HEADER, Vec::new());
+    while let Some((bytes, _)) = sources[0].chunk(read, offset)?
+        && let Ok(Chunk::Snapshot(chunk)) = decode(offset, &bytes)
+        && LinkedRows::gather(&chunk, &mut list)
+    {
+        offset += bytes.len() as u64;
+    }
+    Ok(LinkedRows::new(&list).ok().map(|linked| linked.numbers().collect()))
 }

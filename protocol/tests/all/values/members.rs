@@ -127,7 +127,15 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
     let done = (one_of(MembersResult::ALL), members())
         .prop_map(|(result, members)| MembersDone { result, members: members.into() });
     let problem = (".{0,8}", one_of(Impact::ALL), option::of(group_id()), option::of(node())).prop_map(
-        |(text, impact, group, peer)| Problem { kind: text.clone(), impact, group, peer, advice: text.clone(), text },
+        |(text, impact, group, peer)| Problem {
+            kind: text.clone(),
+            impact,
+            group,
+            peer,
+            advice: text.clone(),
+            text,
+            is_past: peer.is_some(),
+        },
     );
     prop_oneof![
         Just(OperatorAnswer::AcceptLoss(NoArguments {})),

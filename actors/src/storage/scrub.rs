@@ -1,0 +1,195 @@
+//! Runs the [scrubber](drachma_protocol::scrub) on the files of a data directory: on a thread of a node, or for `drachma disk check`.
+
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use drachma_protocol::scrub::{
+    Busy, Cursor, DataFile, Finding, Inventory, ReadError, ScrubDevice, ScrubStatus, Scrubber,
+};
+use drachma_protocol::time::{Date, Span};
+
+use super::fatal::AbortOnPanic;
+use super::files::{self, Layout};
+use super::{LogEvent, LogHandle, StorageError, damaged_own_files, direct, private};
+use crate::clock::{Clock, duration};
+
+/// The shortest time between two log lines about failures that are no damage.
+const WARN_EVERY: Span = Span::from_millis(600_000);
+
+/// The files of a data directory.
+pub(super) struct ScrubFiles<F> {
+    pub(super) layout: Layout,
+    /// Returns the inventory of the log.
+    pub(super) inventory: F,
+    /// The reason for the last [`Busy`].
+    pub(super) error: Option<StorageError>,
+}
+
+impl<F> ScrubFiles<F> {
+    fn busy(&mut self, error: StorageError) -> Busy {
+        self.error = Some(error);
+        Busy
+    }
+}
+
+/// The path of a file.
+pub(super) fn path(layout: &Layout, file: DataFile) -> PathBuf {
+    match file {
+        DataFile::Small(name) => layout.data.join(name),
+        DataFile::Promise(group) => layout.promise(group),
+        DataFile::Segment(number) => layout.segment(number),
+        DataFile::Snapshot(group, slot, side) => layout.snapshot_side(group, slot, side),
+        DataFile::History(group, slot, number) => layout.linked(group, slot).join(files::rows_file(number)),
+    }
+}
+
+impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
+    fn inventory(&mut self) -> Result<Inventory, Busy> {
+        let small_files = vec!["identity", "twins/identity", "map", "twins/map"];
+        Ok(Inventory { small_files, ..(self.inventory)().ok_or(Busy)? })
+    }
+
+    fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
+        let path = path(&self.layout, file);
+        direct::read(&path, offset, length, into).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound => ReadError::Missing,
+            _ if files::is_damage(&error) => ReadError::Unreadable,
+            _ => {
+                self.busy(StorageError::Io { path, error });
+                ReadError::Busy
+            }
+        })
+    }
+
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy> {
+        let mut failure = None;
+        let read = |path: &Path| {
+            let mut bytes = Vec::new();
+            match direct::read(path, 0, usize::MAX, &mut bytes) {
+                Ok(_) => return Some(bytes),
+                Err(error) if files::is_damage(&error) => {}
+                Err(error) => failure = Some(StorageError::io(path)(error)),
+            }
+            None
+        };
+        match (damaged_own_files(&self.layout.data, read), failure) {
+            (_, Some(error)) | (Err(error @ StorageError::Io { .. }), _) => Err(self.busy(error)),
+            (Ok(damaged), None) => Ok(!damaged.contains(&self.layout.data.join(name))),
+            // No identity is intact.
+            (Err(_), None) => Ok(name != "identity"),
+        }
+    }
+
+    fn save_cursor(&mut self, bytes: &[u8]) {
+        // Not synced, because the log would wait for that. A torn cursor only starts the pass again.
+        let path = self.layout.scrub_cursor();
+        let file = private::options().write(true).create(true).truncate(true).open(path.with_extension("next"));
+        let saved = file.and_then(|mut file| file.write_all(bytes));
+        if let Err(error) = saved.and_then(|()| fs::rename(path.with_extension("next"), &path)) {
+            self.error = Some(StorageError::Io { path, error });
+        }
+    }
+}
+
+enum Order {
+    Hurry,
+    Stop,
+}
+
+/// Controls the scrubber's thread. Only [`close`](Self::close) blocks.
+#[derive(Clone)]
+pub(super) struct ScrubHandle {
+    orders: Sender<Order>,
+    /// The status after the last step, and the date of that.
+    status: Arc<Mutex<(ScrubStatus, Date)>>,
+    clock: Clock,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ScrubHandle {
+    /// Starts the thread, which runs until it is closed.
+    pub(super) fn start(
+        log: LogHandle,
+        every: Span,
+        sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
+    ) -> std::io::Result<ScrubHandle> {
+        let ((orders, received), clock) = (unbounded(), Clock::start());
+        let cursor = fs::read(log.directory.layout.scrub_cursor()).ok().and_then(|bytes| Cursor::from_bytes(&bytes));
+        let now = clock.steady_date(clock.now());
+        let scrubber = Scrubber::new(every, now, cursor);
+        let status = Arc::new(Mutex::new((scrubber.status(now), now)));
+        let handle = ScrubHandle { orders, status, clock, thread: Arc::default() };
+        let (own, directory_lock) = (handle.clone(), log.directory.lock.upgrade());
+        let thread = std::thread::Builder::new().name("scrub".into()).spawn(move || {
+            let (_guard, _lock) = (AbortOnPanic, directory_lock);
+            own.run(scrubber, &received, &log, &*sink);
+        })?;
+        *lock(&handle.thread) = Some(thread);
+        Ok(handle)
+    }
+
+    fn now(&self) -> Date {
+        self.clock.steady_date(self.clock.now())
+    }
+
+    pub(super) fn hurry(&self) {
+        // The thread has ended if the node stops.
+        let _ = self.orders.send(Order::Hurry);
+    }
+
+    /// The ages keep growing while the thread hangs in a read.
+    pub(super) fn status(&self) -> ScrubStatus {
+        let (mut status, at) = *lock(&self.status);
+        [&mut status.log, &mut status.history].into_iter().for_each(|pass| pass.age.0 += self.now().since(at).0);
+        status
+    }
+
+    /// Ends the thread.
+    pub(super) fn close(&self) {
+        let _ = self.orders.send(Order::Stop);
+        // A panic on that thread would have ended the process.
+        let _ = lock(&self.thread).take().map(JoinHandle::join);
+    }
+
+    fn run(&self, mut scrubber: Scrubber, orders: &Receiver<Order>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+        let inventory = || log.inventory().ok();
+        let mut files = ScrubFiles { layout: log.directory.layout.clone(), inventory, error: None };
+        let mut warned = Date(0);
+        loop {
+            match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
+                Ok(Order::Hurry) => scrubber.hurry(self.now()),
+                Ok(Order::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            let now = self.now();
+            if let Some(finding) = scrubber.step(now, &mut files) {
+                report(&finding, log, sink);
+            }
+            if let Some(error) = files.error.take().filter(|_| now.since(warned) >= WARN_EVERY) {
+                tracing::warn!(%error, "cannot scrub; trying again");
+                warned = now;
+            }
+            *lock(&self.status) = (scrubber.status(now), now);
+        }
+    }
+}
+
+/// Passes a finding to the owner of its file, which counts and repairs it.
+fn report(Finding { file, flaw }: &Finding, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+    let path = path(&log.directory.layout, *file);
+    tracing::warn!(path = %path.display(), flaw = flaw.to_string(), "the scrubber has found damage");
+    match *file {
+        // The only error is a closed log.
+        DataFile::Small(_) => _ = log.repair_own_file(&path),
+        DataFile::Snapshot(group, slot, _) => sink(LogEvent::SnapshotDamaged(group, slot)),
+        DataFile::Promise(_) | DataFile::Segment(_) | DataFile::History(..) => {}
+    }
+}

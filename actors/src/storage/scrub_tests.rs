@@ -1,0 +1,221 @@
+//! Tests the scrubber on real files, with a clock of its own, and the check of a stopped node.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::scrub::{Busy, Cursor, DataFile, Flaw, Inventory, ReadError, ScrubDevice, Scrubber};
+use drachma_protocol::time::{Date, Span};
+
+use super::files::{Layout, entries};
+use super::history_tests::{LINKED, with_snapshot};
+use super::scrub::{ScrubFiles, path};
+use super::tests::{Directory, G1, Log, accept, flip};
+use super::{StorageError, check};
+
+const HOUR: u64 = 3_600_000_000;
+const WEEK: Span = Span(7 * 24 * HOUR);
+
+type Hook<'a> = Box<dyn FnMut(DataFile, u64) -> Result<(), ReadError> + 'a>;
+
+/// A directory whose reads may fail, or be overtaken by changes.
+struct Hooked<'a> {
+    files: ScrubFiles<Box<dyn FnMut() -> Option<Inventory> + 'a>>,
+    before_read: Hook<'a>,
+}
+
+impl<'a> Hooked<'a> {
+    fn new(
+        directory: &Directory,
+        log: &Log,
+        hook: impl FnMut(DataFile, u64) -> Result<(), ReadError> + 'a,
+    ) -> Hooked<'a> {
+        let (handle, layout) = (log.handle.clone(), Layout::new(&directory.0));
+        let files = ScrubFiles { layout, inventory: Box::new(move || handle.inventory().ok()) as _, error: None };
+        Hooked { files, before_read: Box::new(hook) }
+    }
+
+    /// Runs a new process's scrubber for a while, and returns its findings.
+    fn run(&mut self, every: Span, from: Date, length: u64) -> (Vec<(PathBuf, Flaw)>, Scrubber) {
+        let cursor = fs::read(self.files.layout.scrub_cursor()).ok().and_then(|bytes| Cursor::from_bytes(&bytes));
+        let (mut scrubber, mut found) = (Scrubber::new(every, from, cursor), Vec::new());
+        while scrubber.deadline().0 < from.0 + length {
+            let finding = scrubber.step(scrubber.deadline(), self);
+            found.extend(finding.map(|it| (path(&self.files.layout, it.file), it.flaw)));
+        }
+        (found, scrubber)
+    }
+
+    /// The findings of one pass of each kind.
+    fn pass(&mut self) -> Vec<(PathBuf, Flaw)> {
+        let _ = fs::remove_file(self.files.layout.scrub_cursor());
+        self.run(WEEK, Date(0), HOUR / 4).0
+    }
+}
+
+impl ScrubDevice for Hooked<'_> {
+    fn inventory(&mut self) -> Result<Inventory, Busy> {
+        self.files.inventory()
+    }
+
+    fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
+        if length > 0 {
+            (self.before_read)(file, offset)?;
+        }
+        self.files.read(file, offset, length, into)
+    }
+
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy> {
+        self.files.is_intact(name)
+    }
+
+    fn save_cursor(&mut self, bytes: &[u8]) {
+        self.files.save_cursor(bytes);
+    }
+}
+
+fn linked(directory: &Directory) -> Vec<PathBuf> {
+    let mut files = entries(&directory.0.join("snapshots/g1-1.history")).unwrap();
+    files.sort();
+    files
+}
+
+/// The files that a start or a request would read.
+fn needed(directory: &Directory) -> Vec<PathBuf> {
+    let names = ["identity", "map", "promises/g1", "promises/g2", "log/00000001.log", "snapshots/g1-1.snapshot"];
+    names.into_iter().map(|name| directory.0.join(name)).chain(linked(directory)).collect()
+}
+
+fn size(path: &Path) -> u64 {
+    fs::metadata(path).unwrap().len()
+}
+
+fn paths(findings: Vec<(PathBuf, Flaw)>) -> BTreeSet<PathBuf> {
+    findings.into_iter().map(|(path, _)| path).collect()
+}
+
+#[test]
+fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_stopped_node() {
+    let directory = Directory::formatted();
+    let (log, _ledger) = with_snapshot(&directory);
+    let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
+    assert_eq!(device.pass(), []);
+    assert!(matches!(check(&directory.0, FORMAT), Err(StorageError::InUse { .. })));
+    // Without an identity or a snapshot's beginning, the files that depend on them cannot be checked.
+    let (all, snapshot) = (needed(&directory), directory.0.join("snapshots/g1-1.snapshot"));
+    let damaged: BTreeSet<PathBuf> = all[1..].iter().cloned().collect();
+    let flip_last = || damaged.iter().for_each(|path| flip(path, size(path) - 1));
+    let flip_first = || damaged.iter().for_each(|path| flip(path, if *path == snapshot { size(path) / 2 } else { 9 }));
+    for change in [&flip_last as &dyn Fn(), &flip_first] {
+        change();
+        assert_eq!(paths(device.pass()), damaged);
+        change();
+    }
+    flip(&all[0], 70);
+    assert_eq!(device.pass(), [(all[0].clone(), Flaw::Contents)]);
+    flip(&all[0], 70);
+    drop(device);
+    log.handle.close();
+
+    assert!(check(&directory.0, FORMAT).unwrap().damaged.is_empty());
+    flip_last();
+    assert_eq!(BTreeSet::from_iter(check(&directory.0, FORMAT).unwrap().damaged.into_keys()), damaged);
+    flip_last();
+    // The log cannot be recovered, but the other files are checked all the same.
+    let (segment, rows) = (directory.segment(1), linked(&directory).remove(0));
+    flip(&segment, 20_000);
+    fs::remove_file(&rows).unwrap();
+    let found = check(&directory.0, FORMAT).unwrap().damaged;
+    assert_eq!((found.len(), &*found[&rows], found.contains_key(&segment)), (2, "missing", true), "{found:?}");
+}
+
+#[test]
+fn a_read_error_is_damage_of_its_page_and_a_passing_failure_is_none() {
+    let directory = Directory::formatted();
+    let (log, _ledger) = with_snapshot(&directory);
+    let is_page = |file, offset| matches!(file, DataFile::History(..)) && offset == 0;
+    let unreadable = |file, offset| if is_page(file, offset) { Err(ReadError::Unreadable) } else { Ok(()) };
+    let expected: Vec<_> = linked(&directory).into_iter().map(|path| (path, Flaw::Pages(vec![0]))).collect();
+    assert_eq!(Hooked::new(&directory, &log, unreadable).pass(), expected);
+    for error in [ReadError::Busy, ReadError::Unreadable, ReadError::Missing] {
+        let (mut seen, mut reads) = (BTreeSet::new(), 0);
+        let once = |file, _| {
+            reads += usize::from(matches!(file, DataFile::History(..)));
+            if matches!(file, DataFile::Snapshot(..)) || !seen.insert(file) { Ok(()) } else { Err(error) }
+        };
+        assert_eq!(Hooked::new(&directory, &log, once).pass(), [], "{error:?}");
+        assert!(reads > 2 * LINKED);
+    }
+}
+
+#[test]
+fn records_and_snapshots_that_come_during_a_pass_are_no_damage() {
+    let directory = Directory::formatted();
+    let (mut log, mut ledger) = with_snapshot(&directory);
+    let (mut slot, mut read) = (5, BTreeSet::new());
+    let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
+    device.before_read = Box::new(|file, _| {
+        match file {
+            DataFile::Segment(_) => {
+                log.append(G1, vec![accept(slot, slot, &[7; 100])]);
+                slot += 1;
+            }
+            // The old snapshot's directory is deleted, and the new one has the same files.
+            DataFile::History(_, _, number) if read.insert(number) && read.len() == 2 => {
+                super::history_tests::apply(&mut ledger, &[]);
+                log.snapshot(G1, &mut ledger);
+                super::files::remove_directory(&directory.0.join("snapshots/g1-1.history")).unwrap();
+            }
+            _ => {}
+        }
+        Ok(())
+    });
+    assert_eq!(device.pass(), []);
+    drop(device);
+    assert_eq!(read.len(), LINKED);
+}
+
+#[test]
+fn d9_a_node_that_keeps_restarting_reaches_the_end_of_its_history() {
+    let directory = Directory::formatted();
+    let (log, _ledger) = with_snapshot(&directory);
+    let last = linked(&directory).pop().unwrap();
+    flip(&last, 9);
+    let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
+    // Each process runs for a sixth of the period, and reads a few files after its pause.
+    let (every, life) = (Span(48_000), 8_000);
+    let mut found = |start: u64| device.run(every, Date(start * life), life).0.iter().any(|(path, _)| *path == last);
+    let starts = (0..LINKED as u64 * 2).position(&mut found);
+    assert!(starts.is_some_and(|starts| starts > 0), "found after {starts:?} restarts");
+}
+
+#[test]
+fn passes_keep_their_periods_and_damage_hurries_them() {
+    let directory = Directory::formatted();
+    let (log, _ledger) = with_snapshot(&directory);
+    let mut reads = [0, 0];
+    let count = |file, offset| {
+        reads[0] += usize::from(file == DataFile::Promise(G1));
+        reads[1] += usize::from(matches!(file, DataFile::History(..)) && offset == 0);
+        Ok(())
+    };
+    let mut device = Hooked::new(&directory, &log, count);
+    let (now, every) = (Date(2 * HOUR), Span(4 * HOUR));
+    let (_, mut scrubber) = device.run(every, Date(0), now.0);
+    let status = scrubber.status(now);
+    assert_eq!((status.log.period, status.history.period), (Span(HOUR), every));
+    assert!(status.log.age < Span(HOUR / 2) && status.history.age < Span(2 * HOUR) && status.history.bytes > 0);
+    let (_, restarted) = device.run(every, Date(HOUR), HOUR / 4);
+    assert_eq!(restarted.status(now).history.age, status.history.age, "a restart begins no pass");
+    let (early, soon) = (Date(HOUR + HOUR * 3 / 4), Span(10_000_000));
+    scrubber.hurry(early);
+    while scrubber.deadline() < early + soon {
+        scrubber.step(scrubber.deadline(), &mut device);
+    }
+    let status = scrubber.status(early + soon);
+    assert!(status.log.age <= soon && status.history.age <= soon);
+    drop(device);
+    assert_eq!(reads, [4 + 1 + 1, 2 * LINKED]);
+}

@@ -1,0 +1,339 @@
+//! Verifies the checksums of one file, about a megabyte at a time. Decodes no rows and no entries.
+
+use std::fmt;
+
+use super::device::{Busy, DataFile, Inventory, ReadError, ScrubDevice};
+use crate::ids::GroupId;
+use crate::ledger::snapshot::file::SnapshotName;
+use crate::ledger::snapshot::twins::{self, Checker, Side, Verdict};
+use crate::lsm::file as pages;
+use crate::wal::index::Position;
+use crate::wal::promise::{self, PromiseSlots};
+use crate::wal::segment::{self, Header, Kind};
+
+/// The bytes of a step, unless a single page, record or chunk is larger.
+const STEP: usize = 1 << 20;
+
+/// A damaged file.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Finding {
+    /// The file.
+    pub file: DataFile,
+    /// What is wrong with it.
+    pub flaw: Flaw,
+}
+
+/// What is wrong with a file.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Flaw {
+    /// It does not exist.
+    Missing,
+    /// It is a small file, and damaged, missing or older than its twin.
+    Contents,
+    /// It is damaged, cut off or unreadable at this offset or soon after it. The rest was not checked.
+    At(u64),
+    /// It is a snapshot, and one of its files is damaged or missing, or both are.
+    Copies(Verdict),
+    /// It is a history file with a damaged index, so none of its pages can be found.
+    Index,
+    /// It is a history file with these damaged pages, in ascending order.
+    Pages(Vec<usize>),
+}
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Flaw::Missing => f.write_str("missing"),
+            Flaw::Contents => f.write_str("damaged, missing or outdated"),
+            Flaw::At(offset) => write!(f, "damaged from offset {offset}"),
+            Flaw::Copies(Verdict { is_lost: true, .. }) => {
+                f.write_str("damaged or missing, with no good copy on this node")
+            }
+            Flaw::Copies(_) => f.write_str("damaged or missing, but the node has a good copy"),
+            Flaw::Index => f.write_str("damaged index, or cut off"),
+            Flaw::Pages(pages) => match pages[..] {
+                [first, .., last] => write!(f, "{} damaged pages between {first} and {last}", pages.len()),
+                _ => pages.iter().try_for_each(|page| write!(f, "damaged page {page}")),
+            },
+        }
+    }
+}
+
+/// The result of a step.
+pub(super) struct Progress {
+    /// The bytes that it has read.
+    pub(super) read: u64,
+    /// The size of the file.
+    pub(super) size: u64,
+    /// After the last step: the flaw, if there is one.
+    pub(super) end: Option<Option<Flaw>>,
+}
+
+/// The reason why a check does not continue.
+enum Stop {
+    Intact,
+    Flaw(Flaw),
+    Busy,
+}
+
+/// Reads from one file, and counts the bytes.
+struct Reader<'a, D> {
+    device: &'a mut D,
+    file: DataFile,
+    bytes: Vec<u8>,
+    size: u64,
+    read: u64,
+}
+
+impl<'a, D: ScrubDevice> Reader<'a, D> {
+    fn new(device: &'a mut D, file: DataFile) -> Reader<'a, D> {
+        Reader { device, file, bytes: Vec::new(), size: 0, read: 0 }
+    }
+
+    /// Up to `length` bytes. Unreadable ones are a flaw at `offset`.
+    fn read(&mut self, offset: u64, length: usize) -> Result<&[u8], Stop> {
+        self.size = self.device.read(self.file, offset, length, &mut self.bytes).map_err(|error| match error {
+            ReadError::Missing => Stop::Flaw(Flaw::Missing),
+            ReadError::Unreadable => at(offset),
+            ReadError::Busy => Stop::Busy,
+        })?;
+        self.read += self.bytes.len() as u64;
+        Ok(&self.bytes)
+    }
+
+    /// As [`read`](Self::read), but unreadable bytes are none.
+    fn read_or_empty(&mut self, offset: u64, length: usize) -> Result<&[u8], Stop> {
+        match self.read(offset, length) {
+            Err(Stop::Flaw(Flaw::At(_))) => Ok(&[]),
+            Err(stop) => Err(stop),
+            Ok(_) => Ok(&self.bytes),
+        }
+    }
+
+    /// Fills `into` from a file of a snapshot, and returns the number of bytes. A missing or unreadable file has none.
+    fn read_snapshot(&mut self, name: SnapshotName, side: Side, offset: u64, into: &mut [u8]) -> Result<usize, Busy> {
+        self.file = DataFile::Snapshot(name.group, name.slot, side);
+        let bytes = match self.read(offset, into.len()) {
+            Ok(bytes) => bytes,
+            Err(Stop::Busy) => return Err(Busy),
+            Err(Stop::Flaw(_) | Stop::Intact) => &[],
+        };
+        into[..bytes.len()].copy_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    /// Another file of the same device.
+    fn other(&mut self, file: DataFile) -> Reader<'_, D> {
+        Reader::new(self.device, file)
+    }
+}
+
+fn at(offset: u64) -> Stop {
+    Stop::Flaw(Flaw::At(offset))
+}
+
+/// The check of a file. A step that does not find the file changes nothing.
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    file: DataFile,
+    /// Everything before this offset is checked.
+    offset: u64,
+    /// Of a segment: the sequence number and the chain that the next record must have.
+    link: (u64, u32),
+    /// Of a segment: whether its records are checked, and only zeros may follow.
+    is_past_records: bool,
+    /// Of a history file: where its pages end, once its index is read.
+    ends: Option<Vec<u64>>,
+    bad_pages: Vec<usize>,
+    snapshot: Option<Checker>,
+}
+
+impl Check {
+    pub(super) fn new(file: DataFile) -> Check {
+        Check {
+            file,
+            offset: 0,
+            link: (0, 0),
+            is_past_records: false,
+            ends: None,
+            bad_pages: Vec::new(),
+            snapshot: None,
+        }
+    }
+
+    /// The same check under the name that a newer snapshot gives a history file; `None` if that is another file.
+    pub(super) fn renamed(self, file: DataFile) -> Option<Check> {
+        (file.place().is_some() && file.place() == self.file.place()).then_some(Check { file, ..self })
+    }
+
+    pub(super) fn step(&mut self, inventory: &Inventory, device: &mut impl ScrubDevice) -> Result<Progress, Busy> {
+        let mut reader = Reader::new(device, self.file);
+        let stepped = match self.file {
+            DataFile::Small(name) => {
+                Err(if reader.device.is_intact(name)? { Stop::Intact } else { Stop::Flaw(Flaw::Contents) })
+            }
+            DataFile::Promise(group) => promise(group, inventory, &mut reader),
+            DataFile::Segment(number) => self.segment(number, inventory, &mut reader),
+            DataFile::Snapshot(group, slot, _) => {
+                self.snapshot(SnapshotName { cluster: inventory.owner.cluster, group, slot }, &mut reader)
+            }
+            DataFile::History(_, _, number) => self.history(number, &mut reader),
+        };
+        let end = match stepped {
+            Ok(()) => None,
+            Err(Stop::Intact) => Some(None),
+            Err(Stop::Flaw(flaw)) => Some(Some(flaw)),
+            Err(Stop::Busy) => return Err(Busy),
+        };
+        Ok(Progress { read: reader.read, size: reader.size, end })
+    }
+
+    fn segment(
+        &mut self,
+        number: u32,
+        inventory: &Inventory,
+        reader: &mut Reader<'_, impl ScrubDevice>,
+    ) -> Result<(), Stop> {
+        let Inventory { owner, end, .. } = *inventory;
+        if self.offset == 0 {
+            let header = Header::decode(reader.read(0, segment::HEADER as usize)?).ok();
+            let header = header.filter(|it| (it.owner, it.segment) == (owner, number)).ok_or(at(0))?;
+            if u64::from(header.size) != reader.size {
+                return Err(at(reader.size.min(header.size.into())));
+            }
+            (self.offset, self.link) = (segment::HEADER.into(), (header.sequence, header.chain));
+        }
+        if self.is_past_records {
+            return self.zeros(number, reader);
+        }
+        let until = if number == end.segment { end.offset.into() } else { u64::MAX };
+        let start = self.offset;
+        let bytes = reader.read(start, STEP)?;
+        if let Some(length) = segment::length_at(bytes, number, start as u32).filter(|it| *it as usize > STEP) {
+            reader.read(start, length as usize)?;
+        }
+        while self.offset < until {
+            let rest = &reader.bytes[(self.offset - start) as usize..];
+            let record = segment::decode(rest, number, self.offset as u32).map(|(head, _)| head);
+            let Some(head) = record.filter(|head| (head.sequence, head.chain) == self.link) else {
+                // It may only be cut off by the end of this step.
+                return if self.offset > start { Ok(()) } else { Err(self.end_of_records(number, end, reader)) };
+            };
+            (self.offset, self.link) = (self.offset + u64::from(head.length), (head.sequence + 1, head.checksum));
+            if head.kind == Kind::Continued as u8 {
+                return Err(Stop::Intact);
+            }
+        }
+        self.is_past_records = true;
+        Ok(())
+    }
+
+    /// Judges a segment whose records end without one that says so. After a torn write, the next segment continues from there.
+    fn end_of_records(&self, number: u32, end: Position, reader: &mut Reader<'_, impl ScrubDevice>) -> Stop {
+        match reader.other(DataFile::Segment(number + 1)).read(0, segment::HEADER as usize).map(Header::decode) {
+            Err(Stop::Busy) => Stop::Busy,
+            Ok(Ok(next)) if number < end.segment && (next.sequence, next.chain) == self.link => Stop::Intact,
+            _ => at(self.offset),
+        }
+    }
+
+    /// Checks the unused part of the last segment. The next start would take anything but zeros for a torn write.
+    fn zeros(&mut self, number: u32, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
+        let (start, length) = (self.offset, reader.read(self.offset, STEP)?.len());
+        if !segment::is_blank(&reader.bytes) {
+            // The log may have grown. Whatever it had written before that read is before its present end.
+            let end = reader.device.inventory().map_err(|Busy| Stop::Busy)?.end;
+            if end.segment != number {
+                return Err(Stop::Intact);
+            }
+            let written = u64::from(end.offset).saturating_sub(start) as usize;
+            if let Some((place, _)) = reader.bytes.iter().enumerate().skip(written).find(|(_, byte)| **byte != 0) {
+                return Err(at(start + place as u64));
+            }
+        }
+        self.offset += length as u64;
+        if length < STEP { Err(Stop::Intact) } else { Ok(()) }
+    }
+
+    fn snapshot(&mut self, name: SnapshotName, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
+        let checker = self.snapshot.get_or_insert_with(|| Checker::new(name));
+        match checker.step(&mut |side, offset, into| reader.read_snapshot(name, side, offset, into)) {
+            Ok(None) => Ok(()),
+            Ok(Some(verdict)) => {
+                Err(if verdict.is_damaged() { Stop::Flaw(Flaw::Copies(verdict)) } else { Stop::Intact })
+            }
+            Err(Busy) => Err(Stop::Busy),
+        }
+    }
+
+    fn history(&mut self, number: u64, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
+        let ends = match &mut self.ends {
+            Some(ends) => ends,
+            none => none.insert(page_ends(number, reader)?.ok_or(Stop::Flaw(Flaw::Index))?),
+        };
+        let (start, first) = (self.offset, ends.partition_point(|end| *end <= self.offset));
+        let until = ends.partition_point(|end| *end <= start + STEP as u64).max(first + 1).min(ends.len());
+        let end = ends[..until].last().copied().unwrap_or_default();
+        let all = reader.read_or_empty(start, (end - start) as usize).map(<[u8]>::to_vec)?;
+        let mut bad = Vec::new();
+        for page in first..until {
+            let from = page.checked_sub(1).map_or(0, |before| ends[before]);
+            let bytes = match all.get((from - start) as usize..(ends[page] - start) as usize) {
+                Some(bytes) => bytes,
+                // One bad sector fails a whole read.
+                None => reader.read_or_empty(from, (ends[page] - from) as usize)?,
+            };
+            bad.extend((!pages::is_intact(number, page, bytes)).then_some(page));
+        }
+        self.offset = end;
+        self.bad_pages.append(&mut bad);
+        match (until < ends.len(), self.bad_pages.is_empty()) {
+            (true, _) => Ok(()),
+            (false, true) => Err(Stop::Intact),
+            (false, false) => Err(Stop::Flaw(Flaw::Pages(self.bad_pages.clone()))),
+        }
+    }
+}
+
+fn promise(group: GroupId, inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
+    let (replica, _) = inventory.replicas.get(&group).ok_or(Stop::Intact)?;
+    if PromiseSlots::decode(*replica, group, reader.read(0, promise::FILE)?).is_whole() {
+        return Err(Stop::Intact);
+    }
+    // The replica may have been deleted, and its group may have come back.
+    let current = reader.device.inventory().map_err(|Busy| Stop::Busy)?;
+    let is_same = current.replicas.get(&group).is_some_and(|(current, _)| current == replica);
+    Err(if is_same { Stop::Flaw(Flaw::Contents) } else { Stop::Intact })
+}
+
+/// The ends of the pages of a history file; `None` if its index is damaged.
+fn page_ends(number: u64, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<Option<Vec<u64>>, Stop> {
+    reader.read_or_empty(0, 0)?;
+    let Some(end) = reader.size.checked_sub(size_of::<u64>() as u64) else { return Ok(None) };
+    let start = reader.read_or_empty(end, size_of::<u64>())?.first_chunk().copied().map(u64::from_be_bytes);
+    let Some(start) = start.filter(|start| *start < end) else { return Ok(None) };
+    // A damaged offset must not make this read gigabytes.
+    if end - start > STEP as u64 && !pages::may_be_index(reader.read_or_empty(start, 64)?) {
+        return Ok(None);
+    }
+    Ok(pages::page_ends(number, start, reader.read_or_empty(start, (end - start) as usize)?))
+}
+
+/// The history files that the snapshots link, by group and number, and whether each snapshot could be read.
+pub(super) fn history_files(
+    inventory: &Inventory,
+    device: &mut impl ScrubDevice,
+) -> Result<(Vec<DataFile>, bool), Busy> {
+    let (mut files, mut is_complete) = (Vec::new(), true);
+    for (group, slot) in inventory.snapshots() {
+        let name = SnapshotName { cluster: inventory.owner.cluster, group, slot };
+        let mut reader = Reader::new(device, DataFile::Snapshot(group, slot, Side::First));
+        let numbers =
+            twins::linked_files(&mut |side, offset, into| reader.read_snapshot(name, side, offset, into), name)?;
+        is_complete &= numbers.is_some();
+        files.extend(numbers.into_iter().flatten().map(|number| DataFile::History(group, slot, number)));
+    }
+    files.sort_unstable();
+    files.dedup();
+    Ok((files, is_complete))
+}

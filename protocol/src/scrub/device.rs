@@ -1,0 +1,135 @@
+//! The scrubber's interface to a data directory: files on a node, bytes in memory in the simulator.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{GroupId, Incarnation, Slot};
+use crate::ledger::snapshot::twins::Side;
+use crate::wal::device::Device;
+use crate::wal::index::Position;
+use crate::wal::segment::Owner;
+use crate::wal::state::GroupLog;
+use crate::wal::store::{ReadOnly, Store};
+
+/// A file of a data directory.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum DataFile {
+    /// A file that the device checks itself, by its path in the directory, such as `twins/map`.
+    Small(&'static str),
+    /// The second copy of a group's promise.
+    Promise(GroupId),
+    /// A segment of the log.
+    Segment(u32),
+    /// One of the files of a group's snapshot at a slot. The check of the first one covers both.
+    Snapshot(GroupId, Slot, Side),
+    /// A history file that such a snapshot links, by its number.
+    History(GroupId, Slot, u64),
+}
+
+impl DataFile {
+    /// The place of a history file in a pass, whichever snapshot links it.
+    pub(super) fn place(self) -> Option<(GroupId, u64)> {
+        if let DataFile::History(group, _, number) = self { Some((group, number)) } else { None }
+    }
+}
+
+/// The files that a node needs at one moment.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Inventory {
+    /// The owner of the directory.
+    pub owner: Owner,
+    /// See [`DataFile::Small`].
+    pub small_files: Vec<&'static str>,
+    /// The oldest segment that is needed.
+    pub first_segment: u32,
+    /// The position of the next record. Everything before it is written.
+    pub end: Position,
+    /// Each replica's id, and the slot at which its log begins.
+    pub replicas: BTreeMap<GroupId, (Incarnation, Slot)>,
+}
+
+impl Inventory {
+    /// The inventory of an open log whose records are all written, without small files.
+    pub fn of<D: Device>(store: &Store<D>, owner: Owner) -> Inventory {
+        let end = store.position();
+        Inventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end)
+    }
+
+    /// The same for the log of a stopped node.
+    pub fn of_stopped<D: Device>(log: &ReadOnly<D>, owner: Owner) -> Inventory {
+        let end = log.position();
+        let needed = log.groups().values().filter_map(GroupLog::oldest).min();
+        Inventory::new(owner, log.groups(), needed.unwrap_or(end.segment), end)
+    }
+
+    fn new(owner: Owner, groups: &BTreeMap<GroupId, GroupLog>, first_segment: u32, end: Position) -> Inventory {
+        let replicas = groups.iter().map(|(group, log)| (*group, (log.incarnation(), log.start()))).collect();
+        Inventory { owner, small_files: Vec::new(), first_segment, end, replicas }
+    }
+
+    /// The snapshots at which logs begin. A witness has none.
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = (GroupId, Slot)> {
+        let full = self.replicas.iter().filter(|(_, (replica, start))| !replica.is_witness() && *start > Slot(0));
+        full.map(|(group, (_, start))| (*group, *start))
+    }
+
+    /// The files that a start reads.
+    pub(super) fn start_files(&self) -> Vec<DataFile> {
+        (self.small_files.iter().copied().map(DataFile::Small))
+            .chain(self.replicas.keys().copied().map(DataFile::Promise))
+            .chain((self.first_segment..=self.end.segment).map(DataFile::Segment))
+            .chain(self.snapshots().map(|(group, slot)| DataFile::Snapshot(group, slot, Side::First)))
+            .collect()
+    }
+
+    /// Whether the node still needs a file of an earlier inventory.
+    pub(super) fn needs(&self, file: DataFile) -> bool {
+        match file {
+            DataFile::Small(name) => self.small_files.contains(&name),
+            DataFile::Promise(group) => self.replicas.contains_key(&group),
+            DataFile::Segment(number) => number >= self.first_segment,
+            DataFile::Snapshot(group, slot, _) | DataFile::History(group, slot, _) => {
+                self.snapshots().any(|snapshot| snapshot == (group, slot))
+            }
+        }
+    }
+}
+
+/// An operation has failed for a reason that says nothing about the data, such as a lack of file descriptors (hazard D10).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Busy;
+
+/// The reason why a read has failed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ReadError {
+    /// There is no such file.
+    Missing,
+    /// The disk cannot read some of the bytes.
+    Unreadable,
+    /// See [`Busy`].
+    Busy,
+}
+
+/// A data directory, as the scrubber reads it. All methods may block.
+pub trait ScrubDevice {
+    /// The files that the node needs now.
+    ///
+    /// # Errors
+    /// If that is not known at the moment.
+    fn inventory(&mut self) -> Result<Inventory, Busy>;
+
+    /// Replaces the contents of `into` by `length` bytes of a file from `offset` on, or fewer at its end, and returns the size of the
+    /// file. The bytes must come from the disk, because a cache hides a bad sector (hazard D9).
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError>;
+
+    /// Whether a [small file](DataFile::Small) is intact, and as new as its twin.
+    ///
+    /// # Errors
+    /// If that is not known at the moment.
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy>;
+
+    /// Stores the [cursor](super::Cursor::to_bytes) for the next process. Losing it only repeats some reads.
+    fn save_cursor(&mut self, bytes: &[u8]);
+}

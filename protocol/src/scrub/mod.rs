@@ -1,0 +1,310 @@
+//! The scrubber: reads a node's files in the background, and finds damage before a start or a request needs them.
+//!
+//! It makes two kinds of passes side by side. One covers everything that the next start needs: the small files, the promises, the log
+//! and the snapshots. The other covers the history files that the snapshots link, and keeps a [`Cursor`] on disk (hazard D9).
+//!
+//! A pass begins every half period and takes at most that long, so two reads of a byte are never more than a period apart.
+//!
+//! The node keeps writing and deleting files meanwhile. So a flaw is a [`Finding`] only if a second read has it, too, and the node
+//! still needs the file. The scrubber changes nothing: the owner of a file counts its damage, and repairs it.
+
+mod check;
+mod device;
+mod health;
+
+use std::collections::VecDeque;
+
+pub use check::{Finding, Flaw};
+pub use device::{Busy, DataFile, Inventory, ReadError, ScrubDevice};
+pub use health::DiskHealth;
+
+use crate::ids::GroupId;
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Span};
+use crate::twin::Format;
+use crate::wire::codec::{from_slice, to_vec, wire_struct};
+use check::{Check, Progress};
+
+/// The longest period for the files that a start needs.
+const HOUR: Span = Span::from_millis(3_600_000);
+/// The longest pause after a start, in which the node has better uses for its disk.
+const START_DELAY: Span = Span::from_millis(60_000);
+/// The longest pause before a second read, or after one that could not be made.
+const RETRY: Span = Span::from_millis(200);
+/// The longest time between two saves of the cursor during a pass.
+const SAVE_EVERY: Span = Span::from_millis(10_000);
+/// The slowest and the fastest pace of a pass, in bytes per second.
+const PACE: (u64, u64) = (1 << 20, 32 << 20);
+/// The bytes that a read counts for at least, so that small files do not flood the disk.
+const LEAST_READ: u64 = 4096;
+
+const CURSOR: Format = Format { title: b"Drachma scrubber\n", version: 1, single_version: None };
+
+/// The progress of the passes over the history.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Cursor {
+    /// When the current or last pass began.
+    begun: Date,
+    /// When the last complete pass began.
+    verified: Date,
+    /// During a pass: the group and number of the last file that it has read.
+    after: Option<(GroupId, u64)>,
+}
+wire_struct!(Cursor { begun, verified, after });
+
+impl Cursor {
+    /// The contents of its file.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        CURSOR.encode(0, &to_vec(self))
+    }
+
+    /// Decodes its file; `None` if that is damaged, or of another version.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Cursor> {
+        from_slice(CURSOR.decode(bytes).ok()?.1).ok()
+    }
+}
+
+/// The progress of both kinds of passes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ScrubStatus {
+    /// Those over the log, and all other files that a start needs.
+    pub log: PassStatus,
+    /// Those over the history.
+    pub history: PassStatus,
+}
+
+/// The progress of one kind of pass.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct PassStatus {
+    /// The time since the last complete pass began; before the first one, since the scrubber first ran.
+    pub age: Span,
+    /// The time within which it should find damage.
+    pub period: Span,
+    /// The bytes read in this process.
+    pub bytes: u64,
+}
+
+/// The scrubber of a node. Its dates must never go back within a process.
+#[derive(Clone, Debug)]
+pub struct Scrubber {
+    log: Passes,
+    history: Passes,
+    saved: (Date, Cursor),
+}
+
+impl Scrubber {
+    /// A scrubber that reads the history within `every`, and continues at the `cursor` of an earlier process.
+    pub fn new(every: Span, now: Date, cursor: Option<Cursor>) -> Scrubber {
+        let history = Passes::new(Files::History, every, now, cursor);
+        Scrubber { log: Passes::new(Files::Log, every.min(HOUR), now, None), saved: (now, history.cursor), history }
+    }
+
+    /// When the next [`step`](Self::step) is due.
+    pub fn deadline(&self) -> Date {
+        self.log.next.min(self.history.next)
+    }
+
+    /// Reads about 1 MiB, if that is due. A damaged file is reported in every pass, until the node no longer needs it.
+    pub fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Option<Finding> {
+        let passes = if self.log.next <= self.history.next { &mut self.log } else { &mut self.history };
+        if now < passes.next {
+            return None;
+        }
+        let finding = passes.step(now, device).unwrap_or_else(|Busy| {
+            passes.next = now + passes.retry();
+            None
+        });
+        let (cursor, (at, saved)) = (self.history.cursor, self.saved);
+        let is_due = cursor.after.is_none() || now.since(at) >= SAVE_EVERY.min(Span(self.history.period.0 / 16));
+        if cursor != saved && is_due {
+            device.save_cursor(&cursor.to_bytes());
+            self.saved = (now, cursor);
+        }
+        finding
+    }
+
+    /// Reads everything once more at full speed, because damage rarely comes alone.
+    pub fn hurry(&mut self, now: Date) {
+        for passes in [&mut self.log, &mut self.history] {
+            passes.hurried = if passes.is_running { 2 } else { 1 };
+            passes.next = passes.next.min(now + passes.retry());
+        }
+    }
+
+    /// Its progress.
+    pub fn status(&self, now: Date) -> ScrubStatus {
+        let [log, history] = [&self.log, &self.history].map(|passes| PassStatus {
+            age: now.since(passes.cursor.verified),
+            period: passes.period,
+            bytes: passes.bytes,
+        });
+        ScrubStatus { log, history }
+    }
+}
+
+/// Reads all files of a stopped node without pauses, and passes each with its size and its flaw to `report`.
+///
+/// # Errors
+/// If a read fails for another reason than damage.
+pub fn check_all(
+    device: &mut impl ScrubDevice,
+    mut report: impl FnMut(DataFile, u64, Option<Flaw>),
+) -> Result<(), Busy> {
+    let inventory = device.inventory()?;
+    let (history, _) = check::history_files(&inventory, device)?;
+    for file in inventory.start_files().into_iter().chain(history) {
+        let (mut check, mut bytes) = (Check::new(file), 0);
+        loop {
+            let Progress { read, end, .. } = check.step(&inventory, device)?;
+            bytes += read;
+            if let Some(flaw) = end {
+                break report(file, bytes, flaw);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Files {
+    Log,
+    History,
+}
+
+/// One kind of pass.
+#[derive(Clone, Debug)]
+struct Passes {
+    files: Files,
+    period: Span,
+    cursor: Cursor,
+    next: Date,
+    is_running: bool,
+    /// Whether the pass could not list some files.
+    is_partial: bool,
+    /// The number of passes, including the current one, that run at full speed.
+    hurried: u8,
+    /// What the node had when the files were listed; `None` if they must be listed.
+    inventory: Option<Inventory>,
+    /// Whether it has found no intact file since.
+    is_just_listed: bool,
+    /// The files that the pass has yet to finish.
+    queue: VecDeque<DataFile>,
+    /// The check of the first of them, and whether it is the second one.
+    check: Option<(Check, bool)>,
+    bytes: u64,
+}
+
+impl Passes {
+    fn new(files: Files, period: Span, now: Date, stored: Option<Cursor>) -> Passes {
+        // The clock may have been set back.
+        let stored = stored.map(|it| Cursor { begun: it.begun.min(now), verified: it.verified.min(now), ..it });
+        let (half, is_running) = (Span(period.0 / 2), stored.is_some_and(|it| it.after.is_some()));
+        let earliest = now + START_DELAY.min(Span(period.0 / 8));
+        Passes {
+            files,
+            period,
+            cursor: stored.unwrap_or(Cursor { begun: now, verified: now, after: None }),
+            next: stored.filter(|_| !is_running).map_or(earliest, |it| earliest.max(it.begun + half)),
+            is_running,
+            is_partial: false,
+            hurried: 0,
+            inventory: None,
+            is_just_listed: false,
+            queue: VecDeque::new(),
+            check: None,
+            bytes: 0,
+        }
+    }
+
+    fn retry(&self) -> Span {
+        RETRY.min(Span(self.period.0 / 64))
+    }
+
+    fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Result<Option<Finding>, Busy> {
+        if !self.is_running {
+            (self.is_running, self.is_partial, self.cursor.begun) = (true, false, now);
+        }
+        if self.inventory.is_none() {
+            self.list(device)?;
+        }
+        let (Some(inventory), Some(&file)) = (&self.inventory, self.queue.front()) else {
+            self.end_pass(now);
+            return Ok(None);
+        };
+        let (check, is_second) = self.check.get_or_insert_with(|| (Check::new(file), false));
+        let (is_second, Progress { read, size, end }) = (*is_second, check.step(inventory, device)?);
+        self.bytes += read;
+        self.next = now + self.pause(now, read, size);
+        let Some(flaw) = end else { return Ok(None) };
+        let Some(flaw) = flaw else {
+            self.is_just_listed = false;
+            self.finish_file();
+            return Ok(None);
+        };
+        let current = device.inventory()?;
+        if !current.needs(file) {
+            // A newer snapshot links most of the same history. Other new files wait for the next pass.
+            if self.files == Files::History {
+                self.inventory = None
+            } else {
+                self.finish_file()
+            }
+            return Ok(None);
+        }
+        if !is_second {
+            (self.check, self.next) = (Some((Check::new(file), true)), now + self.retry());
+            // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only once.
+            self.inventory.take_if(|_| self.files == Files::History && !self.is_just_listed);
+            return Ok(None);
+        }
+        self.finish_file();
+        Ok(Some(Finding { file, flaw }))
+    }
+
+    /// Lists the files that the pass has yet to read.
+    fn list(&mut self, device: &mut impl ScrubDevice) -> Result<(), Busy> {
+        let inventory = device.inventory()?;
+        let (mut files, is_complete) = match self.files {
+            Files::Log => (inventory.start_files(), true),
+            Files::History => check::history_files(&inventory, device)?,
+        };
+        if !is_complete && device.inventory()?.replicas != inventory.replicas {
+            return Err(Busy); // A snapshot was replaced meanwhile.
+        }
+        self.is_partial |= !is_complete;
+        files.truncate(planted!(Bug::ScrubSkipsLast => files.len().saturating_sub(1), else files.len()));
+        files.retain(|file| self.cursor.after.is_none() || file.place() > self.cursor.after);
+        // A large file may outlast several snapshots.
+        let first = files.first().copied();
+        self.check = self.check.take().and_then(|(check, is_second)| Some((check.renamed(first?)?, is_second)));
+        (self.queue, self.inventory, self.is_just_listed) = (files.into(), Some(inventory), true);
+        Ok(())
+    }
+
+    fn finish_file(&mut self) {
+        (self.cursor.after, self.check) = (self.queue.pop_front().and_then(DataFile::place), None);
+    }
+
+    fn end_pass(&mut self, now: Date) {
+        if !self.is_partial {
+            self.cursor.verified = self.cursor.begun;
+        }
+        (self.is_running, self.inventory, self.cursor.after) = (false, None, None);
+        self.hurried = self.hurried.saturating_sub(1);
+        self.next =
+            (now + self.retry()).max(self.cursor.begun + Span(if self.hurried > 0 { 0 } else { self.period.0 / 2 }));
+    }
+
+    /// The pause after reading some bytes of a file of `size`. Each remaining file of the history gets the same time, so no sizes need to be
+    /// known in advance, and a pass that is late speeds up.
+    fn pause(&self, now: Date, read: u64, size: u64) -> Span {
+        let at = |pace: u64| read.max(LEAST_READ).saturating_mul(1_000_000) / pace;
+        if self.files == Files::Log || self.hurried > 0 {
+            return Span(at(PACE.1));
+        }
+        // The rest of the half period is for large files at the end.
+        let left = (self.cursor.begun + Span(self.period.0 / 8 * 3)).since(now);
+        let share = u128::from(left.0) * u128::from(read) / u128::from(size.max(read).max(1));
+        Span(((share / self.queue.len().max(1) as u128) as u64).clamp(at(PACE.1), at(PACE.0)))
+    }
+}
