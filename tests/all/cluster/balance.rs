@@ -24,7 +24,7 @@ fn start(test: &str, zones: &str) -> Rig {
 
 impl Rig {
     /// Repeats a command, whatever its exit status, until its output fits.
-    fn await_output(&self, line: &str, fits: impl Fn(&str) -> bool) -> String {
+    pub(super) fn await_output(&self, line: &str, fits: impl Fn(&str) -> bool) -> String {
         let end = std::time::Instant::now() + PATIENCE;
         loop {
             let output = self.cli(&line.split(' ').collect::<Vec<_>>());
@@ -38,7 +38,7 @@ impl Rig {
 }
 
 /// Whether a line of the output has all these words.
-fn has_line(said: &str, words: &[&str]) -> bool {
+pub(super) fn has_line(said: &str, words: &[&str]) -> bool {
     said.lines().any(|line| words.iter().all(|word| line.contains(word)))
 }
 

@@ -40,6 +40,7 @@ mod reshard;
 mod restarts;
 mod restore;
 mod rolling;
+mod scrub;
 mod shell;
 mod snapshots;
 mod supervised;
