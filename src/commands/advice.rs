@@ -182,6 +182,7 @@ fn members_hint(group: GroupId, result: MembersResult) -> String {
             "it needs at least one, and may have one witness; `drachma group remove` ends a group"
         }
         MembersResult::NoQuorum => "start them, or remove those that are down instead; `drachma status` shows them",
+        MembersResult::HasHole => "wait for the repair, which `drachma status` shows, or use `drachma member replace`",
         MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
             "`drachma member list` shows its members"
         }

@@ -97,6 +97,8 @@ bugs! {
         "A removed replica is deleted before the new members have reported the change (hazard G36).";
     ReportedBeforeDisk = "reported-before-disk", Safety:
         "A replica reports a change of the members that is applied, but not on its disk (hazard G36).";
+    RemovedBesideHole = "removed-beside-hole", Safety:
+        "A running replica is removed without a successor while another one has a hole (hazard D16).";
     HearsayBelieved = "hearsay-believed", Safety: "A node believes every fact in the cluster map of any peer.";
     DeletedUnconfirmed = "deleted-unconfirmed", Safety:
         "A member's cluster map suffices to delete a replica, although no log confirms it.";

@@ -219,6 +219,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 known_level: FORMAT,
                 stored_level: FORMAT,
                 is_memory_full: round % 4 == 3,
+                has_hole: round % 5 == 4,
             })
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),

@@ -43,7 +43,7 @@ names! {
     ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
     ORDERS, order of OrderResult: { Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests }
     MEMBER_ORDERS, member_order of MembersResult: {
-        Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum,
+        Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum, HasHole,
     }
     CLOSES, close of CloseResult: { Closed, HasShards, Busy }
     COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom, DiskFull, LevelsDiffer }

@@ -80,10 +80,12 @@ pub enum MembersResult {
     NoState,
     /// Too few of the voters that would be left can be reached.
     NoQuorum,
+    /// A remaining voter has a hole, and the order removes a running replica without adding a full one (hazard D16).
+    HasHole,
 }
 wire_tags!(MembersResult {
     1 => Ordered, 2 => Outdated, 3 => Busy, 4 => AlreadyMember, 5 => NotMember, 6 => Invalid, 7 => TooMany, 8 => Even,
-    9 => NoState, 10 => NoQuorum,
+    9 => NoState, 10 => NoQuorum, 11 => HasHole,
 });
 
 /// The response to [`MembersCall`].

@@ -336,8 +336,10 @@ pub struct HeartbeatAck {
     /// Whether its node has used up its memory. A group at format level 1 may have a leader that cannot decode it, so there it only
     /// goes to the own node.
     pub is_memory_full: bool,
+    /// Whether it needs a peer to repair its disk. At format level 1 it also only goes to the own node.
+    pub has_hole: bool,
 }
-wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full });
+wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full, has_hole });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -34,6 +34,7 @@ mod streams;
 mod summary;
 mod witness;
 
+use crate::format::SECOND;
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
 use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
@@ -255,6 +256,8 @@ impl Replica {
     /// Handles a leader's heartbeat.
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
         let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept } = heartbeat;
+        // A replica without a state has applied no level, but its node's map has it.
+        let has_hole = (self.common.may_extend_ack(node) || self.report.level() >= SECOND) && self.needs_peer();
         let (ledger, acceptor) = (&mut self.executor.ledger, &mut self.acceptor);
         let (led, cx) = (ledger.view().leader(), &mut self.common.with(effects));
         let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());
@@ -279,7 +282,8 @@ impl Replica {
             room: cx.common.space.disk.room(),
             known_level: cx.common.config.known_level,
             stored_level: self.transfer.stored_level(cx.common),
-            is_memory_full: cx.common.tells_memory_full(node),
+            is_memory_full: cx.common.space.is_memory_full && cx.common.may_extend_ack(node),
+            has_hole,
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
         let synchronised = acceptor.is_synchronised(ballot);

@@ -65,6 +65,11 @@ impl Replica {
         self.snapshots.damage(self.executor.ledger.applied())
     }
 
+    /// Whether it has a hole that only a peer can fill.
+    pub(super) fn needs_peer(&self) -> bool {
+        self.is_restoring() || self.damage().holes.iter().any(|hole| !hole.is_covered)
+    }
+
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {
         let (acceptor, ledger) = (&self.acceptor, &self.executor.ledger);
         let witness = self.common.is_witness();

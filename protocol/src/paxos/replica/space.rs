@@ -19,9 +19,9 @@ impl Replica {
 }
 
 impl Common {
-    /// Whether this replica tells the leader on a node that its own node lacks memory.
-    pub(super) fn tells_memory_full(&self, leader: NodeId) -> bool {
-        self.space.is_memory_full && (leader == self.config.node || self.membership.level() >= Some(SECOND))
+    /// Whether the leader on a node can decode the trailing fields of a response to its heartbeat.
+    pub(super) fn may_extend_ack(&self, leader: NodeId) -> bool {
+        leader == self.config.node || self.membership.level() >= Some(SECOND)
     }
 
     /// Whether the group can do without this replica. A retired voter must still learn that it is released.

@@ -102,6 +102,9 @@ pub fn members_refusal(group: GroupId, refusal: GoalRefusal, change: Option<&str
         }
         MembersResult::NoState => format!("{group} would have too few full replicas, or too many witnesses"),
         MembersResult::NoQuorum => format!("{group} would stop: too few of its remaining voters are up"),
+        MembersResult::HasHole => {
+            format!("a replica of {group} has a damaged disk, and the one to remove may have the last good copy")
+        }
         MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
             format!("{group} has refused the change: {result:?}")
         }

@@ -360,6 +360,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     known_level: round as u8,
                     stored_level: life as u8,
                     is_memory_full: life % 2 == 1,
+                    has_hole: life % 3 == 1,
                 })
             }
         ),

@@ -40,9 +40,8 @@ pub(super) struct Follower {
     // The chosen length and the version of the members on its disk.
     chosen: Slot,
     pub(super) members: ReplicaId,
-    // The bytes that copies of shards may take on its disk.
-    room: Option<u64>,
-    is_memory_full: bool,
+    // `None` until its process has responded to a heartbeat.
+    condition: Option<Condition>,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
     // The missing entries last sent to it, and when.
@@ -50,6 +49,15 @@ pub(super) struct Follower {
     life: Option<Life>,
     // The first request for a promise whose response counts. Responses to earlier ones are of a replaced replica.
     first_question: u64,
+}
+
+/// The state of a follower's disk and memory.
+#[derive(Clone, Copy, Debug)]
+struct Condition {
+    // The bytes that copies of shards may take on its disk.
+    room: u64,
+    is_memory_full: bool,
+    has_hole: bool,
 }
 
 /// The process of a replica that has promised this ballot. Messages of its other processes do not count.
@@ -86,8 +94,7 @@ impl Follower {
             synchronised: false,
             accepted: Slot(0),
             heard: now,
-            room: None,
-            is_memory_full: false,
+            condition: None,
             connection_lost: None,
             resent: None,
             life: None,
@@ -97,6 +104,19 @@ impl Follower {
 
     pub(super) fn is_witness(&self) -> bool {
         self.promised.is_some_and(Incarnation::is_witness)
+    }
+
+    /// Whether it needs a peer to repair its disk; `None` until it has said.
+    pub(super) fn has_hole(&self) -> Option<bool> {
+        self.condition.map(|it| it.has_hole)
+    }
+
+    fn room(&self) -> Option<u64> {
+        self.condition.map(|it| it.room)
+    }
+
+    fn is_memory_full(&self) -> bool {
+        self.condition.is_some_and(|it| it.is_memory_full)
     }
 
     /// What its present process has reported.
@@ -212,18 +232,18 @@ impl Followers {
 
     /// The bytes that copies of shards may take on the disks of all responding voters; `None` until the own one is known.
     pub(super) fn room(&self, common: &Common) -> Option<u64> {
-        let own = self.get(self.own)?.room?;
+        let own = self.get(self.own)?.room()?;
         let voters = self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
         // A copy only passes through the log of a witness.
-        let rooms = voters.filter_map(|follower| follower.room.filter(|room| *room == 0 || !follower.is_witness()));
+        let rooms = voters.filter_map(|follower| follower.room().filter(|room| *room == 0 || !follower.is_witness()));
         Some(rooms.fold(own, u64::min))
     }
 
     /// Whether the leader's node lacks memory, or the group would have no quorum without the voters whose nodes do.
     pub(super) fn lack_memory(&self, common: &Common) -> bool {
-        let is_full = |it: &Follower| it.is_memory_full && it.voter.is_some() && it.responds(common);
+        let is_full = |it: &Follower| it.is_memory_full() && it.voter.is_some() && it.responds(common);
         let can_go_on = |member: &Member| self.member(member).is_some_and(|it| it.responds(common) && !is_full(it));
-        self.get(self.own).is_some_and(|own| own.is_memory_full)
+        self.get(self.own).is_some_and(Follower::is_memory_full)
             || self.all.values().any(is_full) && !common.membership.is_quorum_of(can_go_on)
     }
 
@@ -326,11 +346,12 @@ impl Followers {
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.life, now)?;
         (follower.chosen, follower.members) = (follower.chosen.max(ack.chosen), follower.members.max(ack.members));
-        (follower.room, follower.is_memory_full) = (Some(ack.room), ack.is_memory_full);
         let report = LevelReport { round: ack.round, known: ack.known_level, stored: ack.stored_level };
         if let Some(life) = follower.life.as_mut().filter(|life| life.levels.is_none_or(|last| last.round <= ack.round))
         {
             life.levels = Some(report);
+            follower.condition =
+                Some(Condition { room: ack.room, is_memory_full: ack.is_memory_full, has_hole: ack.has_hole });
         }
         follower.voter
     }

@@ -108,7 +108,12 @@ impl MemberChanges {
         };
         let is_heard =
             |member: &Member| replication.followers.heard(cx.common, member.node).is_some_and(|it| it.voter.is_some());
+        // Read-only members leave with the order itself, before any successor has caught up.
+        let leaving = call.remove.iter().filter(|node| call.add.is_empty() || members.voter(**node).is_none());
+        let (leaving, has_hole) = (Vec::from_iter(leaving.copied()), |it: &Follower| it.has_hole() == Some(true));
+        let is_risky = member_plan::may_lose_last_copy(members, &leaving, has_hole, replication, cx.common);
         match member_plan::record(members, call, is_heard) {
+            Ok(_) if is_risky => answer_order(origin, MembersResult::HasHole, cx),
             Ok(_) if self.order.is_some() => answer_order(origin, MembersResult::Busy, cx),
             Ok(next) => self.order = Some((origin, next)),
             Err(result) => answer_order(origin, result, cx),

@@ -6,9 +6,14 @@ use crate::model::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT,
 use crate::paxos::leader::common::Common;
 use crate::planted::{Bug, planted};
 use crate::quorum::Quorum;
+use crate::time::Span;
 
+use super::followers::Follower;
 use super::leader_transfer::closest;
 use super::replication::Replication;
+
+/// Time without a response after which a replica no longer counts as a source of repairs. It covers a restart.
+const SOURCE_TIMEOUT: Span = Span::from_millis(5_000);
 
 /// The next step of a leader.
 #[derive(Debug)]
@@ -105,8 +110,43 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
         // No successor stays, so the others are exchanged first. One that joins waits to take this leader's place.
         joining.retain(|(node, _)| change.add.len() == 1 || *node != change.add[0]);
     }
-    let next = change.remove.iter().filter(|node| **node != own).fold(members.clone(), |next, node| next.retire(*node));
+    let leaving = Vec::from_iter(change.remove.iter().copied().filter(|node| *node != own));
+    let is_unsure = |it: &Follower| it.has_hole() != Some(false);
+    let mut successors =
+        joining.iter().filter_map(|(node, _)| replication.followers.get(*node)).filter(|it| !it.is_witness());
+    // One that has caught up has every row. One with a hole may need the replica that it replaces.
+    let is_risky = match successors.clone().next() {
+        Some(_) => {
+            successors.all(is_unsure) && leaving.iter().any(|node| is_source(*node, members, replication, common))
+        }
+        None => may_lose_last_copy(members, &leaving, is_unsure, replication, common),
+    };
+    if is_risky {
+        return None;
+    }
+    let next = leaving.iter().fold(members.clone(), |next, node| next.retire(*node));
     Some(Step::Propose(joining.into_iter().fold(next, |next, (node, incarnation)| next.admit(node, incarnation))))
+}
+
+/// Whether one of the `leaving` replicas runs while a remaining full voter has a hole, of which it may have the last copy (hazard D16).
+pub(super) fn may_lose_last_copy(
+    members: &Members,
+    leaving: &[NodeId],
+    has_hole: impl Fn(&Follower) -> bool,
+    replication: &Replication,
+    common: &Common,
+) -> bool {
+    let staying = members.voters.iter().filter(|it| !it.incarnation.is_witness() && !leaving.contains(&it.node));
+    let mut heard =
+        staying.filter_map(|it| replication.followers.heard(common, it.node)).filter(|it| it.voter.is_some());
+    heard.any(has_hole) && leaving.iter().any(|node| is_source(*node, members, replication, common))
+}
+
+/// Whether a member's replica can still send what it has. A witness has entries.
+fn is_source(node: NodeId, members: &Members, replication: &Replication, common: &Common) -> bool {
+    let is_replaced = |it: &Follower| members.voter(node).zip(it.promised).is_some_and(|(old, new)| !old.is(new));
+    let runs = |it: &Follower| common.now.since(it.heard) < SOURCE_TIMEOUT && !is_replaced(it);
+    planted!(Bug::RemovedBesideHole => false, else replication.followers.get(node).is_some_and(runs))
 }
 
 /// Whether every majority of the voters has one that `knows` of a change, and could be elected. Then the group no longer needs

@@ -231,6 +231,7 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
             known_level: FORMAT,
             stored_level: FORMAT,
             is_memory_full: false,
+            has_hole: false,
         };
         disks.sends(2, RoleKind::Replica, PaxosMessage::HeartbeatAck(ack));
         disks.found()
