@@ -22,7 +22,8 @@ pub fn needs_new_files(map: &ClusterMap, node: NodeId, known_level: u8) -> bool 
     // A node that is formatted alone only assumes the level of its build, until it hears of the groups.
     let begun = || map.open_groups().filter(|fact| !fact.may_found());
     let is_raised = |fact: &GroupFact| fact.level >= SECOND;
-    known_level >= SECOND && begun().any(|fact| is_raised(fact) && (fact.has(node) || begun().all(is_raised)))
+    let has_level = begun().any(|fact| is_raised(fact) && (fact.has(node) || begun().all(is_raised)));
+    known_level >= SECOND && (has_level || map.access.is_some())
 }
 
 /// The format of a kind of file.

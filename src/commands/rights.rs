@@ -86,7 +86,7 @@ fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
         UserRole::Poster if matches!(operation.subjects()[0], Some(Subject::Key(_))) => "write",
         UserRole::Poster => "post",
         UserRole::Importer => "set effective dates",
-        UserRole::Reader | UserRole::Operator => "read",
+        UserRole::Reader | UserRole::Operator | UserRole::Admin => "read",
     };
     if !grant.has(role) {
         return Some(format!("{verb}: it needs the role {role}"));

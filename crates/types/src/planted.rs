@@ -400,6 +400,10 @@ bugs! {
     RecoverStaleKeys = "recover-stale-keys", Safety: "A recovery takes the keys of a shard from its oldest copy.";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
+    // The access list.
+    AccessHearsayTaken = "access-hearsay-taken", Safety: "A node takes the access list from any peer (hazard D19).";
+    AccessNumbersCompared = "access-numbers-compared", Liveness:
+        "A node keeps the access list of a replaced placement group, because its number is higher (hazard D21).";
 }
 
 impl Bug {

@@ -133,7 +133,7 @@ impl Cluster {
                     self.inbox.push_back((to, Input::TaskDone));
                 }
                 Effect::Trace(_) => {}
-                Effect::Group(_) | Effect::Owners(_) | Effect::Guests(_) => {} // No cluster map is kept here.
+                Effect::Group(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {} // No cluster map is kept here.
                 other => panic!("nothing is read back: {other:?}"),
             }
         }

@@ -239,7 +239,7 @@ impl Group {
                 let line = format!("  {} {:?} {event}: {detail}", me.node, me.role);
                 self.say(&line);
             }
-            Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) => {}
+            Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {}
         }
     }
 

@@ -52,6 +52,7 @@ pub use steps::{
 
 use crate::balancer::assess;
 use crate::ids::{NodeId, Origin};
+use crate::message::access::SetAccessCall;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Refused, Request, Response, Why};
 use crate::message::command::Command;
@@ -61,6 +62,7 @@ use crate::message::operator::{OperatorAnswer, OperatorCall};
 use crate::message::placer::{CatalogDone, EventPage, EventsPage, PlacementPage, PlacerAnswer, PlacerCall};
 use crate::message::{LocalMessage, Message, TxnMessage};
 use crate::model::Grant;
+use crate::placement::access::{AccessList, AccessVersion};
 use crate::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, CatalogResult};
 use crate::placement::cluster::ClusterMap;
 use crate::placement::event::Author;
@@ -215,8 +217,18 @@ impl Placer {
             return effects.reply(origin, Response::refused(Why::Malformed));
         };
         let Some(serving) = &mut self.serving else { return effects.reply(origin, self.refusal()) };
+        let author = Author::User(by.user().cloned());
         let answer = match call {
-            OperatorCall::Catalog(call) => return on_order(serving, origin, call.order, by, effects),
+            OperatorCall::Catalog(call) => {
+                let command = call.order.is_sound().then(|| CatalogCommand::Order((call.order, author)));
+                return on_order(serving, origin, command, effects);
+            }
+            OperatorCall::SetAccess(SetAccessCall { after, text }) => {
+                let version = AccessVersion { group: self.me.group, number: after.saturating_add(1) };
+                let list =
+                    Some(AccessList { version, text }).filter(|it| it.is_sound() && self.map.allows_access_list());
+                return on_order(serving, origin, list.map(|it| CatalogCommand::Access((it.into(), author))), effects);
+            }
             OperatorCall::Events(call) => {
                 let mut events = Vec::from_iter(catalog.open().chain(catalog.ended().rev().take(call.ended as usize)));
                 events.sort_by_key(|event| std::cmp::Reverse(event.number));
@@ -289,13 +301,14 @@ impl Placer {
     }
 }
 
-fn on_order(serving: &mut Serving, origin: Origin, order: CatalogOrder, by: &Grant, effects: &mut Effects) {
-    if !order.is_sound() {
-        answer(origin, CatalogResult::Invalid(Nothing {}), effects);
-    } else if serving.proposed.values().flatten().count() >= ORDERS_LIMIT {
-        effects.reply(origin, Response::refused(Why::Overloaded));
-    } else {
-        serving.propose(CatalogCommand::Order((order, Author::User(by.user().cloned()))), Some(origin));
+/// Proposes a user's command; `None` stands for an invalid one.
+fn on_order(serving: &mut Serving, origin: Origin, command: Option<CatalogCommand>, effects: &mut Effects) {
+    match command {
+        None => answer(origin, CatalogResult::Invalid(Nothing {}), effects),
+        Some(_) if serving.proposed.values().flatten().count() >= ORDERS_LIMIT => {
+            effects.reply(origin, Response::refused(Why::Overloaded));
+        }
+        Some(command) => serving.propose(command, Some(origin)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Effects: the actions that a role requests from its shell.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use crate::durable::PersistToken;
 use crate::ids::{NodeId, Origin, Slot};
@@ -9,6 +10,7 @@ use crate::lsm::StorageTask;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::Response;
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
+use crate::placement::access::AccessList;
 use crate::placement::cluster::GroupFact;
 use crate::placement::guests::GuestList;
 use crate::placement::map::Ownership;
@@ -71,6 +73,8 @@ pub enum Effect {
     Guests(GuestList),
     /// The replica has new members on its disk, or its group is closed: merge this into the node's cluster map.
     Group(GroupFact),
+    /// The replica of a placement group has applied this access list: give it to the node's keeper.
+    Access(Arc<AccessList>),
     /// More work is left: provide another [`Turn`](super::Input::Turn), after the inputs that have arrived meanwhile.
     Continue,
     /// Report something to operators and to the simulator's statistics. Has no consequences.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
+use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
 use drachma_protocol::message::changes::{
     ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
@@ -62,6 +63,7 @@ use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefin
 use drachma_protocol::model::{
     Change, ChangeFilter, Changed, Checksums, Decided, Posting, PostingKind, Switch, Transition,
 };
+use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
@@ -245,6 +247,8 @@ fn every_definition_is_the_codes() {
         NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures, Advice, DeadNode, Crowding,
         ActivityCall, ActivityPage, Period,
     );
+    records!(definitions, checked: AccessVersion, AccessList);
+    tolerant_records!(definitions, checked: AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
     records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals);
     choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition);
     records!(definitions, checked: CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion, RowsPage);
@@ -357,7 +361,7 @@ fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
         Kind::Hello | Kind::Welcome | Kind::Goodbye => "4 KiB",
         Kind::Request | Kind::Response | Kind::Tunnel => "4 MiB",
         Kind::Paxos | Kind::Txn | Kind::Cluster | Kind::Report => "4 MiB + 64 KiB",
-        Kind::Digest | Kind::Announcement | Kind::News => "4 MiB + 64 KiB",
+        Kind::Digest | Kind::Announcement | Kind::News | Kind::AccessWanted | Kind::AccessList => "4 MiB + 64 KiB",
     };
     let expected: Vec<(String, u64, &str)> =
         Kind::ALL.into_iter().map(|kind| (format!("{kind:?}"), kind as u64, limit(kind))).collect();

@@ -16,6 +16,7 @@ use drachma_protocol::message::command::{Command, Content, Entry};
 use drachma_protocol::message::moves::{MoveCommand, MoveMessage};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::model::Members;
+use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::CatalogCommand;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::keeper::MapMessage;
@@ -83,7 +84,7 @@ fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
 }
 
 /// Arbitrary maps are rarely valid, so this one is made by hand.
-fn of_maps() -> [Sample; 5] {
+fn of_maps() -> [Sample; 8] {
     let nodes = [1, 2, 3].map(NodeId);
     let groups = [
         GroupFact::founding_placement(GroupId(0), nodes.to_vec()),
@@ -92,17 +93,21 @@ fn of_maps() -> [Sample; 5] {
     let mut map = ClusterMap::founding(nodes.map(|node| (node, format!("{node}:7101"))), groups);
     let guests = GuestTally { count: 6, crossings: 7 };
     map.owners.push(Ownership { shard: ShardId(4), term: Term(5), owner: GroupId(1), guests });
-    let map = Arc::new(map);
+    let (map, version) = (Arc::new(map), AccessVersion { group: GroupId(0), number: 8 });
     let messages = [
         MapMessage::Digest(u64::MAX),
         MapMessage::Map(map.clone()),
         MapMessage::Report(map.clone()),
         MapMessage::Announcement(map.clone()),
         MapMessage::News(map),
+        MapMessage::News(ClusterMap { access: Some(version), ..ClusterMap::default() }.into()),
+        MapMessage::AccessWanted(Some(version)),
+        MapMessage::AccessList(AccessList { version, text: "# users".to_owned() }.into()),
     ];
     messages.map(|message| {
+        let is_new = message.kind() > Kind::News || matches!(&message, MapMessage::News(map) if map.access.is_some());
         let mut bytes = Vec::new();
-        frame::encode(&mut bytes, frame::FIRST, message.kind(), 0, &message);
+        message.encode_frame(&mut bytes, if is_new { frame::SECOND } else { frame::FIRST });
         (format!("{:?}", message.kind()), bytes)
     })
 }

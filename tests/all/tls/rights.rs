@@ -98,7 +98,7 @@ fn calls() -> Vec<(&'static str, Call)> {
 
 #[test]
 fn every_call_by_every_role() {
-    let users = UserRole::ALL.map(|role| format!("{role} --role {role}"));
+    let users = UserRole::OF_DATA.map(|role| format!("{role} --role {role}"));
     let rig = rig("roles", &users.each_ref().map(String::as_str));
     let mut denied = 0;
     for role in ["reader", "operator", "poster", "manager"] {

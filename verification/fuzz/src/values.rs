@@ -420,7 +420,7 @@ impl Draw<'_> {
         if self.below(4) < 3 {
             return Grant::UNRESTRICTED;
         }
-        let (user, role) = (self.pick(&["a", "b"]).parse().expect("a name"), self.pick(&UserRole::ALL));
+        let (user, role) = (self.pick(&["a", "b"]).parse().expect("a name"), self.pick(&UserRole::OF_DATA));
         let (ledgers, keys) = (self.pick(&[None, Some(1), Some(2)]), self.pick(&[None, Some("a"), Some("")]));
         Grant::new(user, &[role], ledgers.map(|one| vec![one]), keys.map(|one| vec![one.to_owned()]))
             .and_then(|grant| grant.with_names(keys.map(|_| vec!["a".to_owned()])))

@@ -334,7 +334,7 @@ impl World {
                 over_the_wire::<drachma_protocol::message::client::Response>(&response);
             }
             // Every run ends with a turn.
-            Effect::Continue | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) => {}
+            Effect::Continue | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {}
         }
     }
 

@@ -210,7 +210,7 @@ impl Assembly for RealRoles {
                 | OperatorCall::Close(_)
                 | OperatorCall::Restore(_),
             ) => RoleKind::Mover,
-            Call::Operator(OperatorCall::Catalog(_)) => RoleKind::Placer,
+            Call::Operator(OperatorCall::Catalog(_) | OperatorCall::SetAccess(_)) => RoleKind::Placer,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
             Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) | Call::Operator(_) => RoleKind::Replica,
             _ => RoleKind::Leader,

@@ -34,7 +34,7 @@ impl Rights {
     /// Every right, for a client.
     pub fn all(client: u32) -> Rights {
         let user = format!("c{client}").parse().expect("a valid name");
-        Rights { user, roles: &UserRole::ALL, ledger: None, keys: None, names: None, max_amount: None }
+        Rights { user, roles: &UserRole::OF_DATA, ledger: None, keys: None, names: None, max_amount: None }
     }
 
     /// Those of a reader of one ledger and one prefix of names.
@@ -44,7 +44,7 @@ impl Rights {
 
     /// Whether these are all rights.
     pub fn are_all(&self) -> bool {
-        self.roles == UserRole::ALL
+        self.roles == UserRole::OF_DATA
     }
 
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.

@@ -85,7 +85,7 @@ impl Call {
     /// operations of a transaction are checked later, against the state.
     pub fn role(&self) -> Option<UserRole> {
         Some(match self {
-            Call::Map(_) | Call::Ping(_) | Call::Grant(_) => return None,
+            Call::Map(_) | Call::Ping(_) | Call::Grant(_) | Call::Operator(OperatorCall::Access(_)) => return None,
             Call::Read(_)
             | Call::Lookup(_)
             | Call::Query(_)
@@ -110,6 +110,7 @@ impl Call {
                 | CommandKind::TransfersAcrossAtOnce => UserRole::Poster,
                 CommandKind::CreateAccounts => UserRole::Manager,
             },
+            Call::Operator(OperatorCall::SetAccess(_) | OperatorCall::Deny(_)) => UserRole::Admin,
             Call::Operator(_) => UserRole::Operator,
         })
     }

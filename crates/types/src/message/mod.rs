@@ -5,6 +5,7 @@
 //! group, [`txn`] and [`bundle`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.
 
+pub mod access;
 pub mod activity;
 pub mod address;
 pub mod bundle;

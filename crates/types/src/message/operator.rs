@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
+use crate::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use crate::message::activity::{ActivityCall, ActivityPage};
 use crate::message::command::Capacity;
 use crate::message::damage::DamageStatus;
@@ -115,6 +116,12 @@ pub enum OperatorCall {
     Restore(RestoreCall),
     /// Raise the format level of a group. Only for the leader.
     Raise(RaiseCall),
+    /// The node's access list. To [`GroupId::NONE`].
+    Access(AccessCall),
+    /// Replace the access list. Only for the leader of the placement group.
+    SetAccess(SetAccessCall),
+    /// Refuse a token or certificate on this node. To [`GroupId::NONE`].
+    Deny(DenyCall),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
@@ -124,6 +131,7 @@ wire_enum!(OperatorCall {
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore, 61 => Raise,
+    70 => Access, 71 => SetAccess, 72 => Deny,
 });
 
 impl OperatorCall {
@@ -144,6 +152,8 @@ impl OperatorCall {
                 | OperatorCall::MoveAccounts(_)
                 | OperatorCall::Restore(_)
                 | OperatorCall::Raise(_)
+                | OperatorCall::SetAccess(_)
+                | OperatorCall::Deny(_)
                 | Resume(_)
         )
     }
@@ -240,6 +250,10 @@ pub enum OperatorAnswer {
     Restore(RestoreDone),
     /// To [`OperatorCall::Raise`].
     Raise(RaiseDone),
+    /// To [`OperatorCall::Access`] and [`OperatorCall::Deny`].
+    Access(AccessPage),
+    /// To [`OperatorCall::SetAccess`] and [`OperatorCall::Deny`], if they are refused.
+    AccessRefused(AccessRefusal),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
@@ -249,6 +263,7 @@ wire_enum!(OperatorAnswer {
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore, 61 => Raise,
+    70 => Access, 71 => AccessRefused,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
@@ -272,7 +287,7 @@ pub struct Founding {
     /// The node's whole configuration, from which a joining node without one takes its timers and limits.
     #[serde(default)]
     pub settings: String,
-    /// The `access.toml` in force, for a joining node. Empty without TLS, and unless the caller has a node's certificate.
+    /// The access list or `access.toml` in force, for a joining node. Empty without TLS, and unless the caller has a node's certificate.
     #[serde(default)]
     pub access: String,
 }

@@ -83,11 +83,22 @@ pub enum UserRole {
     Operator,
     /// A poster who may also set the effective date of a transfer. No other role includes it.
     Importer,
+    /// Changes the cluster's access list, and so can give any user any right. It includes no other role, and none includes it.
+    Admin,
 }
 
 impl UserRole {
     /// All roles.
-    pub const ALL: [UserRole; 5] =
+    pub const ALL: [UserRole; 6] = [
+        UserRole::Reader,
+        UserRole::Poster,
+        UserRole::Manager,
+        UserRole::Operator,
+        UserRole::Importer,
+        UserRole::Admin,
+    ];
+    /// The roles that give rights in data groups.
+    pub const OF_DATA: [UserRole; 5] =
         [UserRole::Reader, UserRole::Poster, UserRole::Manager, UserRole::Operator, UserRole::Importer];
 
     /// The role's name in `access.toml`.
@@ -98,6 +109,7 @@ impl UserRole {
             UserRole::Manager => "manager",
             UserRole::Operator => "operator",
             UserRole::Importer => "importer",
+            UserRole::Admin => "admin",
         }
     }
 
@@ -109,6 +121,7 @@ impl UserRole {
             UserRole::Manager => 0b0111,
             UserRole::Operator => 0b1001,
             UserRole::Importer => 0b1_0011,
+            UserRole::Admin => 0b10_0000,
         }
     }
 }
@@ -120,7 +133,7 @@ impl FromStr for UserRole {
         UserRole::ALL
             .into_iter()
             .find(|role| role.word() == word)
-            .ok_or("reader, poster, manager, operator or importer")
+            .ok_or("reader, poster, manager, operator, importer or admin")
     }
 }
 

@@ -1,6 +1,6 @@
 //! The catalog: the replicated state of the placement group, and the commands that change it.
 //!
-//! It holds settings, marks of nodes, [configurations](super::configuration) and [events](super::event), each within a limit.
+//! It holds settings, marks of nodes, the [access list](super::access), [configurations](super::configuration) and [events](super::event), each within a limit.
 //! It also schedules the events: those on different groups run together, the others in the order of submission, and a repair
 //! makes all other events wait. Every other group has an empty catalog.
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::access::AccessList;
 use super::cluster::{GROUPS_LIMIT, NODES_LIMIT};
 use super::configuration::{Configuration, Configurations};
 use super::event::{Author, Event, EventKind, EventRequest, EventState, Goal, Skip, SkipCause, Stage, Step, Verb};
@@ -95,15 +96,17 @@ pub enum CatalogCommand {
     Advance(Advance),
     /// Logs the next configuration, as a difference.
     Configure(Configuration),
+    /// Replaces the access list by the one with the next number. From level 2 on.
+    Access((Arc<AccessList>, Author)),
 }
-wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure });
+wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure, 4 => Access });
 
 /// The result of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CatalogResult {
     /// It has taken effect.
     Done(Nothing),
-    /// The new event has this number.
+    /// The new event, or access list, has this number.
     Submitted(u64),
     /// The request repeats the event with this number.
     Repeated(u64),
@@ -138,8 +141,10 @@ pub enum CatalogRow {
     Event(Arc<Event>),
     /// The last deliberate transfer of a group's leadership.
     LeaderMove((GroupId, Date)),
+    /// The access list.
+    Access(Arc<AccessList>),
 }
-wire_enum!(CatalogRow { 1 => Policy, 2 => Mark, 3 => Rest, 4 => Configuration, 5 => Event, 6 => LeaderMove });
+wire_enum!(CatalogRow { 1 => Policy, 2 => Mark, 3 => Rest, 4 => Configuration, 5 => Event, 6 => LeaderMove, 7 => Access });
 
 /// The replicated state of the placement group. Clones share the large parts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -152,6 +157,8 @@ pub struct Catalog {
     pub leader_moves: BTreeMap<GroupId, Date>,
     /// The newest configurations.
     pub configurations: Configurations,
+    /// The access list, once an admin has submitted one to this group.
+    pub access: Option<Arc<AccessList>>,
     open: BTreeMap<u64, Arc<Event>>,
     ended: BTreeMap<u64, Arc<Event>>,
     /// The encoded size of the ended events, and the sum of their hashes.
@@ -185,6 +192,7 @@ impl Catalog {
             }
             CatalogCommand::Order((order, by)) => self.order(order, by, date),
             CatalogCommand::Advance(advance) => self.advance(advance, date),
+            CatalogCommand::Access((list, _)) => return self.replace_access(list),
             CatalogCommand::Configure(difference) => {
                 return if self.configurations.push(Configuration { date, ..difference }, &self.policy) {
                     DONE
@@ -195,6 +203,15 @@ impl Catalog {
         };
         self.schedule(date);
         result
+    }
+
+    fn replace_access(&mut self, list: Arc<AccessList>) -> CatalogResult {
+        let (last, number) = (self.access.as_ref().map_or(0, |last| last.version.number), list.version.number);
+        if !list.is_sound() || number - 1 != last {
+            return INVALID;
+        }
+        self.access = Some(list);
+        CatalogResult::Submitted(number)
     }
 
     fn order(&mut self, order: CatalogOrder, by: Author, date: Date) -> CatalogResult {
@@ -439,6 +456,7 @@ impl Catalog {
             .chain(marks)
             .chain(moves)
             .chain(leaders)
+            .chain(self.access.clone().map(CatalogRow::Access))
             .chain(configurations)
             .chain(self.open().cloned().map(CatalogRow::Event))
     }
@@ -464,6 +482,7 @@ impl Catalog {
                 is_new && usize::from(shard.0) < SHARDS_LIMIT
             }
             CatalogRow::LeaderMove((group, date)) => self.leader_moves.insert(group, date).is_none(),
+            CatalogRow::Access(list) => list.is_sound() && self.access.replace(list).is_none(),
             CatalogRow::Configuration(row) => self.configurations.load(row),
             CatalogRow::Event(event) => {
                 let is_sound = event.request.is_sound()

@@ -8,6 +8,9 @@
 //! So a map never falls behind what its node has done, and a crash at any step only repeats the step.
 //! [`trust`](super::trust) decides which facts of its peers get into that map.
 
+use std::borrow::Cow;
+
+use super::access::AccessVersion;
 use super::layout::SHARDS_LIMIT;
 use super::map::Ownership;
 use crate::format::{FIRST, FORMAT};
@@ -15,6 +18,7 @@ use crate::ids::{DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
 use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
+use crate::wire::frame;
 
 /// The maximum number of nodes that a cluster ever has, including removed ones.
 pub const NODES_LIMIT: usize = 4096;
@@ -217,8 +221,11 @@ pub struct ClusterMap {
     pub groups: Vec<GroupFact>,
     /// The owners of the shards that have moved, sorted.
     pub owners: Vec<Ownership>,
+    /// The last [access list](super::access) that the node has stored, or that the cluster had when it was formatted. It is never
+    /// merged from another map.
+    pub access: Option<AccessVersion>,
 }
-wire_struct!(ClusterMap { nodes, groups, owners });
+wire_struct!(ClusterMap { nodes, groups, owners; access });
 
 /// The result of a merge.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -292,7 +299,7 @@ impl ClusterMap {
         let fact =
             |(node, address)| NodeFact { node, is_removed: false, version: 0, address, joined_with: None, zone: None };
         let (nodes, groups) = (nodes.into_iter().map(fact).collect(), groups.into_iter().collect());
-        let mut map = ClusterMap { nodes, groups, owners: Vec::new() };
+        let mut map = ClusterMap { nodes, groups, ..ClusterMap::default() };
         map.nodes.sort_by_key(|fact| fact.node);
         map.groups.sort_by_key(|fact| fact.group);
         map
@@ -399,6 +406,15 @@ impl ClusterMap {
             nodes: self.nodes.iter().filter(is_newer_node).cloned().collect(),
             groups: self.groups.iter().filter(|fact| other.lacks(fact)).cloned().collect(),
             owners: self.owners.iter().filter(is_newer_owner).copied().collect(),
+            access: self.access.filter(|own| !other.access.is_some_and(|theirs| theirs.includes(*own))),
+        }
+    }
+
+    /// The map as a connection of this version of the protocol can carry it.
+    pub fn for_version(&self, version: u8) -> Cow<'_, ClusterMap> {
+        match self.access {
+            Some(_) if version < frame::SECOND => Cow::Owned(ClusterMap { access: None, ..self.clone() }),
+            _ => Cow::Borrowed(self),
         }
     }
 

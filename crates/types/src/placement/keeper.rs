@@ -12,6 +12,8 @@
 //! | every second | a *digest* of its map | one neighbour |
 //! | a peer's digest differs from its own | its map | that peer |
 //! | a peer's map lacks facts | news with them, and the *reports* of its replicas | that peer |
+//! | it starts, or hears of a newer [access list](super::access) | a request for it | voters of the placement group |
+//! | a peer asks for the access list | the list if it is newer, or else its map | that peer |
 //!
 //! So a change costs a few small messages for each node, and an idle node sends one digest a second. For example, the leader that
 //! commits a move announces the new owner to all nodes. If it dies first, the next digest of any replica that has applied the move
@@ -23,6 +25,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::access::{AccessKeeper, AccessList, AccessVersion};
 use super::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, Merged};
 use super::map::Ownership;
 use super::trust::{Hosted, Trust};
@@ -30,7 +33,7 @@ use crate::ids::{GroupId, NodeId};
 use crate::rng::Rng;
 use crate::time::{Date, Span};
 use crate::wire::codec::{DecodeError, Encode, from_slice, to_vec};
-use crate::wire::frame::Kind;
+use crate::wire::frame::{self, Kind};
 
 /// Interval between two [rounds](Keeper::next_round).
 pub const ROUND: Span = Span::from_millis(1_000);
@@ -71,6 +74,10 @@ pub enum MapMessage {
     Announcement(Arc<ClusterMap>),
     /// Facts that the receiver passes on if it lacked them.
     News(Arc<ClusterMap>),
+    /// The version of the sender's access list, with the request for a newer one.
+    AccessWanted(Option<AccessVersion>),
+    /// The sender's access list.
+    AccessList(Arc<AccessList>),
 }
 
 impl MapMessage {
@@ -82,6 +89,19 @@ impl MapMessage {
             MapMessage::Report(_) => Kind::Report,
             MapMessage::Announcement(_) => Kind::Announcement,
             MapMessage::News(_) => Kind::News,
+            MapMessage::AccessWanted(_) => Kind::AccessWanted,
+            MapMessage::AccessList(_) => Kind::AccessList,
+        }
+    }
+
+    /// Appends its frame for a connection of this version, without what that version lacks.
+    pub fn encode_frame(&self, out: &mut Vec<u8>, version: u8) {
+        match self {
+            MapMessage::Map(map) | MapMessage::Report(map) | MapMessage::Announcement(map) | MapMessage::News(map) => {
+                frame::encode(out, version, self.kind(), 0, &*map.for_version(version));
+            }
+            MapMessage::AccessWanted(_) | MapMessage::AccessList(_) if version < frame::SECOND => {}
+            _ => frame::encode(out, version, self.kind(), 0, self),
         }
     }
 
@@ -92,6 +112,11 @@ impl MapMessage {
     pub fn decode(kind: Kind, body: &[u8]) -> Result<MapMessage, DecodeError> {
         let wrap = match kind {
             Kind::Digest => return from_slice(body).map(MapMessage::Digest),
+            Kind::AccessWanted => return from_slice(body).map(MapMessage::AccessWanted),
+            Kind::AccessList => {
+                let list = Some(from_slice::<Arc<AccessList>>(body)?).filter(|list| list.is_sound());
+                return list.map(MapMessage::AccessList).ok_or(DecodeError::Expected("a valid access list"));
+            }
             Kind::Cluster => MapMessage::Map,
             Kind::Report => MapMessage::Report,
             Kind::Announcement => MapMessage::Announcement,
@@ -108,6 +133,8 @@ impl Encode for MapMessage {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             MapMessage::Digest(digest) => digest.encode(out),
+            MapMessage::AccessWanted(version) => version.encode(out),
+            MapMessage::AccessList(list) => list.encode(out),
             MapMessage::Map(map) | MapMessage::Report(map) | MapMessage::Announcement(map) | MapMessage::News(map) => {
                 ClusterMap::encode(map, out);
             }
@@ -124,6 +151,9 @@ pub enum Output {
     Owners(Vec<Ownership>),
     /// Write this map to disk, and then call [`Keeper::on_saved`]. At most one is being written.
     Save(Arc<ClusterMap>),
+    /// Put this access list in force, write it to disk, and then call [`Keeper::on_access_saved`]. Lists must be written in order,
+    /// but one may be skipped for the next.
+    Access(Arc<AccessList>),
     /// Report a refused fact; see [`Merged::conflicts`].
     Conflict(String),
 }
@@ -154,6 +184,7 @@ pub struct Keeper {
     // That of `saved`.
     digest: u64,
     trust: Trust,
+    access: AccessKeeper,
     // The changes since the last write began; `None` if there are none.
     unsaved: Option<Unsent>,
     saving: Option<(Arc<ClusterMap>, Unsent)>,
@@ -178,6 +209,7 @@ impl Keeper {
             digest: digest(&saved),
             saved,
             trust: Trust::new(node),
+            access: AccessKeeper::new(node),
             unsaved: None,
             saving: None,
             rng: Rng::new(seed),
@@ -198,6 +230,47 @@ impl Keeper {
     /// See [`Trust::unverified`].
     pub fn unverified(&self) -> Vec<(GroupId, NodeId)> {
         self.trust.unverified().collect()
+    }
+
+    /// What the node knows of the access list.
+    pub fn access(&self) -> &AccessKeeper {
+        &self.access
+    }
+
+    /// The node starts with this access list on its disk. Afterwards [`AccessKeeper::held`] has the list to put in force.
+    pub fn on_stored_access(&mut self, stored: Option<Arc<AccessList>>) {
+        let voters = self.access.on_start(&self.draft, stored);
+        self.ask_for_access(voters);
+        self.record_access();
+    }
+
+    /// Handles the access list that a replica of this node has applied.
+    pub fn on_own_access(&mut self, list: Arc<AccessList>) {
+        self.offer_access(self.node, list);
+    }
+
+    /// The list of an [`Output::Access`] is on disk.
+    pub fn on_access_saved(&mut self, list: Arc<AccessList>) {
+        self.access.on_saved(list);
+        self.record_access();
+    }
+
+    fn offer_access(&mut self, from: NodeId, list: Arc<AccessList>) {
+        if self.access.takes(&self.draft, from, &list) {
+            self.outputs.push_back(Output::Access(list));
+        }
+    }
+
+    fn ask_for_access(&mut self, voters: Vec<NodeId>) {
+        self.send(voters, MapMessage::AccessWanted(self.access.version()));
+    }
+
+    /// Puts the version of the stored list in the map. Voters announce it; other nodes only reveal it by their digests.
+    fn record_access(&mut self) {
+        let Some(version) = self.access.version() else { return };
+        let source =
+            if self.draft.access_sources().contains(&self.node) { Source::OwnLog } else { Source::Announcement };
+        self.change(source, |_, draft| merged(draft.access.replace(version) != Some(version)));
     }
 
     /// See [`Trust::take_confirmation`].
@@ -231,6 +304,8 @@ impl Keeper {
     pub fn next_round(&mut self, is_up: impl Fn(NodeId) -> bool) {
         let verifiers = Vec::from_iter(self.trust.next_round(&self.draft));
         self.send_map(verifiers);
+        let voters = self.access.next_round(&self.draft);
+        self.ask_for_access(voters);
         let mut peers = Vec::from_iter(neighbours(&self.saved, self.node).into_iter().filter(|peer| is_up(*peer)));
         if peers.is_empty() || self.rng.chance(STRAY_PERCENT) {
             peers = self.others().into_iter().filter(|peer| is_up(*peer)).collect();
@@ -248,6 +323,8 @@ impl Keeper {
     pub fn on_message(&mut self, hosted: &Hosted, from: NodeId, message: &MapMessage) {
         let mut hear = |source, facts: &ClusterMap| {
             self.change(source, |trust, draft| trust.on_map(draft, hosted, from, facts));
+            let voters = self.access.on_facts(&self.draft, from, facts, matches!(message, MapMessage::Map(_)));
+            self.ask_for_access(voters);
         };
         match message {
             MapMessage::News(facts) => hear(Source::Gossip, facts),
@@ -267,6 +344,13 @@ impl Keeper {
             MapMessage::Report(facts) => {
                 self.change(Source::Gossip, |trust, draft| trust.on_reports(draft, hosted, from, &facts.groups));
             }
+            MapMessage::AccessWanted(theirs) => match self.access.newer_than(&self.draft, *theirs) {
+                Some(list) => self.send(vec![from], MapMessage::AccessList(list)),
+                None => self.send_map(vec![from]),
+            },
+            // Only its replica speaks for this node.
+            MapMessage::AccessList(_) if from == self.node => {}
+            MapMessage::AccessList(list) => self.offer_access(from, list.clone()),
             MapMessage::Digest(theirs) => {
                 if *theirs != self.digest && (self.writes_left() == 0 || *theirs != digest(&self.draft)) {
                     self.send_map(vec![from]);
@@ -330,7 +414,10 @@ impl Keeper {
         }
         let (facts, unsent) = (self.draft.newer_than(&before), self.unsaved.get_or_insert_default());
         match source {
-            Source::OwnLog => drop(unsent.for_all.merge(&facts)),
+            Source::OwnLog => {
+                unsent.for_all.merge(&facts);
+                unsent.for_all.access = facts.access.or(unsent.for_all.access);
+            }
             Source::Operator => drop(unsent.for_neighbours.merge(&facts)),
             Source::Gossip => drop(unsent.for_some.merge(&facts)),
             Source::Announcement => {}
@@ -417,7 +504,7 @@ mod tests {
                 match output {
                     Output::Save(_) => self.keepers[at].on_saved(|_| true),
                     Output::Send(to, message) => to.into_iter().for_each(|to| self.deliver(from, to, &message)),
-                    Output::Owners(_) | Output::Conflict(_) => {}
+                    Output::Owners(_) | Output::Access(_) | Output::Conflict(_) => {}
                 }
             }
             std::mem::take(&mut self.sent).into_iter().collect()

@@ -1,5 +1,6 @@
 //! Determines which group owns which data.
 
+pub mod access;
 pub mod catalog;
 pub mod cluster;
 pub mod configuration;

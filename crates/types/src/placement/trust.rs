@@ -7,6 +7,7 @@
 //! | the members of a group, or its end | a member of that group |
 //! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
 //! | a placement group, while the receiver has another open one | no node |
+//! | the [access list](super::access) | a full voter of the open placement group |
 //! | the removal of a node | a member of every group that still has the node |
 //! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member |
 //!
@@ -92,12 +93,15 @@ impl ClusterMap {
                 }
             }
             if !is_new {
+                let (voters, open) = (map.access_sources(), map.placement_group().map(|fact| fact.group));
+                let lists = maps.iter().filter(|(node, _)| voters.contains(node)).filter_map(|(_, it)| it.access);
+                map.access = lists.max_by_key(|list| (Some(list.group) == open, list.number)).or(map.access);
                 return (map, sources);
             }
         }
     }
 
-    fn is_in_any_group(&self, node: NodeId) -> bool {
+    pub(super) fn is_in_any_group(&self, node: NodeId) -> bool {
         self.open_groups().any(|fact| fact.has(node))
     }
 

@@ -72,11 +72,15 @@ pub enum Kind {
     Announcement = 41,
     /// Facts of a cluster map that the receiver passes on if it lacked them.
     News = 42,
+    /// The version of the sender's access list, with the request for a newer one. From version 2 on, like the next.
+    AccessWanted = 43,
+    /// An access list.
+    AccessList = 44,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 13] = [
+    pub const ALL: [Kind; 15] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Goodbye,
@@ -90,6 +94,8 @@ impl Kind {
         Kind::Report,
         Kind::Announcement,
         Kind::News,
+        Kind::AccessWanted,
+        Kind::AccessList,
     ];
 
     /// The version of such a frame on a connection for which `agreed` was agreed on.

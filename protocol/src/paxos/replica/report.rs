@@ -1,4 +1,4 @@
-//! Reports the applied members to the leader and to the node's cluster map, once they are on disk.
+//! Reports the applied members to the leader and to the node's cluster map, once they are on disk; and the access list.
 //!
 //! Replicas are deleted because of these reports. So a report must stay true after a loss of power (hazard G36).
 
@@ -24,6 +24,8 @@ pub(super) struct MembersReport {
     // The next report, which is due when the disk has this chosen length.
     next: Option<(Slot, GroupFact)>,
     is_closed: bool,
+    // The number of the last access list that the node was given.
+    access: u64,
 }
 
 impl MembersReport {
@@ -89,6 +91,11 @@ impl MembersReport {
         if let Some((_, fact)) = self.next.take_if(|(applied, _)| *applied <= written) {
             self.version = fact.version;
             cx.effects.push(Effect::Group(fact));
+        }
+        // It is chosen, so it need not wait for this replica's disk.
+        if let Some(list) = ledger.catalog().access.as_ref().filter(|list| list.version.number > self.access) {
+            self.access = list.version.number;
+            cx.effects.push(Effect::Access(list.clone()));
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
 use drachma_protocol::message::client::{Response, Why};
 use drachma_protocol::message::command::Command;
@@ -16,6 +17,7 @@ use drachma_protocol::message::placer::{
     PlacerAnswer, PlacerCall, StepWait,
 };
 use drachma_protocol::model::MemberRole;
+use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::{Advance, CatalogCommand, CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::configuration::Configuration;
@@ -96,12 +98,20 @@ fn configuration() -> impl Strategy<Value = Configuration> {
     })
 }
 
+fn access_version() -> impl Strategy<Value = AccessVersion> {
+    (group_id(), u64s()).prop_map(|(group, number)| AccessVersion { group, number })
+}
+
 pub(super) fn command() -> BoxedStrategy<Command> {
     let command = prop_oneof![
         order().prop_map(|order| CatalogCommand::Order((order, Author::Placer(Nothing {})))),
         (u64s(), u64s(), vec((u32s(), stage()), 0..3))
             .prop_map(|(event, version, stages)| CatalogCommand::Advance(Advance { event, version, stages })),
         configuration().prop_map(CatalogCommand::Configure),
+        (access_version(), text()).prop_map(|(version, text)| CatalogCommand::Access((
+            AccessList { version, text }.into(),
+            Author::User(None)
+        ))),
     ];
     (u64s(), command).prop_map(|numbered| Command::Catalog(numbered.into())).boxed()
 }
@@ -123,6 +133,11 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         Just(OperatorCall::Load(NoArguments {})),
         Just(OperatorCall::Measure(NoArguments {})),
         u32s().prop_map(|periods| OperatorCall::Activity(ActivityCall { periods })),
+        prop_oneof![
+            any::<bool>().prop_map(|with_text| OperatorCall::Access(AccessCall { with_text })),
+            (u64s(), text()).prop_map(|(after, text)| OperatorCall::SetAccess(SetAccessCall { after, text })),
+            text().prop_map(|denial| OperatorCall::Deny(DenyCall { denial })),
+        ],
     ]
     .boxed()
 }
@@ -202,6 +217,11 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         (option::of(event()), vec(wait, 0..2))
             .prop_map(|(event, waits)| OperatorAnswer::Event(EventPage { event: event.map(Arc::new), waits })),
         report().prop_map(OperatorAnswer::Load),
+        (option::of(access_version()), u32s(), vec(text(), 0..3)).prop_map(|(version, file_hash, denials)| {
+            let (is_adopted, text, rescuers) = (version.is_some(), denials.concat(), denials.clone());
+            OperatorAnswer::Access(AccessPage { is_adopted, version, file_hash, text, denials, rescuers })
+        }),
+        text().prop_map(|why| OperatorAnswer::AccessRefused(AccessRefusal { why })),
         (load(), vec((any::<u16>(), u128s().prop_map(AccountId)), 0..3))
             .prop_map(|(load, partners)| OperatorAnswer::Measure(Measurement { load, partners })),
         (marks, u64s(), option::of(configuration()), outlook()).prop_map(|(marks, newest, configuration, outlook)| {

@@ -215,7 +215,7 @@ impl Story {
             return command;
         }
         let number = to_vec(&command).len() % 5;
-        sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::ALL, None, None).unwrap(), command)
+        sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::OF_DATA, None, None).unwrap(), command)
     }
 
     fn command_without_user(&mut self) -> Command {

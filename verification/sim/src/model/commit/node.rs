@@ -366,6 +366,7 @@ impl Node {
                 Effect::Continue => again = true,
                 Effect::Send { .. }
                 | Effect::Owners(_)
+                | Effect::Access(_)
                 | Effect::Guests(_)
                 | Effect::Persist { .. }
                 | Effect::Fetch { .. }

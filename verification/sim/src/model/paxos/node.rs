@@ -310,7 +310,7 @@ impl Run<'_> {
             Effect::Snapshot(_) | Effect::ReadSnapshot { .. } | Effect::RunTask(_) => {
                 unreachable!("a model's log is short")
             }
-            Effect::Reply { .. } | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) => {}
+            Effect::Reply { .. } | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {}
             Effect::Group(fact) if fact.voters != FOUNDERS && fact.retired.is_empty() => self.said.push(Said::Released),
             Effect::Group(_) => {}
             Effect::Continue => self.again = true,

@@ -1,0 +1,57 @@
+//! Requests that read and change the cluster's [access list](crate::placement::access).
+
+use serde::{Deserialize, Serialize};
+
+use crate::placement::access::AccessVersion;
+use crate::wire::tolerant::{strict, tolerant};
+
+tolerant!(AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
+
+/// Asks a node which users it admits. Every user may ask.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccessCall {
+    /// Whether to return the list's text.
+    pub with_text: bool,
+}
+
+/// The response to [`AccessCall`] and [`DenyCall`]. The last three fields are empty for users who are neither admins nor operators.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccessPage {
+    /// Whether the node knows that the cluster has a list. If not, its `access.toml` is in force.
+    pub is_adopted: bool,
+    /// The list that is in force, and on the node's disk.
+    #[serde(with = "strict")]
+    pub version: Option<AccessVersion>,
+    /// A hash of the node's `access.toml`.
+    pub file_hash: u32,
+    /// The list's text, if it was asked for.
+    pub text: String,
+    /// The node's own [denials](DenyCall).
+    pub denials: Vec<String>,
+    /// The users with `rescue = true` in the node's `access.toml`.
+    pub rescuers: Vec<String>,
+}
+
+/// Replaces the list. The response is that of a [`CatalogCall`](super::placer::CatalogCall): `Submitted` with the new number, or
+/// `Invalid` if `after` is stale. Or it is an [`AccessRefusal`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct SetAccessCall {
+    /// The number of the list that it replaces; 0 if the placement group has none.
+    pub after: u64,
+    /// The new list, in the format of `access.toml`.
+    pub text: String,
+}
+
+/// Makes one node refuse a token or certificate for ever, whatever the list says.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct DenyCall {
+    /// `token` and a token's id, or `certificate` and a serial number, with a space between them.
+    pub denial: String,
+}
+
+/// The response to a [`SetAccessCall`] or [`DenyCall`] that has changed nothing, and would be refused again.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccessRefusal {
+    /// What is wrong, and what to do.
+    pub why: String,
+}

@@ -1,0 +1,261 @@
+//! The cluster's access list: how it gets from the placement group's log to every node.
+//!
+//! The list is the text of an `access.toml` with a version. A node's cluster map has the version of the last list that the node has
+//! stored, so versions spread like other facts. But a peer's version never enters the map: it only makes the node ask for the list.
+//!
+//! | a node takes a list | because |
+//! |---|---|
+//! | only from its own replica, or a full voter of the open placement group | any node can claim to have one (hazard D19) |
+//! | only if that group has logged it | a voter may still hold the list of a replaced group (hazard D21) |
+//! | only if it is newer than the node's own, and as new as its map says | a lagging voter would revive a token (hazard D20) |
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use super::cluster::{ClusterMap, GroupFact};
+use crate::format::SECOND;
+use crate::ids::{GroupId, NodeId};
+use crate::planted::{Bug, planted};
+use crate::quorum::Quorum;
+use crate::wire::codec::wire_struct;
+
+/// Maximum size of the list's text in bytes.
+pub const ACCESS_LIMIT: usize = 1_000_000;
+/// The number of rounds after which a version is forgotten that only other nodes than voters have named.
+const FORGET_ROUNDS: u32 = 10;
+
+/// Identifies an access list.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct AccessVersion {
+    /// The placement group that has logged it.
+    pub group: GroupId,
+    /// Its number in that group, from 1.
+    pub number: u64,
+}
+wire_struct!(AccessVersion { group, number });
+
+impl AccessVersion {
+    /// Whether this list, which must be of the open placement group, replaces another. Each group counts from 1.
+    pub fn replaces(self, other: AccessVersion) -> bool {
+        planted!(Bug::AccessNumbersCompared => false, else self.group != other.group) || self.number > other.number
+    }
+
+    /// Whether this is the other list, or a later one of the same group.
+    pub fn includes(self, other: AccessVersion) -> bool {
+        self.group == other.group && self.number >= other.number
+    }
+}
+
+impl fmt::Display for AccessVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.group, self.number)
+    }
+}
+
+/// The users of a cluster. `Debug` omits the text.
+#[derive(Clone, Eq, PartialEq)]
+pub struct AccessList {
+    /// Its version.
+    pub version: AccessVersion,
+    /// Its text, in the format of `access.toml`; at most [`ACCESS_LIMIT`] bytes.
+    pub text: String,
+}
+wire_struct!(AccessList { version, text });
+
+impl AccessList {
+    /// Whether it is within its limits.
+    pub fn is_sound(&self) -> bool {
+        self.version.number > 0 && self.text.len() <= ACCESS_LIMIT
+    }
+}
+
+impl fmt::Debug for AccessList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "list {} of {} bytes", self.version, self.text.len())
+    }
+}
+
+/// Why a node's list is not the cluster's.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum AccessLag {
+    /// The cluster has a list, and the node has none, so it admits no users.
+    Missing,
+    /// This node has this newer list.
+    Behind(NodeId, AccessVersion),
+    /// The list's placement group was replaced by this one, which has no list yet.
+    Orphaned(GroupId),
+}
+
+impl ClusterMap {
+    /// The full voters of the open placement group, who alone are believed about the access list.
+    pub fn access_sources(&self) -> Vec<NodeId> {
+        let full =
+            |fact: &GroupFact| Vec::from_iter(fact.voters.iter().copied().filter(|it| !fact.witnesses.contains(it)));
+        self.placement_group().map(full).unwrap_or_default()
+    }
+
+    /// Whether the cluster may have an access list: all its groups have the format level for one.
+    pub fn allows_access_list(&self) -> bool {
+        self.founding_level() >= SECOND
+    }
+
+    /// Whether a list of this version would replace the one that a node holds.
+    fn prefers(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
+        self.placement_group().is_some_and(|open| open.group == version.group)
+            && held.is_none_or(|held| version.replaces(held))
+    }
+
+    /// Whether the node has stored a newer list than this one.
+    fn has_passed(&self, version: AccessVersion) -> bool {
+        let is_later = |last: AccessVersion| last.includes(version) || self.prefers(last, Some(version));
+        self.access.is_some_and(|last| last != version && is_later(last))
+    }
+}
+
+/// A newer version that a peer has named.
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    from: NodeId,
+    version: AccessVersion,
+    // Rounds since it was last repeated.
+    silence: u32,
+}
+
+/// The part of a [keeper](super::keeper::Keeper) that decides about the access list. Each `map` is the keeper's draft.
+#[derive(Clone, Debug, Default)]
+pub struct AccessKeeper {
+    node: NodeId,
+    // The list on the node's disk.
+    held: Option<Arc<AccessList>>,
+    // The version of the last list that the node was given to store.
+    taken: Option<AccessVersion>,
+    claim: Option<Claim>,
+    // Whether hearsay has caused a request in this round.
+    has_asked: bool,
+    // The voters that have told this process their versions.
+    heard: BTreeSet<NodeId>,
+}
+
+impl AccessKeeper {
+    pub(super) fn new(node: NodeId) -> AccessKeeper {
+        AccessKeeper { node, ..AccessKeeper::default() }
+    }
+
+    /// The list on the node's disk.
+    pub fn held(&self) -> Option<&Arc<AccessList>> {
+        self.held.as_ref()
+    }
+
+    /// Why the node's list is not the cluster's, as far as it knows.
+    pub fn lag(&self, map: &ClusterMap) -> Option<AccessLag> {
+        let held = self.version();
+        if held.is_none() && map.access.is_some() {
+            return Some(AccessLag::Missing);
+        }
+        let claim = self.claim.filter(|claim| map.prefers(claim.version, held));
+        let successor =
+            map.placement_group().map(|open| open.group).filter(|it| held.is_some_and(|of| of.group != *it));
+        claim.map(|claim| AccessLag::Behind(claim.from, claim.version)).or(successor.map(AccessLag::Orphaned))
+    }
+
+    /// Whether a starting node need not wait longer for the newest list: a majority of the voters has none that is newer. A node
+    /// that knows of no list does not wait for voters that it cannot reach.
+    pub fn is_settled(&self, map: &ClusterMap, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let (sources, is_heard) =
+            (map.access_sources(), |node: &NodeId| *node == self.node || self.heard.contains(node));
+        let has_majority =
+            Quorum::new(sources.len().max(1)).is_quorum(sources.iter().filter(|it| is_heard(it)).count());
+        let is_alone = self.held.is_none() && sources.iter().all(|node| is_heard(node) || !is_up(*node));
+        matches!(self.lag(map), None | Some(AccessLag::Orphaned(_)))
+            && (has_majority || is_alone || sources.is_empty() || !map.allows_access_list())
+    }
+
+    /// The version of the list on the node's disk.
+    pub(super) fn version(&self) -> Option<AccessVersion> {
+        self.held.as_ref().map(|list| list.version)
+    }
+
+    /// Begins with the stored list, unless the map shows that the disk has lost a later one. Returns the peers to ask.
+    pub(super) fn on_start(&mut self, map: &ClusterMap, stored: Option<Arc<AccessList>>) -> Vec<NodeId> {
+        self.held = stored.filter(|list| !map.has_passed(list.version));
+        self.taken = self.version();
+        if map.allows_access_list() { self.others(map) } else { Vec::new() }
+    }
+
+    /// Takes in the version in a peer's map, or in a part of it. Returns the peers to ask.
+    pub(super) fn on_facts(
+        &mut self,
+        map: &ClusterMap,
+        from: NodeId,
+        facts: &ClusterMap,
+        is_whole: bool,
+    ) -> Vec<NodeId> {
+        let is_source = map.access_sources().contains(&from);
+        if is_source && is_whole {
+            self.heard.insert(from);
+        }
+        let is_news = |version: &AccessVersion| map.prefers(*version, self.version()) && map.is_in_any_group(from);
+        let Some(version) = facts.access.filter(is_news) else { return Vec::new() };
+        self.note(map, from, version);
+        match is_source {
+            _ if !map.prefers(version, self.taken) => Vec::new(),
+            true => vec![from],
+            false if std::mem::replace(&mut self.has_asked, true) => Vec::new(),
+            false => self.others(map),
+        }
+    }
+
+    /// Whether to store a list from a peer, or from the node's own replica.
+    pub(super) fn takes(&mut self, map: &ClusterMap, from: NodeId, list: &AccessList) -> bool {
+        let is_source = map.access_sources().contains(&from);
+        let is_believed = planted!(Bug::AccessHearsayTaken => true, else is_source || from == self.node);
+        if !is_believed || !map.prefers(list.version, self.taken) || map.has_passed(list.version) {
+            return false;
+        }
+        self.heard.extend(is_source.then_some(from));
+        self.note(map, from, list.version);
+        self.taken = Some(list.version);
+        true
+    }
+
+    pub(super) fn on_saved(&mut self, list: Arc<AccessList>) {
+        self.held = Some(list);
+    }
+
+    /// The list for a peer that has this version, if it is better.
+    pub(super) fn newer_than(&self, map: &ClusterMap, theirs: Option<AccessVersion>) -> Option<Arc<AccessList>> {
+        self.held.clone().filter(|list| map.prefers(list.version, theirs))
+    }
+
+    /// Begins a round. Returns the peers to ask.
+    pub(super) fn next_round(&mut self, map: &ClusterMap) -> Vec<NodeId> {
+        let (held, node) = (self.version(), self.node);
+        self.claim.take_if(|claim| {
+            claim.silence = claim.silence.saturating_add(1);
+            let is_hearsay = claim.from != node && !map.access_sources().contains(&claim.from);
+            !map.prefers(claim.version, held) || is_hearsay && claim.silence > FORGET_ROUNDS
+        });
+        let is_missing = self.taken.is_none() && map.access.is_some();
+        self.has_asked = is_missing || self.claim.is_some_and(|claim| map.prefers(claim.version, self.taken));
+        if self.has_asked { self.others(map) } else { Vec::new() }
+    }
+
+    fn note(&mut self, map: &ClusterMap, from: NodeId, version: AccessVersion) {
+        let is_certain = |node| node == self.node || map.access_sources().contains(&node);
+        let stays = |claim: Claim| {
+            let is_open = map.prefers(claim.version, self.version()) && is_certain(claim.from);
+            is_open && (!is_certain(from) || claim.version.includes(version))
+        };
+        if !self.claim.is_some_and(stays) {
+            self.claim = Some(Claim { from, version, silence: 0 });
+        }
+    }
+
+    fn others(&self, map: &ClusterMap) -> Vec<NodeId> {
+        map.access_sources().into_iter().filter(|node| *node != self.node).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,158 @@
+use super::*;
+use crate::placement::cluster::ClusterOrder;
+use crate::placement::keeper::{Keeper, MapMessage, Output};
+use crate::placement::trust::Hosted;
+use crate::wire::codec::to_vec;
+use crate::wire::frame;
+
+const G0: GroupId = GroupId(0);
+const SUCCESSOR: GroupId = GroupId(9);
+
+fn list(group: GroupId, number: u64) -> Arc<AccessList> {
+    Arc::new(AccessList { version: AccessVersion { group, number }, text: format!("{group} {number}") })
+}
+
+/// n1 to n3 vote in g0, and n4 reads it. n5 and n6 have g1, and n7 has nothing.
+fn map() -> ClusterMap {
+    let nodes = |ids: &[u16]| Vec::from_iter(ids.iter().copied().map(NodeId));
+    let g0 = GroupFact { read_only: nodes(&[4]), ..GroupFact::founding_placement(G0, nodes(&[1, 2, 3])) };
+    let g1 = GroupFact::founding(GroupId(1), nodes(&[5, 6]), Vec::new());
+    ClusterMap::founding((1..=7).map(|n| (NodeId(n), format!("host:{n}"))), [g0, g1])
+}
+
+/// The keeper of n5, with an instant disk.
+struct Node(Keeper);
+
+impl Node {
+    fn start(last: Option<Arc<AccessList>>, stored: Option<Arc<AccessList>>) -> Node {
+        let map = ClusterMap { access: last.map(|list| list.version), ..map() };
+        let mut node = Node(Keeper::new(NodeId(5), map.into(), 1));
+        node.0.on_stored_access(stored);
+        assert_eq!(node.settle(), [1, 2, 3], "a start asks the voters");
+        node
+    }
+
+    /// Returns the nodes that it asks for the list.
+    fn settle(&mut self) -> Vec<u16> {
+        let mut asked = Vec::new();
+        while let Some(output) = self.0.pop() {
+            match output {
+                Output::Access(list) => self.0.on_access_saved(list),
+                Output::Save(_) => self.0.on_saved(|_| true),
+                Output::Send(to, MapMessage::AccessWanted(_)) => asked.extend(to.iter().map(|node| node.0)),
+                _ => {}
+            }
+        }
+        asked
+    }
+
+    fn hear(&mut self, from: u16, message: &MapMessage) -> Vec<u16> {
+        self.0.on_message(&Hosted::new(), NodeId(from), message);
+        self.settle()
+    }
+
+    /// Receives a peer's map, which names this list.
+    fn hear_of(&mut self, from: u16, list: &AccessList) -> Vec<u16> {
+        self.hear(from, &MapMessage::Map(ClusterMap { access: Some(list.version), ..map() }.into()))
+    }
+
+    fn takes(&mut self, from: u16, list: &Arc<AccessList>) -> bool {
+        self.hear(from, &MapMessage::AccessList(list.clone()));
+        self.0.access().held() == Some(list) && self.0.draft().access == Some(list.version)
+    }
+
+    fn round(&mut self) -> Vec<u16> {
+        self.0.next_round(|_| true);
+        self.settle()
+    }
+
+    fn lag(&self) -> Option<AccessLag> {
+        self.0.access().lag(self.0.draft())
+    }
+
+    fn is_settled(&self, is_up: bool) -> bool {
+        self.0.access().is_settled(self.0.draft(), |_| is_up)
+    }
+}
+
+#[test]
+fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
+    let (mut node, forged) = (Node::start(None, None), list(G0, 99));
+    assert!((4..=7).all(|from| !node.takes(from, &forged)));
+    assert_eq!((node.hear_of(7, &forged), node.lag()), (Vec::new(), None), "a node without a group is not even heard");
+    assert_eq!([node.hear_of(6, &forged), node.hear_of(6, &forged)], [vec![1, 2, 3], vec![]], "once a round");
+    assert_eq!((node.lag(), node.0.draft().access), (Some(AccessLag::Behind(NodeId(6), forged.version)), None));
+    assert!(node.takes(2, &list(G0, 1)), "a false number blocks no true list");
+
+    node.hear_of(6, &forged);
+    (0..=FORGET_ROUNDS).for_each(|_| drop(node.round()));
+    assert_eq!((node.lag(), node.round()), (None, Vec::new()));
+    node.0.order(ClusterOrder::AdoptMap(ClusterMap { access: Some(forged.version), ..map() }));
+    assert_eq!(node.0.draft().access, Some(list(G0, 1).version), "nor is an operator believed");
+}
+
+#[test]
+fn a_node_asks_until_it_has_the_list_that_a_voter_has_named() {
+    let mut node = Node::start(None, Some(list(G0, 1)));
+    assert_eq!(node.hear_of(3, &list(G0, 3)), [3]);
+    assert!(node.takes(1, &list(G0, 2)) && !node.takes(1, &list(G0, 1)));
+    assert!((0..3 * FORGET_ROUNDS).all(|_| node.round() == [1, 2, 3]));
+    assert_eq!(node.lag(), Some(AccessLag::Behind(NodeId(3), list(G0, 3).version)));
+    assert!(node.takes(2, &list(G0, 3)));
+    assert_eq!((node.lag(), node.round()), (None, Vec::new()));
+}
+
+#[test]
+fn d20_a_node_that_has_lost_its_list_takes_no_older_one() {
+    for stored in [None, Some(list(G0, 4))] {
+        let mut node = Node::start(Some(list(G0, 5)), stored);
+        assert_eq!((node.0.access().held(), node.lag()), (None, Some(AccessLag::Missing)));
+        assert!(!node.takes(1, &list(G0, 4)));
+        assert_eq!(node.round(), [1, 2, 3]);
+        assert!(node.takes(2, &list(G0, 5)) && node.lag().is_none());
+    }
+}
+
+#[test]
+fn d21_the_list_of_a_new_placement_group_replaces_any_older_one() {
+    let mut node = Node::start(None, Some(list(G0, 5)));
+    assert!(!node.takes(1, &list(SUCCESSOR, 1)));
+    node.0.order(ClusterOrder::AbandonGroup(G0));
+    node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
+    assert_eq!((node.0.access().held(), node.lag()), (Some(&list(G0, 5)), Some(AccessLag::Orphaned(SUCCESSOR))));
+    assert!(!node.takes(6, &list(G0, 6)), "a new voter's own list");
+    assert!(!node.takes(2, &list(SUCCESSOR, 1)), "a voter of the old group");
+    assert_eq!(node.hear_of(6, &list(SUCCESSOR, 1)), [6]);
+    assert!(node.takes(6, &list(SUCCESSOR, 1)) && !node.takes(1, &list(G0, 7)) && node.lag().is_none());
+}
+
+#[test]
+fn a_start_waits_for_a_majority_of_the_voters_and_for_their_list() {
+    let new = Node::start(None, None);
+    assert_eq!([true, false].map(|is_up| new.is_settled(is_up)), [false, true], "no list, and no one to ask");
+    let mut node = Node::start(None, Some(list(G0, 1)));
+    for from in [1, 4, 6] {
+        node.hear_of(from, &list(G0, 1));
+        assert!(!node.is_settled(false));
+    }
+    node.hear_of(2, &list(G0, 2));
+    assert!(!node.is_settled(true));
+    assert!(node.takes(2, &list(G0, 2)) && node.is_settled(true));
+}
+
+#[test]
+fn an_older_peer_gets_nothing_about_the_list_and_none_gets_one_beyond_the_limit() {
+    let framed = |message: MapMessage| {
+        let mut out = Vec::new();
+        message.encode_frame(&mut out, frame::FIRST);
+        out
+    };
+    let with = ClusterMap { access: Some(list(G0, 1).version), ..map() };
+    assert_eq!(framed(MapMessage::Map(with.into())), framed(MapMessage::Map(map().into())));
+    assert!(framed(MapMessage::AccessWanted(None)).is_empty());
+    let is_read = |bytes| {
+        let list = AccessList { version: list(G0, 1).version, text: "#".repeat(bytes) };
+        MapMessage::decode(frame::Kind::AccessList, &to_vec(&list)).is_ok()
+    };
+    assert_eq!([ACCESS_LIMIT, ACCESS_LIMIT + 1].map(is_read), [true, false]);
+}
