@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use actix::Recipient;
 use actix_rt::Arbiter;
 use drachma_protocol::model::Grant;
-use drachma_tls::Token;
+use drachma_tls::{Token, TokenRefusal};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -20,8 +20,8 @@ use crate::transport::handshake::Handshakes;
 use crate::transport::{ServerState, admission, listener};
 use crate::web::{Kind, Router, Server};
 
-/// Finds the rights of a token's user in the `access.toml` in force.
-pub type Tokens = Arc<dyn Fn(&Token) -> Option<Grant> + Send + Sync>;
+/// Finds the rights of a token's user by the rules in force.
+pub type Tokens = Arc<dyn Fn(&Token) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
 /// Makes the routes of the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
 /// The flag is set while the node reaches no group's majority, and the token is cancelled when the node stops.

@@ -30,11 +30,12 @@ use drachma_protocol::message::operator::{
 };
 use drachma_protocol::message::placer::{EventsCall, PlacementCall};
 use drachma_protocol::model::Grant;
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
+use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Timestamp};
+use drachma_protocol::wire::frame;
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -55,6 +56,7 @@ use crate::shell::{Log, blocking};
 use crate::transport::{Bells, Client, Faults, InboundHandler, Links, admission};
 use crate::view::View;
 
+mod access;
 mod placer;
 mod responder;
 
@@ -448,9 +450,11 @@ impl GatewayActor {
             Call::Operator(OperatorCall::Founding(_)) => {
                 Response::Operator(OperatorAnswer::Founding(self.founding(origin)))
             }
-            Call::Operator(OperatorCall::Cluster(_)) => Response::Operator(OperatorAnswer::Cluster(ClusterPage {
-                map: ClusterMap::clone(&self.about.view.map()),
-            })),
+            Call::Operator(OperatorCall::Cluster(_)) => {
+                let version = self.clients.get(origin.connection).map_or(frame::FIRST, |it| it.place.outbox.version());
+                let map = self.about.view.map().for_version(version).into_owned();
+                Response::Operator(OperatorAnswer::Cluster(ClusterPage { map }))
+            }
             _ => Response::Operator(OperatorAnswer::NodeStatus(self.status())),
         }
     }
@@ -469,7 +473,8 @@ impl GatewayActor {
     fn founding(&self, origin: Origin) -> Founding {
         let client = self.clients.get(origin.connection);
         let caller = self.about.security.as_ref().zip(client.as_ref().and_then(|client| client.place.proof.as_ref()));
-        let access = caller.and_then(|(security, proof)| security.node_of(proof).map(|_| security.access_text()));
+        let access = caller
+            .and_then(|(security, proof)| security.node_of(proof).map(|_| security.rules().source().text().to_owned()));
         Founding { access: access.unwrap_or_default(), ..self.about.founding.clone() }
     }
 
@@ -612,6 +617,8 @@ impl GatewayActor {
             has_duplicates: self.duplicates.has_grown(duplicates, now),
             has_oversized: self.oversized.has_grown(oversized, now),
             unreadable: self.unreadable,
+            access_lag: self.about.keeper.access_lag().filter(|_| security.is_some()),
+            rescuers: security.iter().flat_map(|security| security.rules().rescuers()).collect(),
             unverified: self.about.keeper.unverified(),
             has_kept_replica: self.kept.has_grown(counters.replicas_kept_aside.get(), now),
         }
@@ -634,7 +641,8 @@ impl GatewayActor {
         }
         let problems = self.problems.current();
         let is_cut_off = metrics::is_cut_off(node, &map, &vitals.links, &self.problems.lasting());
-        self.about.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+        let is_closed = self.about.security.as_ref().is_some_and(|security| !security.admits_users());
+        self.about.is_cut_off.store(is_cut_off || is_closed && vitals.access_lag.is_some(), Ordering::Relaxed);
         for origin in std::mem::take(&mut self.operators) {
             let page = ProblemsPage { problems: problems.clone() };
             self.answer(origin, &Response::Operator(OperatorAnswer::Problems(page)));
@@ -642,6 +650,7 @@ impl GatewayActor {
         let (metrics, ready): (Vec<_>, Vec<_>) = self.scrapes.drain(..).partition(|asked| asked.0 == Page::Metrics);
         if !ready.is_empty() {
             let readiness = match metrics::readiness(node, &map, &poll_status.views, &problems) {
+                Ok(()) if is_closed => Err("not ready: waiting for the access list\n".to_owned()),
                 Ok(()) if is_cut_off => Err("not ready: no group's majority is reachable\n".to_owned()),
                 readiness => readiness.map(|()| "ready\n".to_owned()),
             };
@@ -745,7 +754,9 @@ impl Handler<Requests> for GatewayActor {
             } else {
                 Audit::admitted(&by, &request);
                 self.note_unreadable(origin, &request.call, &by);
-                self.route(origin, request, &by);
+                if let Some(request) = self.intercept_access((origin, request), &by, ctx) {
+                    self.route(origin, request, &by);
+                }
             }
         }
         if !self.operators.is_empty() {
@@ -779,6 +790,7 @@ impl Handler<Learned> for GatewayActor {
                 self.about.guests.learn(&self.about.shards, list);
                 self.about.guests.follow(&self.about.shards);
             }
+            Learned::Access(list) => self.about.keeper.with(|keeper, _| keeper.on_own_access(list)),
             Learned::Group(fact) => self.about.keeper.with(|keeper, hosted| keeper.on_own_report(hosted, &fact)),
         }
     }

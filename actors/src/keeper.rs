@@ -1,16 +1,18 @@
-//! Runs the node's [`Keeper`]: writes its cluster map to disk, publishes it, and sends its messages. Everything here runs on the
+//! Runs the node's [`Keeper`]: writes its cluster map and access list to disk, publishes them, and sends its messages. Everything here runs on the
 //! main thread, except for the writing.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::OperatorAnswer;
+use drachma_protocol::placement::access::{AccessLag, AccessList};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, NodeFact};
 use drachma_protocol::placement::keeper::{Keeper, MapMessage, Output, ROUND};
 use drachma_protocol::placement::map::Ownership;
@@ -22,11 +24,16 @@ use tokio::time::MissedTickBehavior;
 use crate::clock::duration;
 use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry};
+use crate::security::Security;
 use crate::shell::{Log, blocking};
+use crate::storage::StoredAccess;
 use crate::transport::Links;
 
 /// Maximum number of different conflicts that are logged.
 const CONFLICTS: usize = 256;
+/// How long a starting node waits for the newest access list before it admits users, and how often it checks.
+const ACCESS_WAIT: Duration = Duration::from_secs(2);
+const ACCESS_POLL: Duration = Duration::from_millis(5);
 
 /// The owner of the node's cluster map.
 pub(crate) struct MapKeeper {
@@ -37,6 +44,8 @@ pub(crate) struct MapKeeper {
     // The map to write next, and the signal that there is one.
     unwritten: Cell<Option<Arc<ClusterMap>>>,
     wake: Notify,
+    // The same for the access list.
+    unstored: (Cell<Option<Arc<AccessList>>>, Notify),
     // The orders that wait for the disk, each with the number of writes that it still needs.
     orders: RefCell<Vec<(u64, Origin, ClusterResult)>>,
     saved: watch::Sender<Arc<ClusterMap>>,
@@ -57,8 +66,21 @@ impl MapKeeper {
         counters: Arc<Counters>,
     ) -> MapKeeper {
         let keeper = RefCell::new(Keeper::new(node, saved.borrow().clone(), seed));
-        let (hosted, unwritten, wake, orders, conflicts) = Default::default();
-        MapKeeper { node, keeper, hosted, unwritten, wake, orders, saved, links, registry, counters, conflicts }
+        let (hosted, unwritten, wake, unstored, orders, conflicts) = Default::default();
+        MapKeeper {
+            node,
+            keeper,
+            hosted,
+            unwritten,
+            wake,
+            unstored,
+            orders,
+            saved,
+            links,
+            registry,
+            counters,
+            conflicts,
+        }
     }
 
     /// See [`Keeper::draft`].
@@ -69,6 +91,16 @@ impl MapKeeper {
     /// See [`Keeper::unverified`].
     pub(crate) fn unverified(&self) -> Vec<(GroupId, NodeId)> {
         self.keeper.borrow().unverified()
+    }
+
+    /// The access list on the node's disk.
+    pub(crate) fn access_list(&self) -> Option<Arc<AccessList>> {
+        self.keeper.borrow().access().held().cloned()
+    }
+
+    /// Why that is not the cluster's list.
+    pub(crate) fn access_lag(&self) -> Option<AccessLag> {
+        self.keeper.borrow().access().lag(&self.draft())
     }
 
     /// Calls the keeper with the node's replicas, and executes its outputs.
@@ -110,7 +142,9 @@ impl MapKeeper {
 
     fn execute(&self, output: Output) {
         match output {
-            Output::Send(nodes, message) => self.links.send_frame(message.kind(), &nodes, &message),
+            Output::Send(nodes, message) => {
+                self.links.send_encoded(&nodes, |out, version| message.encode_frame(out, version))
+            }
             Output::Owners(owners) => {
                 self.registry.groups().into_iter().for_each(|group| self.tell_owners(group, &owners));
                 self.registry.gateway().learn(Learned::Owners(owners));
@@ -118,6 +152,10 @@ impl MapKeeper {
             Output::Save(map) => {
                 self.unwritten.set(Some(map));
                 self.wake.notify_one();
+            }
+            Output::Access(list) => {
+                self.unstored.0.set(Some(list));
+                self.unstored.1.notify_one();
             }
             Output::Conflict(conflict) => {
                 self.counters.map_conflicts.bump();
@@ -162,6 +200,55 @@ impl MapKeeper {
         }
     }
 
+    /// Puts the stored access list and denials in force, and asks for a newer list.
+    pub(crate) fn load_access(&self, StoredAccess { list, denials }: StoredAccess, security: Option<&Security>) {
+        let is_usable = |list: &Arc<AccessList>| security.is_none_or(|security| put_in_force(security, list));
+        let list = list.filter(is_usable);
+        let is_adopted = list.is_some() || self.draft().access.is_some();
+        self.with(|keeper, _| keeper.on_stored_access(list));
+        let Some(security) = security else { return };
+        security.deny(denials.iter().filter_map(|denial| denial.parse().ok()));
+        if is_adopted && self.access_list().is_none() {
+            tracing::warn!(node = %self.node, "admits no users until it has fetched the access list");
+            security.await_list();
+        }
+    }
+
+    /// Waits until the node has the newest access list, but at most for [`ACCESS_WAIT`].
+    pub(crate) async fn wait_for_access(&self) {
+        let end = tokio::time::Instant::now() + ACCESS_WAIT;
+        let is_settled = || self.keeper.borrow().access().is_settled(&self.draft(), |node| !self.links.is_down(node));
+        while !is_settled() {
+            if tokio::time::Instant::now() >= end {
+                tracing::warn!(node = %self.node, "the placement group has not confirmed this node's access list");
+                return;
+            }
+            tokio::time::sleep(ACCESS_POLL).await;
+        }
+    }
+
+    /// Puts new access lists in force and writes them, until it is dropped or the log is closed.
+    pub(crate) async fn store_access(self: Rc<Self>, log: Arc<dyn Log>, security: Option<Arc<Security>>) {
+        loop {
+            self.unstored.1.notified().await;
+            let Some(list) = self.unstored.0.take() else { continue };
+            let (written, security) = (list.clone(), security.clone());
+            // In force first, so that a slow disk delays no revocation.
+            let store = move |log: &dyn Log| match security.is_none_or(|security| put_in_force(&security, &written)) {
+                true => log.save_access(written).map(|()| true),
+                false => Ok(false),
+            };
+            match blocking(&log, store).await {
+                Ok(true) => {
+                    tracing::info!(target: "audit", node = %self.node, version = %list.version, "stored an access list");
+                    self.with(|keeper, _| keeper.on_access_saved(list));
+                }
+                Ok(false) => {}
+                Err(_) => return,
+            }
+        }
+    }
+
     /// Logs what has changed about nodes and groups.
     fn log_changes(&self, old: &ClusterMap, new: &ClusterMap) {
         let node = self.node;
@@ -176,4 +263,10 @@ impl MapKeeper {
             tracing::info!(%node, group = %fact.group, stage = ?fact.stage, version = fact.version.0, nodes, "cluster map");
         }
     }
+}
+
+/// Returns whether this node can read the list. One of another version, or with another `[tls] domain`, may not.
+fn put_in_force(security: &Security, list: &AccessList) -> bool {
+    let result = security.set_list(list.text.clone());
+    result.inspect_err(|error| tracing::error!(version = %list.version, %error, "cannot use an access list")).is_ok()
 }

@@ -18,6 +18,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
 use drachma_protocol::message::placer::PlacerCall;
+use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::guests::GuestList;
 use drachma_protocol::placement::map::Ownership;
@@ -80,6 +81,8 @@ pub(crate) enum Learned {
     Group(GroupFact),
     /// The guests of a shard.
     Guests(GuestList),
+    /// The access list in the placement group's log.
+    Access(Arc<AccessList>),
 }
 
 impl Message for Learned {

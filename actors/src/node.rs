@@ -234,6 +234,10 @@ pub(crate) fn serve(
                     .map_err(cannot_listen)?,
             );
         }
+        if let Some(security) = &node.server.security {
+            node.keeper.wait_for_access().await;
+            security.start();
+        }
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
         ready(address);
         // In a separate task, because the main future is polled whenever anything happens.
@@ -266,6 +270,7 @@ async fn until_end(node: NodeId, mut view: View, stop: impl Future<Output = ()>)
 
 struct Node {
     server: Rc<ServerState>,
+    keeper: Rc<MapKeeper>,
     // The number of data groups at the start.
     groups: usize,
     gateway: Addr<GatewayActor>,
@@ -323,6 +328,8 @@ async fn assemble(
     if let Some(address) = address {
         keeper.with(|keeper, _| keeper.on_start(address, config.zone.as_deref(), clock.date()));
     }
+    keeper.load_access(log.access(), security.as_deref());
+    tasks.spawn(keeper.clone().store_access(log.clone(), security.clone()));
     let (about, clients) = (about(config, &environment, keeper.clone(), links.clone()), Clients::default());
     let is_cut_off = about.is_cut_off.clone();
     tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
@@ -346,12 +353,19 @@ async fn assemble(
     let seeker = Seeker { identity: identity.clone(), links, security: security.clone() };
     seeds.into_iter().for_each(|seed| tasks.spawn(seeker.clone().run(seed)));
     let groups = registry.groups().into_iter().filter(|group| !view.map().is_placement(*group)).count();
-    let ingress =
-        Ingress { registry, clients, gateway: gateway.clone(), gauge, bells, keeper, counters: counters.clone() };
+    let ingress = Ingress {
+        registry,
+        clients,
+        gateway: gateway.clone(),
+        gauge,
+        bells,
+        keeper: keeper.clone(),
+        counters: counters.clone(),
+    };
     let server = ServerState::new(identity, limits, counters, clock, Box::new(ingress), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
     tasks.spawn(admission::dismiss_removed(server.clone()));
-    Node { server, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
+    Node { server, keeper, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
 }
 
 fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, links: Rc<Links>) -> About {

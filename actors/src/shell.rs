@@ -24,6 +24,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Event, FreeSpace, Input, Role, Trace};
 use drachma_protocol::scrub::ScrubStatus;
@@ -36,7 +37,7 @@ use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry, name};
 use crate::memory::MemoryWatch;
 use crate::panics;
-use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError};
+use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError, StoredAccess};
 use crate::transport::Links;
 
 use quota::LogQuota;
@@ -80,6 +81,18 @@ pub(crate) trait Log: Send + Sync {
     }
     /// Replaces the cluster map. Blocks; see [`LogHandle::save_map`].
     fn save_map(&self, map: &ClusterMap) -> Result<(), Closed>;
+    /// See [`LogHandle::access`].
+    fn access(&self) -> StoredAccess {
+        StoredAccess::default()
+    }
+    /// Replaces the stored access list. Blocks; see [`LogHandle::change_access`].
+    fn save_access(&self, _list: Arc<AccessList>) -> Result<(), Closed> {
+        Ok(())
+    }
+    /// Adds a denial. Blocks in the same way.
+    fn save_denial(&self, _denial: String) -> Result<(), Closed> {
+        Ok(())
+    }
     /// Creates an empty replica. Blocks; see [`LogHandle::enter`].
     fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed>;
     /// Deletes a replica. Blocks; see [`LogHandle::leave`].
@@ -144,6 +157,21 @@ pub(crate) async fn blocking<T: Send + 'static>(
 impl Log for LogHandle {
     fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
         LogHandle::save_map(self, map)
+    }
+
+    fn access(&self) -> StoredAccess {
+        LogHandle::access(self)
+    }
+
+    fn save_access(&self, list: Arc<AccessList>) -> Result<(), Closed> {
+        self.change_access(|stored| stored.list = Some(list))
+    }
+
+    fn save_denial(&self, denial: String) -> Result<(), Closed> {
+        self.change_access(|stored| {
+            stored.denials.retain(|known| *known != denial);
+            stored.denials.push(denial);
+        })
     }
 
     fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed> {
@@ -422,6 +450,7 @@ impl Shell {
             Effect::Reply { to, response } => self.replies.push((to, response)),
             Effect::Owners(owners) => self.wiring.registry.gateway().learn(Learned::Owners(owners)),
             Effect::Group(fact) => self.wiring.registry.gateway().learn(Learned::Group(fact)),
+            Effect::Access(list) => self.wiring.registry.gateway().learn(Learned::Access(list)),
             Effect::Guests(list) => self.wiring.registry.gateway().learn(Learned::Guests(list)),
             Effect::Continue => self.again = true,
             Effect::Trace(trace) => self.tell(&trace),

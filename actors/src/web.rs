@@ -196,7 +196,7 @@ impl Server {
     fn user_of<B>(&self, request: &Request<B>) -> Option<UserName> {
         let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = header.and_then(|text| text.rsplit(' ').next()?.parse::<drachma_tls::Token>().ok());
-        self.security.as_ref()?.bearer(token?.digest())?.user().cloned()
+        self.security.as_ref()?.bearer(token?.digest()).ok()?.user().cloned()
     }
 
     fn count(&self, status: StatusCode, has_token: bool, from: IpAddr) {

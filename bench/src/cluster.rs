@@ -189,7 +189,8 @@ impl Cluster {
         let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
         let (roles, max_amount) = (vec![UserRole::Poster], None);
         let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
-        let file = local.tls().add_user(&user, USER_DAYS).map_err(Failure::failed)?;
+        let file =
+            local.tls().edit(|access| local.tls().add_user(access, &user, USER_DAYS)).map_err(Failure::failed)?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 

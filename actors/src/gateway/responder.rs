@@ -38,6 +38,8 @@ impl Responder {
                 | OperatorCall::Founding(_)
                 | OperatorCall::Cluster(_)
                 | OperatorCall::ChangeCluster(_)
+                | OperatorCall::Access(_)
+                | OperatorCall::Deny(_)
                 | OperatorCall::Resume(_) => Responder::Gateway,
                 OperatorCall::LeaderStatus(_)
                 | OperatorCall::LeaderTransfer(_)
@@ -50,6 +52,7 @@ impl Responder {
                 | OperatorCall::Restore(_)
                 | OperatorCall::Close(_) => Responder::Role(RoleKind::Mover),
                 OperatorCall::Catalog(_)
+                | OperatorCall::SetAccess(_)
                 | OperatorCall::Events(_)
                 | OperatorCall::Event(_)
                 | OperatorCall::Placement(_) => Responder::Role(RoleKind::Placer),

@@ -8,6 +8,8 @@ use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
+use drachma_protocol::model::UserName;
+use drachma_protocol::placement::access::AccessLag;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::time::{Span, Timestamp};
@@ -49,6 +51,10 @@ pub(crate) struct Vitals {
     pub(crate) has_oversized: bool,
     /// The groups about which a peer keeps claiming what the node cannot verify, each with that peer.
     pub(crate) unverified: Vec<(GroupId, NodeId)>,
+    /// Why the node's access list is not the cluster's.
+    pub(crate) access_lag: Option<AccessLag>,
+    /// The users whom its `access.toml` admits beside the access list.
+    pub(crate) rescuers: Vec<UserName>,
     /// Whether a replica was stopped recently, and its files kept.
     pub(crate) has_kept_replica: bool,
     /// The timestamp of a row that a reader of the change stream could not get past.
@@ -127,6 +133,24 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     }
     found.add_if(vitals.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
     found.add_if(vitals.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
+    if let Some(lag) = vitals.access_lag {
+        let text = match lag {
+            AccessLag::Missing => "has no access list, and admits no users".to_owned(),
+            AccessLag::Behind(peer, version) => {
+                format!("lacks access list {version}, which {peer} has: revoked users may get in")
+            }
+            AccessLag::Orphaned(group) => {
+                format!("the placement group {group} has no access list, so users cannot be changed")
+            }
+        };
+        found.add(&kinds::ACCESS_STALE, text);
+    }
+    if !vitals.rescuers.is_empty() {
+        found.add(
+            &kinds::ACCESS_RESCUE,
+            format!("access.toml admits {} beside the access list", list(&vitals.rescuers)),
+        );
+    }
     found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
     found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
     found.add_if(vitals.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");

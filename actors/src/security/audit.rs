@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::access::DenyCall;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::placer::CatalogCall;
@@ -71,6 +72,14 @@ impl Audit {
                 let [subject, reason] =
                     [&event.subject, &event.reason].map(|it| &it[..it.floor_char_boundary(TEXT_LIMIT)]);
                 tracing::info!(target: "audit", user = user(), %group, call = "Submit", %kind, subject, reason, steps, "{TEXT}");
+            }
+            // Without the text, which the placement group's log has.
+            Call::Operator(OperatorCall::SetAccess(call)) => {
+                tracing::info!(target: "audit", user = user(), %group, call = "SetAccess", after = call.after, "{TEXT}");
+            }
+            Call::Operator(OperatorCall::Deny(DenyCall { denial })) => {
+                let denial = &denial[..denial.floor_char_boundary(TEXT_LIMIT)];
+                tracing::info!(target: "audit", user = user(), call = "Deny", denial, "{TEXT}");
             }
             // There is one for each 32 KiB of a backup. The offer and the commit of each shard are logged.
             Call::Operator(OperatorCall::Restore(call)) if call.is_piece() => {}

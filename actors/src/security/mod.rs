@@ -1,28 +1,26 @@
-//! The node's certificate and `access.toml`, shared by all its threads, and kept up to date by [`reload`].
+//! The node's certificate and the rules for its callers, shared by all its threads. [`reload`] keeps its files up to date.
 
 mod audit;
 pub(crate) mod reload;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::operator::Counter;
 use drachma_protocol::model::Grant;
-use drachma_tls::{Access, Credentials, Https, Principal, Proof, TokenHash};
+use drachma_tls::{Credentials, Denial, FileError, Https, Principal, Proof, Rules, TokenHash, TokenRefusal, Users};
 use tokio::sync::watch;
 
 pub(crate) use audit::Audit;
 
-/// The contents of the node's files at one time.
+/// The contents of the node's files, and its access list, at one time.
 #[derive(Clone)]
 pub(crate) struct Trust {
     credentials: Arc<Credentials>,
     https: Option<Arc<Https>>,
-    access: Arc<Access>,
-    // The text from which `access` was parsed.
-    access_text: Arc<str>,
+    rules: Rules,
 }
 
 /// The TLS state of a node. A node without TLS has none.
@@ -32,6 +30,8 @@ pub(crate) struct Security {
     pub(crate) audit: Audit,
     trust: watch::Sender<Trust>,
     unusable_files: AtomicU64,
+    // Whether the node has stopped waiting for the newest access list.
+    has_started: AtomicBool,
 }
 
 impl Security {
@@ -46,8 +46,51 @@ impl Security {
     }
 
     /// The current rights of the user with a token.
-    pub(crate) fn bearer(&self, token: TokenHash) -> Option<Grant> {
-        self.trust.borrow().access.bearer(token)
+    pub(crate) fn bearer(&self, token: TokenHash) -> Result<Grant, TokenRefusal> {
+        if !self.admits_users() {
+            return Err(TokenRefusal::NotReady);
+        }
+        self.trust.borrow().rules.bearer(token).ok_or(TokenRefusal::Unknown)
+    }
+
+    /// The rules in force.
+    pub(crate) fn rules(&self) -> Rules {
+        self.trust.borrow().rules.clone()
+    }
+
+    /// Puts an access list in force.
+    ///
+    /// # Errors
+    /// If it is invalid. Nothing changes then.
+    pub(crate) fn set_list(&self, text: String) -> Result<(), FileError> {
+        let users = self.rules().with_list(text)?.users;
+        self.trust.send_modify(|trust| trust.rules.users = users);
+        Ok(())
+    }
+
+    /// Admits no users until the node has an access list.
+    pub(crate) fn await_list(&self) {
+        self.trust.send_modify(|trust| trust.rules.users = Users::Missing);
+    }
+
+    /// Refuses these tokens and certificates.
+    pub(crate) fn deny(&self, denials: impl IntoIterator<Item = Denial>) {
+        self.trust.send_modify(|trust| Arc::make_mut(&mut trust.rules.denials).extend(denials));
+    }
+
+    /// Ends the wait for the newest access list.
+    pub(crate) fn start(&self) {
+        self.has_started.store(true, Ordering::Release);
+    }
+
+    /// Whether that wait has ended.
+    pub(crate) fn has_started(&self) -> bool {
+        self.has_started.load(Ordering::Acquire)
+    }
+
+    /// Whether the node has started, and knows its users.
+    pub(crate) fn admits_users(&self) -> bool {
+        self.has_started() && !matches!(self.trust.borrow().rules.users, Users::Missing)
     }
 
     /// The owner of a certificate according to the current files. Expiry is only checked in handshakes, so that it
@@ -60,17 +103,12 @@ impl Security {
         if !trust.credentials.still_trusts(proof) {
             return Err("the certificate's CA is no longer trusted".to_owned());
         }
-        trust.access.identify(proof)
+        trust.rules.identify(proof)
     }
 
     /// The node to which a certificate belongs; `None` for that of a user, or one without access.
     pub(crate) fn node_of(&self, proof: &Proof) -> Option<NodeId> {
         if let Ok(Principal::Node(node)) = self.identify(proof) { Some(node) } else { None }
-    }
-
-    /// The text of the `access.toml` in force.
-    pub(crate) fn access_text(&self) -> String {
-        self.trust.borrow().access_text.to_string()
     }
 
     /// Signals each later change of the files.
@@ -96,6 +134,6 @@ impl Security {
 
     /// The values that `status` checks.
     pub(crate) fn status(&self) -> [Counter; 1] {
-        [Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value: self.trust.borrow().access.hash().into() }]
+        [Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value: self.rules().source().access().hash().into() }]
     }
 }

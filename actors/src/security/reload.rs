@@ -11,7 +11,7 @@ use std::time::Duration;
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Access, Credentials, Domain, FileError, Https};
+use drachma_tls::{AccessText, Credentials, Domain, FileError, Https, Rules, Users};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -77,7 +77,7 @@ pub(crate) struct Reloader {
     pub(crate) security: Arc<Security>,
     identity: Watched<Credentials>,
     https: Option<Watched<Https>>,
-    access: Watched<Access>,
+    access: Watched<AccessText>,
 }
 
 impl Reloader {
@@ -93,18 +93,18 @@ impl Reloader {
         });
         let (identity, credentials) = Watched::load(config.identity.clone(), Protection::Secret, parse)?;
         let domain = Domain::new(&config.domain);
-        let parse: Parser<Access> = Box::new(move |text, path| Access::parse(text, path, &domain));
+        let parse: Parser<AccessText> = Box::new(move |text, path| AccessText::parse(text.to_owned(), path, &domain));
         let (access, users) = Watched::load(config.access.clone(), Protection::Trusted, parse)?;
         let parse: Parser<Https> =
             Box::new(|text, path| Https::parse(text).map_err(|message| FileError::new(path, message)));
         let (https, served) = https.map(|file| Watched::load(file, Protection::Secret, parse)).transpose()?.unzip();
-        let access_text = access.text.as_str().into();
-        let trust = watch::Sender::new(Trust { credentials, https: served, access: users, access_text });
+        let trust = watch::Sender::new(Trust { credentials, https: served, rules: Rules::new(users) });
         let security = Arc::new(Security {
             allows_plain: config.allows_plain,
             audit: Audit::default(),
             trust,
             unusable_files: 0.into(),
+            has_started: false.into(),
         });
         Ok(Reloader { security, identity, https, access })
     }
@@ -117,9 +117,10 @@ impl Reloader {
             sleep(INTERVAL).await;
             self.security.audit.tick();
             if let Some(access) = self.access.poll(&counters).await {
-                self.security.trust.send_modify(|trust| {
-                    (trust.access, trust.access_text) = (access, self.access.text.as_str().into())
-                });
+                self.security.trust.send_modify(|trust| trust.rules.file = access);
+                if !matches!(self.security.rules().users, Users::File) {
+                    tracing::warn!(target: "audit", "the cluster has an access list: in access.toml, only `revoked` and `rescue` count");
+                }
                 counters.tls_reloads.bump();
             }
             if let Some(credentials) = self.identity.poll(&counters).await {

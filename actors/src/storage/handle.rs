@@ -18,6 +18,7 @@ use drachma_protocol::scrub::{Inventory, ScrubStatus};
 use drachma_protocol::time::Span;
 use drachma_protocol::wal::record::{Record, Recovered};
 
+use super::StoredAccess;
 use super::fatal::{cannot_start, fail};
 use super::files::Layout;
 use super::history::HistoryHandle;
@@ -117,6 +118,20 @@ impl LogHandle {
         let _lock = lock.upgrade().ok_or(Closed)?;
         *self.shared.placement() = map.placement_group().map(|fact| fact.group);
         own.save_map(map).map_err(|error| fail(&error))
+    }
+
+    /// The access list and the denials on the disk.
+    pub fn access(&self) -> StoredAccess {
+        self.directory.own.access()
+    }
+
+    /// Changes them, and blocks until that is durable. A disk error ends the process.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), Closed> {
+        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
+        self.directory.own.change_access(change).map_err(|error| fail(&error))
     }
 
     /// Whether the node writes the files of level 2. [`save_map`](Self::save_map) may make it true, which it then stays.

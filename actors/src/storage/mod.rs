@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `identity` | the directory's owner, and what never changes in its cluster; written last when it is formatted, and never again |
 //! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), replaced before the node acts on a change |
-//! | `twins/` | from level 2 on, second copies of `identity`, `map` and the snapshots |
+//! | `access` | the cluster's [access list](drachma_protocol::placement::access), if it has one, and the node's direct revocations |
+//! | `twins/` | from level 2 on, second copies of `identity`, `map`, `access` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
 //! | `lock` | held by the process that uses the directory |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
@@ -22,6 +23,7 @@
 //! that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is written
 //! and synced when; this module has the files, threads and queues.
 
+mod access_file;
 mod aside;
 mod check;
 mod damage;
@@ -69,6 +71,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::record::Recovered;
 
+pub use access_file::StoredAccess;
 pub use check::{Checked, check};
 pub use damage::NodeDamage;
 pub use error::StorageError;

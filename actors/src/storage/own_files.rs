@@ -1,4 +1,4 @@
-//! Keeps the files that only this node has, `identity` and `map`, and knows whether the directory has the files of level 2.
+//! Keeps the files that only this node has, `identity`, `map` and `access`, and knows whether the directory has the files of level 2.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,11 +7,12 @@ use std::sync::{Mutex, PoisonError};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::twin::needs_new_files;
 
+use super::access_file::{AccessFile, StoredAccess};
 use super::files::{self, Layout};
 use super::identity::Stored;
 use super::{StorageError, map_file};
 
-/// The copies of `identity` and `map` in a directory that are damaged or missing. `read` returns a file's bytes, if it can. Changes
+/// The copies of `identity`, `map` and `access` in a directory that are damaged or missing. `read` returns a file's bytes, if it can. Changes
 /// nothing, so the node may be running.
 ///
 /// # Errors
@@ -23,16 +24,18 @@ pub fn damaged_own_files(
     let layout = Layout::new(data);
     let identity = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
     let maps = map_file::file(&layout).paths();
-    let (has_twin, mut damaged) = match map_file::choose(&layout, maps.each_ref().map(|it| read(it)), identity.owner) {
-        Ok(found) => (found.has_twin, Vec::from_iter(found.damaged)),
-        Err(StorageError::BadMap { .. }) => {
-            let has_twin = maps[1].exists();
-            (has_twin, maps.into_iter().take(1 + usize::from(has_twin)).collect())
-        }
-        Err(error) => return Err(error),
-    };
+    let (has_twin, has_list, mut damaged) =
+        match map_file::choose(&layout, maps.each_ref().map(|it| read(it)), identity.owner) {
+            Ok(found) => (found.has_twin, found.contents.2.access.is_some(), Vec::from_iter(found.damaged)),
+            Err(StorageError::BadMap { .. }) => {
+                let has_twin = maps[1].exists();
+                (has_twin, false, maps.into_iter().take(1 + usize::from(has_twin)).collect())
+            }
+            Err(error) => return Err(error),
+        };
     let (copies, bytes) = (Stored::paths(&layout).into_iter(), Some(identity.encode().into_bytes()));
     damaged.extend(copies.take(1 + usize::from(has_twin)).filter(|path| read(path) != bytes));
+    damaged.extend(AccessFile::new(&layout, identity.owner.cluster).damaged(has_list, read)?);
     Ok(damaged)
 }
 
@@ -42,12 +45,14 @@ pub(super) struct OwnFiles {
     identity: Stored,
     /// The map that was written last. Locked while it is written.
     map: Mutex<ClusterMap>,
+    /// The same for the access list; `None` while there is no such file.
+    access: Mutex<Option<StoredAccess>>,
     known_level: u8,
     has_new_files: AtomicBool,
 }
 
 impl OwnFiles {
-    /// Reads the map, and rewrites bad copies of both files. Also returns their paths.
+    /// Reads the map, and rewrites bad copies of all files. Also returns their paths.
     pub(super) fn open(
         layout: &Layout,
         identity: Stored,
@@ -65,8 +70,17 @@ impl OwnFiles {
             files::sync_directory(&layout.twins())?;
             repaired.extend(identity.repair(layout)?);
         }
+        let (access, bad) = AccessFile::new(layout, owner.cluster).open(map.access.is_some())?;
+        repaired.extend(bad);
         let (layout, has_new_files) = (layout.clone(), AtomicBool::new(has_twin));
-        let own = OwnFiles { layout, identity, map: Mutex::new(map.clone()), known_level, has_new_files };
+        let own = OwnFiles {
+            layout,
+            identity,
+            map: Mutex::new(map.clone()),
+            access: Mutex::new(access),
+            known_level,
+            has_new_files,
+        };
         if !has_twin && needs_new_files(&map, node, known_level) {
             own.save_map(&map)?;
         }
@@ -98,8 +112,24 @@ impl OwnFiles {
         Ok(())
     }
 
+    /// The access list and the denials that were written last.
+    pub(super) fn access(&self) -> StoredAccess {
+        self.access.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_default()
+    }
+
+    /// Changes them durably.
+    pub(super) fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), StorageError> {
+        let mut access = self.access.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = access.get_or_insert_default();
+        change(stored);
+        AccessFile::new(&self.layout, self.identity.owner.cluster).write(stored)
+    }
+
     /// Writes all copies again from memory.
     pub(super) fn rewrite(&self) -> Result<(), StorageError> {
+        if self.access.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
+            self.change_access(|_| {})?;
+        }
         let map = self.map.lock().unwrap_or_else(PoisonError::into_inner);
         self.identity.write(&self.layout, self.has_new_files())?;
         map_file::write(&self.layout, self.identity.owner, &map, self.has_new_files())

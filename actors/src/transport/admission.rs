@@ -1,13 +1,13 @@
-//! Compares a caller's Hello with its certificate, and checks open connections again when the node's files or its
-//! cluster map change.
+//! Compares a caller's Hello with its certificate, and checks open connections again when the node's files, access list
+//! or cluster map change.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use drachma_protocol::ids::{NodeId, ProcessId};
-use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{Grant, UserRole};
-use drachma_tls::{JOIN_DAYS, Principal, Token};
+use drachma_tls::{JOIN_DAYS, Principal, Rules, Token};
 
 use super::ServerState;
 use super::hello::{Admitted, goodbye, removed};
@@ -26,6 +26,9 @@ pub(crate) fn judge(server: &ServerState, place: &Place, hello: &Hello) -> Resul
         let refused = || Err(stranger("this node has no TLS, and so no users or tokens".to_owned()));
         return if hello.token.is_some() { refused() } else { server.identity.judge(hello) };
     };
+    if must_wait(security, place, hello) {
+        return Err(goodbye(Refusal::Overloaded, "this node waits for the access list"));
+    }
     // The certificate comes first, because other refusals tell something about the cluster.
     let judged = identify(security, place).and_then(|principal| {
         let (admitted, welcome) = server.identity.judge(hello)?;
@@ -39,6 +42,16 @@ pub(crate) fn judge(server: &ServerState, place: &Place, hello: &Hello) -> Resul
         Err(word) => security.audit.refused(place.address, place.proof.as_ref(), &word.text),
     }
     judged
+}
+
+/// Whether the caller is a user whom the node cannot judge yet. Its client then tries again, or tries another node.
+fn must_wait(security: &Security, place: &Place, hello: &Hello) -> bool {
+    let Some(proof) = place.proof.as_ref().filter(|_| !security.admits_users()) else { return false };
+    match security.identify(proof) {
+        Ok(Principal::Node(_)) => hello.token.is_some(),
+        Ok(Principal::User(_)) => !security.has_started(),
+        Err(_) => hello.caller != Caller::Peer,
+    }
 }
 
 /// Ensures that only one process speaks for a peer that [`judge`] has accepted.
@@ -148,8 +161,11 @@ fn grant(server: &ServerState, place: &Place, principal: Option<Principal>, clai
     if !is_api {
         return Err(stranger("only a node's HTTP API may present a token: use your identity file".to_owned()));
     }
-    let user = server.security.as_ref().and_then(|security| security.bearer(token));
-    user.ok_or_else(|| stranger(format!("token {} is not in the access.toml of {}", token.id(), server.identity.node)))
+    let rules = server.security.as_ref().map(|security| security.rules());
+    rules.as_ref().and_then(|rules| rules.bearer(token)).ok_or_else(|| {
+        let source = rules.as_ref().map_or("access.toml", Rules::source_name);
+        stranger(format!("token {} is not in the {source} of {}", token.id(), server.identity.node))
+    })
 }
 
 /// The rights that the caller's certificate gives.

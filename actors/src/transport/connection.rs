@@ -370,9 +370,16 @@ impl FrameSink for ClientSession {
             (Side::Client(_), Kind::Tunnel) if self.frames == 2 => {
                 Err(End::Tunnel(from_slice(frame.body).map_err(FrameError::Body)?))
             }
-            (Side::Peer(node), Kind::Cluster | Kind::Digest | Kind::Report | Kind::Announcement | Kind::News) => {
-                map_in(frame).map(|message| self.server.handler.on_map(Some(*node), &message))
-            }
+            (
+                Side::Peer(node),
+                Kind::Cluster
+                | Kind::Digest
+                | Kind::Report
+                | Kind::Announcement
+                | Kind::News
+                | Kind::AccessWanted
+                | Kind::AccessList,
+            ) => map_in(frame).map(|message| self.server.handler.on_map(Some(*node), &message)),
             (Side::Client(_), Kind::Cluster) if admission::may_introduce(&self.server, &self.place) => {
                 let from = admission::certified_node(&self.server, &self.place);
                 map_in(frame).map(|map| self.server.handler.on_map(from, &map))

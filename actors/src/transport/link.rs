@@ -25,7 +25,6 @@ use drachma_protocol::message::hello::{Caller, Hello, Refusal};
 use drachma_protocol::message::{Message, peer};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wire::codec::Encode;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::{Principal, Proof, Purpose, Records};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -196,12 +195,7 @@ impl Links {
         }
     }
 
-    /// Sends a frame to these nodes at once, unless their links are down or full.
-    pub(crate) fn send_frame(&self, kind: Kind, nodes: &[NodeId], body: &impl Encode) {
-        self.send_encoded(nodes, |out, version| frame::encode(out, version, kind, 0, body));
-    }
-
-    /// Like [`send_frame`](Links::send_frame), but `encode` appends the frame for a connection's version.
+    /// Sends a frame to these nodes at once, unless their links are down or full. `encode` appends it for a connection's version.
     pub(crate) fn send_encoded(&self, nodes: &[NodeId], encode: impl Fn(&mut Vec<u8>, u8)) {
         for node in nodes {
             match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
@@ -477,7 +471,7 @@ impl Link {
         let mut greeted = greet(tokio::io::split(stream), &hello, LIMIT_HELLO).await?;
         self.identity.judge_welcome(self.node, &greeted.welcome).map_err(LinkError::Wrong)?;
         let mut out = Vec::new();
-        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, map);
+        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, &*map.for_version(greeted.welcome.version));
         greeted.writer.write_all(&out).await?;
         Ok(greeted.writer.shutdown().await?)
     }

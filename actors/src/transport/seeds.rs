@@ -15,8 +15,8 @@ use drachma_framing::{ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Caller, Hello, Refusal};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::placement::keeper::kept_peers;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
+use drachma_protocol::placement::keeper::{MapMessage, kept_peers};
+use drachma_protocol::wire::frame::LIMIT_HELLO;
 use drachma_tls::Purpose;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
@@ -116,7 +116,7 @@ impl Seeker {
         let hello = Hello { caller, ..self.identity.hello() };
         let mut greeted = greet(tokio::io::split(stream), &hello, LIMIT_HELLO).await?;
         let mut out = Vec::new();
-        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, &*self.identity.view.map());
+        MapMessage::Map(self.identity.view.map()).encode_frame(&mut out, greeted.welcome.version);
         greeted.writer.write_all(&out).await?;
         Ok(greeted.writer.shutdown().await?)
     }

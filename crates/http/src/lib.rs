@@ -33,7 +33,7 @@ use std::sync::atomic::AtomicBool;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use drachma_client::{Grant, Options};
-use drachma_tls::Token;
+use drachma_tls::{Token, TokenRefusal};
 use tokio_util::sync::CancellationToken;
 
 use crate::guard::Guard;
@@ -56,8 +56,8 @@ pub struct Front {
     pub memory: usize,
 }
 
-/// Looks up the rights of a token's user; `None` if the token is unknown or revoked.
-pub type Tokens = Arc<dyn Fn(&Token) -> Option<Grant> + Send + Sync>;
+/// Looks up the rights of a token's user.
+pub type Tokens = Arc<dyn Fn(&Token) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
 /// Who may call a front, and with which rights.
 pub enum Access {

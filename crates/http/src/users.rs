@@ -10,7 +10,7 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use drachma_client::books::Books;
 use drachma_client::{Client, Grant, Options};
-use drachma_tls::Token;
+use drachma_tls::{Token, TokenRefusal};
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -115,7 +115,10 @@ impl Users {
         let unknown = || kinds::UNAUTHENTICATED.because("this cluster does not know the token, or it was revoked");
         match self {
             Users::Tokens { rights, options, sessions, charged } => {
-                let grant = rights(&token).ok_or_else(unknown)?;
+                let grant = rights(&token).map_err(|refusal| match refusal {
+                    TokenRefusal::Unknown => unknown(),
+                    TokenRefusal::NotReady => kinds::UNAVAILABLE.because("this node waits for the access list"),
+                })?;
                 let mut known = lock(sessions);
                 let session = known.entry(token).or_insert_with_key(|token| {
                     tokio::spawn(expire(Arc::downgrade(sessions), token.clone(), Arc::clone(rights)));
@@ -156,7 +159,7 @@ async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
     loop {
         sleep(CHECK_EVERY).await;
         let Some(sessions) = sessions.upgrade() else { return };
-        let is_valid = rights(&token).is_some();
+        let is_valid = rights(&token).is_ok();
         let mut known = lock(&sessions);
         if !is_valid || known.get(&token).is_none_or(|it| it.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS) {
             known.remove(&token);

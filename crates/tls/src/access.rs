@@ -16,7 +16,7 @@ use toml::{Spanned, Value};
 use crate::credentials::Proof;
 use crate::error::FileError;
 use crate::names::Domain;
-use crate::token::TokenHash;
+use crate::token::{Token, TokenHash};
 
 /// The owner of a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -33,8 +33,9 @@ pub struct Access {
     domain: Domain,
     // By the name in the certificate.
     grants: BTreeMap<String, Grant>,
-    // With the place in the text where another token goes, and what goes before and after it.
-    users: BTreeMap<UserName, (usize, [&'static str; 2])>,
+    // With the places where another token and another serial number go.
+    users: BTreeMap<UserName, [Gap; 2]>,
+    rescuers: BTreeSet<UserName>,
     // With their places in the text.
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
@@ -42,6 +43,56 @@ pub struct Access {
     // The users that say their `max_amount`, even if that is `unlimited`.
     bounded: BTreeSet<UserName>,
     hash: u32,
+}
+
+/// Where another item of a user's list goes in the text, and what goes before and after it.
+#[derive(Clone, Debug)]
+struct Gap(usize, String, &'static str);
+
+impl Gap {
+    fn new(text: &str, user: &User, key: &str, list: Option<&Spanned<Vec<Text>>>) -> Gap {
+        let after_name = user.name.span().end;
+        let next_line = text[after_name..].find(['\r', '\n']).map_or(text.len(), |end| after_name + end);
+        match list {
+            Some(list) => Gap(list.span().start + 1, String::new(), if list.get_ref().is_empty() { "" } else { ", " }),
+            None => Gap(next_line, format!("\n{key} = ["), "]"),
+        }
+    }
+
+    fn fill(&self, text: &str, item: impl fmt::Display) -> String {
+        let Gap(at, before, after) = self;
+        format!("{}{before}\"{item}\"{after}{}", &text[..*at], &text[*at..])
+    }
+}
+
+/// The serial number of a certificate, in hexadecimal digits without leading zeros.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Serial(pub(crate) String);
+
+impl Serial {
+    /// The digits.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Also accepts the forms that OpenSSL prints.
+impl FromStr for Serial {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Serial, &'static str> {
+        let digits = text.replace(':', "").to_ascii_lowercase();
+        if !(1..=64).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err("a hexadecimal serial number, as `drachma cert show` prints it");
+        }
+        Ok(Serial(format!("{:0>1}", digits.trim_start_matches('0'))))
+    }
+}
+
+impl fmt::Display for Serial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 #[derive(Deserialize)]
@@ -67,8 +118,10 @@ struct User {
     names: Option<Vec<String>>,
     max_amount: Option<Spanned<Value>>,
     certificate: Option<Text>,
+    revoked: Option<Spanned<Vec<Text>>>,
+    /// Whether its certificate counts beside the cluster's access list.
     #[serde(default)]
-    revoked: Vec<Text>,
+    rescue: bool,
     /// The hashes of bearer tokens.
     tokens: Option<Spanned<Vec<Text>>>,
 }
@@ -99,11 +152,12 @@ impl Access {
             node.id.get_ref().parse::<NodeId>().map_err(|_| expected("a node such as n1", &node.id))?;
         }
         let of_nodes = written.node.iter().flat_map(|node| &node.revoked);
-        let revoked = written.user.iter().flat_map(|user| &user.revoked).chain(of_nodes);
+        let revoked = written.user.iter().flat_map(|user| &user.revoked).flat_map(Spanned::get_ref).chain(of_nodes);
         let mut access = Access {
             domain: domain.clone(),
             grants: BTreeMap::new(),
             users: BTreeMap::new(),
+            rescuers: BTreeSet::new(),
             tokens: BTreeMap::new(),
             revoked: revoked.map(serial).collect::<Result<_, _>>()?,
             bounded: BTreeSet::new(),
@@ -136,15 +190,9 @@ impl Access {
             Some(other) => self.other_name(other)?,
             None => self.domain.user(&name),
         };
-        let after_name = user.name.span().end;
-        let next_token = match &user.tokens {
-            Some(list) => (list.span().start + 1, ["", if list.get_ref().is_empty() { "" } else { ", " }]),
-            None => (
-                text[after_name..].find(['\r', '\n']).map_or(text.len(), |end| after_name + end),
-                ["\ntokens = [", "]"],
-            ),
-        };
-        if self.users.insert(name.clone(), next_token).is_some() {
+        self.rescuers.extend(user.rescue.then(|| name.clone()));
+        let gaps = [("tokens", &user.tokens), ("revoked", &user.revoked)];
+        if self.users.insert(name.clone(), gaps.map(|(key, list)| Gap::new(text, user, key, list.as_ref()))).is_some() {
             return Err(wrong(format!("{name} is defined twice")));
         }
         for written in user.tokens.iter().flat_map(Spanned::get_ref) {
@@ -174,12 +222,17 @@ impl Access {
     /// # Errors
     /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
     pub fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+        self.identify_in(proof, "access.toml")
+    }
+
+    /// The same, for contents that the reasons call `place`.
+    pub(crate) fn identify_in(&self, proof: &Proof, place: &str) -> Result<Principal, String> {
         let Some(first) = proof.names.first() else {
             return Err("the certificate has no DNS name; its common name does not count".to_owned());
         };
         // The texts must fit in a Goodbye.
         if self.revoked.contains(&proof.serial) {
-            return Err(format!("certificate {} of {first:.253} is revoked in access.toml", proof.serial));
+            return Err(format!("certificate {} of {first:.253} is revoked in {place}", proof.serial));
         }
         let mut owners = proof.names.iter().filter_map(|name| match self.domain.node_of(name) {
             Some(node) => Some(Principal::Node(node)),
@@ -187,7 +240,7 @@ impl Access {
         });
         match (owners.next(), owners.next()) {
             (Some(owner), None) => Ok(owner),
-            (None, _) => Err(format!("{first:.253} is not in access.toml")),
+            (None, _) => Err(format!("{first:.253} is not in {place}")),
             (Some(_), Some(_)) => Err(format!("the certificate of {first:.253} names several users or nodes")),
         }
     }
@@ -195,6 +248,31 @@ impl Access {
     /// Whether a user is listed.
     pub fn has(&self, user: &UserName) -> bool {
         self.users.contains_key(user)
+    }
+
+    /// Whether the certificate with this serial number is revoked.
+    pub(crate) fn revokes(&self, serial: &str) -> bool {
+        self.revoked.contains(serial)
+    }
+
+    /// The users with `rescue = true`.
+    pub(crate) fn rescuers(&self) -> &BTreeSet<UserName> {
+        &self.rescuers
+    }
+
+    /// Whether a user has the role `admin`.
+    pub(crate) fn has_admin(&self) -> bool {
+        self.grants.values().any(|grant| grant.has(UserRole::Admin))
+    }
+
+    pub(crate) fn domain(&self) -> &Domain {
+        &self.domain
+    }
+
+    /// Finds a token by its [id](TokenHash::id), its hash, or the token itself.
+    pub fn find_token(&self, id: &str) -> Option<(UserName, TokenHash)> {
+        let whole = id.parse().map(|token: Token| token.digest()).or_else(|_| id.parse()).ok();
+        self.tokens().find(|(_, hash)| Some(*hash) == whole || hash.id() == id)
     }
 
     /// The rights of the user with a token.
@@ -210,8 +288,15 @@ impl Access {
 
     /// The `text` that this was parsed from, with another token for a user; `None` if the user is not listed.
     pub(crate) fn with_token(&self, text: &str, user: &UserName, token: TokenHash) -> Option<String> {
-        let (at, [before, after]) = *self.users.get(user)?;
-        Some(format!("{}{before}\"{token}\"{after}{}", &text[..at], &text[at..]))
+        Some(self.users.get(user)?[0].fill(text, token))
+    }
+
+    /// The `text` that this was parsed from, with a revoked certificate of a node or user; `None` if the user is not listed.
+    pub(crate) fn with_revoked(&self, text: &str, owner: &UserName, serial: &Serial) -> Option<String> {
+        match owner.as_str().parse::<NodeId>() {
+            Ok(node) => Some(format!("{text}\n[[node]]\nid = \"{node}\"\nrevoked = [\"{serial}\"]\n")),
+            Err(_) => Some(self.users.get(owner)?[1].fill(text, serial)),
+        }
     }
 
     /// The `text` that this was parsed from, without a token.
@@ -294,17 +379,8 @@ fn max_amount(written: &Spanned<Value>) -> Result<MaxAmount, Mistake> {
     text.parse().map_err(|form| (written.span(), format!("max_amount must be {form}")))
 }
 
-fn is_hex(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Also accepts the forms that OpenSSL prints.
 fn serial(written: &Text) -> Result<String, Mistake> {
-    let digits = written.get_ref().replace(':', "").to_ascii_lowercase();
-    if !(1..=64).contains(&digits.len()) || !is_hex(&digits) {
-        return Err(expected("a hexadecimal serial number, as `drachma cert show` prints it", written));
-    }
-    Ok(format!("{:0>1}", digits.trim_start_matches('0')))
+    written.get_ref().parse().map(|Serial(digits)| digits).map_err(|form| expected(form, written))
 }
 
 /// The keys that a user may access.
@@ -363,11 +439,16 @@ pub struct NewUser {
 }
 
 impl NewUser {
-    /// The first user of a cluster, who may do everything.
-    pub(crate) fn owner() -> NewUser {
-        let name = "owner".parse().expect("a valid name");
-        let roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator];
-        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: None }
+    /// The name of the first user.
+    pub(crate) const OWNER: &str = "owner";
+
+    /// The first user of a cluster at a format level, who may do everything.
+    pub(crate) fn owner(level: u8) -> NewUser {
+        let name = NewUser::OWNER.parse().expect("a valid name");
+        let mut roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator];
+        // Nodes of version 0.2.0 would refuse the file.
+        roles.extend((level >= SECOND).then_some(UserRole::Admin));
+        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: MaxAmount::default_at(level) }
     }
 
     pub(crate) fn to_toml(&self) -> String {

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use drachma_types::ids::NodeId;
 use drachma_types::model::UserName;
 
-use crate::access::{Access, MaxAmount, NewUser};
+use crate::access::NewUser;
 use crate::authority::Authority;
 use crate::error::FileError;
 use crate::files::{self, Protection};
 use crate::names::Domain;
-use crate::token::{Token, TokenHash};
+use crate::text::AccessText;
+use crate::token::Token;
 
 /// Validity of a node's certificate in days: 10 years, so that a forgotten renewal does not stop a cluster.
 pub const NODE_DAYS: u16 = 3653;
@@ -23,7 +24,7 @@ pub const JOIN_DAYS: u16 = 3;
 pub const USER_DAYS: u16 = 365;
 
 const ACCESS_HEADER: &str = "\
-# The users of this cluster; see docs/guides/security.md. Every node needs the same file, and reloads it within seconds.
+# The users of this cluster; see docs/guides/security.md. Until `drachma access adopt`, every node needs the same file.
 ";
 
 /// The TLS files of a cluster. A node needs only its own identity file and `access.toml`.
@@ -56,7 +57,7 @@ impl Directory {
 
     /// The identity file of the first user.
     pub fn owner(&self) -> PathBuf {
-        self.identity(NewUser::owner().name)
+        self.identity(NewUser::OWNER)
     }
 
     /// The file with the first user's token.
@@ -67,6 +68,12 @@ impl Directory {
     /// The path of `access.toml`.
     pub fn access(&self) -> PathBuf {
         self.path.join("access.toml")
+    }
+
+    /// The file by which commands remember that the cluster has an access list, also while it is down. It has the list as they
+    /// last saw it.
+    pub fn adopted(&self) -> PathBuf {
+        self.path.join("access.adopted")
     }
 
     /// The path of the CA's key.
@@ -95,93 +102,58 @@ impl Directory {
         for node in missing {
             created.push(self.issue_node(node, "", NODE_DAYS)?);
         }
-        let owner = NewUser { max_amount: MaxAmount::default_at(level), ..NewUser::owner() };
+        let owner = NewUser::owner(level);
         if !self.access().exists() {
             created.push(save(self.access(), Ok(ACCESS_HEADER.to_owned() + &owner.to_toml()))?);
         }
-        let (_, access) = self.read_access()?;
-        if !self.owner().exists() && access.has(&owner.name) && self.authority_key().exists() {
+        let access = self.read_access()?;
+        if !self.owner().exists() && access.access().has(&owner.name) && self.authority_key().exists() {
             created.push(self.issue_user(&access, &owner.name, USER_DAYS)?);
         }
         Ok(created)
     }
 
-    /// Adds a user to `access.toml`, and creates the user's identity file.
+    /// Changes `access.toml`, unless `edit` fails.
+    ///
+    /// # Errors
+    /// Those of `edit`; or if the file is invalid, or a file operation fails.
+    pub fn edit<T>(&self, edit: impl FnOnce(&mut AccessText) -> Result<T, FileError>) -> Result<T, FileError> {
+        let (_lock, mut access) = (self.lock()?, self.read_access()?);
+        let result = edit(&mut access)?;
+        files::write(&self.access(), access.text()).map(|()| result)
+    }
+
+    /// Adds a user to `access`, and creates the user's identity file.
     ///
     /// # Errors
     /// If the user exists, the rights are invalid, or the CA's key is elsewhere.
-    pub fn add_user(&self, user: &NewUser, days: u16) -> Result<PathBuf, FileError> {
-        let _lock = self.lock()?;
-        let (text, access) = self.with_user(user, "renew the certificate")?;
-        let file = self.issue_user(&access, &user.name, days)?;
-        files::write(&self.access(), &text)?;
-        Ok(file)
+    pub fn add_user(&self, access: &mut AccessText, user: &NewUser, days: u16) -> Result<PathBuf, FileError> {
+        access.add_user(user, "renew the certificate")?;
+        self.issue_user(access, &user.name, days)
     }
 
-    /// `access.toml` with a new user. `otherwise` says what the command does for an existing one.
-    fn with_user(&self, user: &NewUser, otherwise: &str) -> Result<(String, Access), FileError> {
-        let (text, access) = self.read_access()?;
-        if access.has(&user.name) {
-            let advice = format!("edit this file to change the rights, or omit --role to {otherwise}");
-            return Err(FileError::new(&self.access(), format!("{} already exists: {advice}", user.name)));
-        }
-        self.checked(text + &user.to_toml())
-    }
-
-    fn checked(&self, text: String) -> Result<(String, Access), FileError> {
-        let access = Access::parse(&text, &self.access(), &self.domain);
-        Ok((text, access.map_err(|error| FileError::new(&self.access(), error.message))?))
-    }
-
-    /// Creates a token for a listed user, or for a `new` one, and adds its hash to `access.toml`.
-    ///
-    /// # Errors
-    /// If the user is not listed or not new, or a file operation fails.
-    pub fn add_token(&self, name: &UserName, new: Option<&NewUser>, is_lenient: bool) -> Result<Token, FileError> {
-        let (_lock, path) = (self.lock()?, self.access());
-        let (text, access) = new.map_or_else(|| self.read_access(), |new| self.with_user(new, "add a token"))?;
-        let token = if is_lenient { Token::generate_lenient() } else { Token::generate() };
-        let token = token.ok_or_else(|| FileError::new(&path, "the system has no random numbers"))?;
-        let text = access.with_token(&text, name, token.digest()).ok_or_else(|| self.unknown(name))?;
-        let by_hand = |_| FileError::new(&path, format!("cannot add a token: write {name} as a [[user]] table"));
-        files::write(&path, &self.checked(text).map_err(by_hand)?.0)?;
-        Ok(token)
-    }
-
-    /// Creates the owner's token and its file, unless the file exists or the owner was removed.
+    /// Creates the owner's token and its file, unless the file exists, the owner was removed, or `access.toml` no longer counts.
     ///
     /// # Errors
     /// If a file operation fails.
     pub fn complete_token(&self) -> Result<(), FileError> {
-        let owner = NewUser::owner().name;
-        if self.owner_token().exists() || !self.read_access()?.1.has(&owner) {
+        let owner = NewUser::OWNER.parse().expect("a valid name");
+        if self.owner_token().exists() || self.adopted().exists() || !self.read_access()?.access().has(&owner) {
             return Ok(());
         }
-        files::write(&self.owner_token(), &format!("{}\n", self.add_token(&owner, None, false)?.as_str()))
+        let token =
+            Token::generate().ok_or_else(|| FileError::new(&self.owner_token(), "the system has no random numbers"))?;
+        self.edit(|access| access.add_token(&owner, token.digest()))?;
+        files::write(&self.owner_token(), &format!("{}\n", token.as_str()))
     }
 
-    /// Removes a token from `access.toml`. `id` is its [id](TokenHash::id), its hash, or the token itself.
-    ///
-    /// # Errors
-    /// If there is no such token, or a file operation fails.
-    pub fn revoke_token(&self, id: &str) -> Result<(UserName, TokenHash), FileError> {
-        let (_lock, path) = (self.lock()?, self.access());
-        let (text, access) = self.read_access()?;
-        let whole = id.parse().map(|token: Token| token.digest()).or_else(|_| id.parse()).ok();
-        let found = access.tokens().find(|(_, hash)| Some(*hash) == whole || hash.id() == id);
-        let (user, hash) =
-            found.ok_or_else(|| FileError::new(&path, "no such token; `drachma token list` shows the ids"))?;
-        files::write(&path, &self.checked(access.without_token(&text, hash))?.0)?;
-        Ok((user, hash))
-    }
-
-    /// Replaces the identity file of a listed user. The old certificate stays valid until it expires or is revoked.
+    /// Replaces the identity file of a user in `access`. The old certificate stays valid until it expires or is revoked.
     ///
     /// # Errors
     /// If the user is not listed, or the CA's key is elsewhere.
-    pub fn renew_user(&self, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
+    pub fn renew_user(&self, access: &AccessText, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
         let _lock = self.lock()?;
-        self.issue_user(&self.read_access()?.1, name, days)
+        self.issue_user(access, name, days)
     }
 
     /// Creates the identity file of a new node, with the addresses at which it finds the cluster.
@@ -215,14 +187,10 @@ impl Directory {
         save(file, text.map(|text| header.to_owned() + &text))
     }
 
-    fn issue_user(&self, access: &Access, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
-        let (certified, file) = (access.certified_name(name).ok_or_else(|| self.unknown(name))?, self.identity(name));
+    fn issue_user(&self, access: &AccessText, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
+        let (certified, file) = (access.certified_name(name)?, self.identity(name));
         let text = self.authority(&file)?.user(&self.domain, certified, days);
         save(file, text)
-    }
-
-    fn unknown(&self, name: &UserName) -> FileError {
-        FileError::new(&self.access(), format!("there is no user {name}: add --role to create one"))
     }
 
     fn authority(&self, wanted: &Path) -> Result<Authority, FileError> {
@@ -239,9 +207,16 @@ impl Directory {
     ///
     /// # Errors
     /// If it is missing, unprotected or invalid.
-    pub fn read_access(&self) -> Result<(String, Access), FileError> {
-        let text = files::read(&self.access(), Protection::Trusted)?;
-        Access::parse(&text, &self.access(), &self.domain).map(|access| (text, access))
+    pub fn read_access(&self) -> Result<AccessText, FileError> {
+        self.read_file(&self.access())
+    }
+
+    /// The same for any file in that format.
+    ///
+    /// # Errors
+    /// If it is missing, unprotected or invalid.
+    pub fn read_file(&self, file: &Path) -> Result<AccessText, FileError> {
+        AccessText::parse(files::read(file, Protection::Trusted)?, file, &self.domain)
     }
 
     /// Makes concurrent commands take turns, so that none loses another's entry.

@@ -83,6 +83,15 @@ impl fmt::Debug for Token {
     }
 }
 
+/// Why a node gives a token no rights.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum TokenRefusal {
+    /// No user has it, or it was revoked.
+    Unknown,
+    /// The node waits for the access list, so another node may know the token.
+    NotReady,
+}
+
 /// The hash of a [`Token`]. As text: `sha256:` and 64 hexadecimal digits.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct TokenHash([u8; DIGITS / 2]);

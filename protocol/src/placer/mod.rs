@@ -220,7 +220,7 @@ impl Placer {
         let author = Author::User(by.user().cloned());
         let answer = match call {
             OperatorCall::Catalog(call) => {
-                let command = call.order.is_sound().then(|| CatalogCommand::Order((call.order, author)));
+                let command = call.order.is_sound().then_some(CatalogCommand::Order((call.order, author)));
                 return on_order(serving, origin, command, effects);
             }
             OperatorCall::SetAccess(SetAccessCall { after, text }) => {

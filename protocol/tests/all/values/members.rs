@@ -76,6 +76,7 @@ fn map() -> impl Strategy<Value = ClusterMap> {
     );
     let owner = super::moves::ownership();
     (vec(node, 0..3), vec(group(), 0..3), vec(owner, 0..3)).prop_map(|(nodes, groups, owners)| ClusterMap {
+        access: None,
         nodes,
         groups,
         owners,

@@ -1,0 +1,102 @@
+//! The calls that read and change the access list.
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use drachma_protocol::ids::{GroupId, Origin};
+use drachma_protocol::message::access::{AccessPage, AccessRefusal, SetAccessCall};
+use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::message::placer::CatalogDone;
+use drachma_protocol::model::{Grant, UserRole};
+use drachma_protocol::placement::catalog::CatalogResult;
+use drachma_protocol::wire::codec::Nothing;
+use drachma_tls::{Denial, Presented, Rules, Users};
+
+use super::GatewayActor;
+use crate::shell::blocking;
+
+impl GatewayActor {
+    /// Handles a call about the access list. Returns any other request, and a change that the placer shall log.
+    pub(super) fn intercept_access(
+        &mut self,
+        (origin, request): (Origin, Request),
+        by: &Grant,
+        ctx: &mut Context<Self>,
+    ) -> Option<Request> {
+        let answer = match &request.call {
+            Call::Operator(OperatorCall::Access(call)) => {
+                Ok(OperatorAnswer::Access(self.access_page(call.with_text, by)))
+            }
+            Call::Operator(OperatorCall::SetAccess(call)) => match self.check_list(origin, request.group, call) {
+                Ok(true) => return Some(request),
+                Ok(false) => Ok(OperatorAnswer::Catalog(CatalogDone { result: CatalogResult::Invalid(Nothing {}) })),
+                Err(why) => Err(why),
+            },
+            Call::Operator(OperatorCall::Deny(call)) => Err(self.deny(origin, &call.denial, by, ctx).err()?),
+            _ => return Some(request),
+        };
+        let answer = answer.unwrap_or_else(|why| OperatorAnswer::AccessRefused(AccessRefusal { why }));
+        self.answer(origin, &Response::Operator(answer));
+        None
+    }
+
+    fn access_page(&self, with_text: bool, by: &Grant) -> AccessPage {
+        let Some(rules) = self.about.security.as_ref().map(|security| security.rules()) else {
+            return AccessPage::default();
+        };
+        // Only once the map has it does the node pass it on, and notice its loss.
+        let list = self.about.keeper.access_list().filter(|list| self.about.view.map().access == Some(list.version));
+        let page = AccessPage {
+            is_adopted: !matches!(rules.users, Users::File) || self.about.keeper.access_lag().is_some(),
+            version: list.as_ref().map(|list| list.version),
+            file_hash: rules.file.access().hash(),
+            ..AccessPage::default()
+        };
+        if !by.has(UserRole::Admin) && !by.has(UserRole::Operator) {
+            return page;
+        }
+        AccessPage {
+            text: list.filter(|_| with_text).map(|list| list.text.clone()).unwrap_or_default(),
+            denials: rules.denials.iter().map(ToString::to_string).collect(),
+            rescuers: rules.rescuers().iter().map(ToString::to_string).collect(),
+            ..page
+        }
+    }
+
+    /// Whether a change replaces the list by which this node has judged its caller. Otherwise a revoked admin could name the number
+    /// of the list that revokes it.
+    fn check_list(&self, origin: Origin, group: GroupId, call: &SetAccessCall) -> Result<bool, String> {
+        self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;
+        let held = self.about.keeper.access_list().map(|list| list.version).filter(|version| version.group == group);
+        Ok(call.after == held.map_or(0, |version| version.number))
+    }
+
+    /// Puts a denial in force, and responds when it is on disk.
+    fn deny(&self, origin: Origin, denial: &str, by: &Grant, ctx: &mut Context<Self>) -> Result<(), String> {
+        let denial: Denial = denial.parse().map_err(|form| format!("expected {form}"))?;
+        self.check_change(origin, |rules, caller| rules.check_denial(&denial, caller))?;
+        let (log, text, by) = (self.log.clone(), denial.to_string(), by.clone());
+        self.about.security.iter().for_each(|security| security.deny([denial.clone()]));
+        let saved = async move { blocking(&log, move |log| log.save_denial(text)).await };
+        ctx.spawn(saved.into_actor(self).map(move |saved, gateway, _| {
+            if saved.is_ok() {
+                gateway.begin_own_turn();
+                gateway.answer(origin, &Response::Operator(OperatorAnswer::Access(gateway.access_page(false, &by))));
+            }
+        }));
+        Ok(())
+    }
+
+    fn check_change(
+        &self,
+        origin: Origin,
+        check: impl FnOnce(&Rules, Presented<'_>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let client = self.clients.get(origin.connection);
+        let caller = client.as_ref().and_then(|client| Some((client.place.proof.as_ref()?, client.place.token.get())));
+        let (security, caller) = self.about.security.as_ref().zip(caller).ok_or("this needs a connection with TLS")?;
+        if !self.about.view.map().allows_access_list() {
+            return Err("this needs format level 2: run `drachma upgrade finish` first".to_owned());
+        }
+        check(&security.rules(), caller)
+    }
+}

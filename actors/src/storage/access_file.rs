@@ -1,0 +1,83 @@
+//! The file with the cluster's access list and the node's denials. It has a twin, and exists once the node has had either.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::placement::access::AccessList;
+use drachma_protocol::twin::Format;
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+
+use super::StorageError;
+use super::files::Layout;
+use super::twins::TwinFile;
+
+const FORMAT: Format = Format { title: b"Drachma access list\n", version: 1, single_version: None };
+
+/// What the file has.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct StoredAccess {
+    /// The last list that the node has taken.
+    pub list: Option<Arc<AccessList>>,
+    /// The tokens and certificates that this node refuses, as text.
+    pub denials: Vec<String>,
+}
+
+/// The file of a directory.
+pub(super) struct AccessFile {
+    file: TwinFile,
+    cluster: ClusterId,
+}
+
+impl AccessFile {
+    pub(super) fn new(layout: &Layout, cluster: ClusterId) -> AccessFile {
+        AccessFile { file: TwinFile::new(&layout.data, "access", FORMAT), cluster }
+    }
+
+    /// Reads the file, if there is one, and rewrites bad copies. Also returns their paths. If both are bad, the node must fetch
+    /// the list again, and has lost its denials.
+    pub(super) fn open(&self, is_expected: bool) -> Result<(Option<StoredAccess>, Vec<PathBuf>), StorageError> {
+        match self.file.repair(|bytes| self.decode(bytes).map(drop))? {
+            Ok(found) => Ok((self.decode(&found.bytes).ok(), Vec::from_iter(found.damaged()))),
+            // A directory that was formatted for a cluster with a list has none yet.
+            Err(_) if !self.exists() => {
+                let empty = is_expected.then(StoredAccess::default);
+                empty.iter().try_for_each(|empty| self.write(empty)).map(|()| (empty, Vec::new()))
+            }
+            Err(why) => {
+                tracing::error!(why, "both copies of the access list are damaged; repeat any `revoke --direct`");
+                self.write(&StoredAccess::default())?;
+                Ok((Some(StoredAccess::default()), self.file.paths().to_vec()))
+            }
+        }
+    }
+
+    /// The copies that are damaged or missing. `read` returns a file's bytes, if it can.
+    pub(super) fn damaged(
+        &self,
+        is_expected: bool,
+        mut read: impl FnMut(&std::path::Path) -> Option<Vec<u8>>,
+    ) -> Result<Vec<PathBuf>, StorageError> {
+        // Asked first, because a running node may create the file meanwhile.
+        let (paths, is_expected) = (self.file.paths(), is_expected || self.exists());
+        if !is_expected {
+            return Ok(Vec::new());
+        }
+        let found = self.file.choose(paths.each_ref().map(|it| read(it)), |bytes| self.decode(bytes).map(drop))?;
+        Ok(found.map_or(paths.to_vec(), |found| Vec::from_iter(found.damaged())))
+    }
+
+    /// Replaces both copies durably.
+    pub(super) fn write(&self, stored: &StoredAccess) -> Result<(), StorageError> {
+        self.file.write(&to_vec(&(self.cluster, stored.list.clone(), stored.denials.clone())))
+    }
+
+    fn exists(&self) -> bool {
+        self.file.paths().iter().any(|path| path.symlink_metadata().is_ok())
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<StoredAccess, &'static str> {
+        let (cluster, list, denials): (ClusterId, _, _) = from_slice(bytes).map_err(|_| "malformed")?;
+        if cluster == self.cluster { Ok(StoredAccess { list, denials }) } else { Err("belongs to another cluster") }
+    }
+}

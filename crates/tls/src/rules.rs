@@ -1,0 +1,192 @@
+//! Decides whom a node admits, from its `access.toml`, the cluster's access list, and its own denials.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use drachma_types::model::{Grant, UserName, UserRole};
+use drachma_types::placement::access::ACCESS_LIMIT;
+
+use crate::access::{Principal, Serial};
+use crate::credentials::Proof;
+use crate::error::FileError;
+use crate::text::AccessText;
+use crate::token::TokenHash;
+
+/// What errors call the cluster's list.
+pub const LIST: &str = "the access list";
+/// Maximum number of denials of one node.
+pub const DENIALS_LIMIT: usize = 10_000;
+
+/// A token or certificate that one node refuses, whatever the list says. As text: `token ID` or `certificate SERIAL`.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Denial {
+    /// The token with this [id](TokenHash::id).
+    Token(String),
+    /// The certificate with this serial number.
+    Certificate(Serial),
+}
+
+impl FromStr for Denial {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Denial, &'static str> {
+        let is_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        match text.split_once(' ') {
+            Some(("token", id)) if is_id(id) => Ok(Denial::Token(id.to_owned())),
+            Some(("certificate", serial)) => serial.parse().map(Denial::Certificate),
+            _ => Err("`token` and the id of a token, or `certificate` and a serial number"),
+        }
+    }
+}
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Denial::Token(id) => write!(f, "token {id}"),
+            Denial::Certificate(serial) => write!(f, "certificate {serial}"),
+        }
+    }
+}
+
+/// Where a node's users are listed.
+#[derive(Clone, Debug)]
+pub enum Users {
+    /// In its `access.toml`, because it knows of no access list.
+    File,
+    /// In this access list.
+    List(Arc<AccessText>),
+    /// In an access list that it lacks. It admits no users, because its file may still have revoked ones (hazard D20).
+    Missing,
+}
+
+/// What a connection has presented: a certificate, and from an HTTP API also a token.
+pub type Presented<'a> = (&'a Proof, Option<TokenHash>);
+
+/// The rules in force on a node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Rules {
+    /// The node's `access.toml`. Its `revoked` always counts, and so do the certificates of its users with `rescue = true`.
+    pub file: Arc<AccessText>,
+    /// The users.
+    pub users: Users,
+    /// The node's denials.
+    pub denials: Arc<BTreeSet<Denial>>,
+}
+
+impl Rules {
+    /// The rules of a node that has only its file.
+    pub fn new(file: Arc<AccessText>) -> Rules {
+        Rules { file, users: Users::File, denials: Arc::default() }
+    }
+
+    /// The list if the node has it, or else the file.
+    pub fn source(&self) -> &AccessText {
+        if let Users::List(list) = &self.users { list } else { &self.file }
+    }
+
+    /// What messages call the [source](Rules::source).
+    pub fn source_name(&self) -> &'static str {
+        if matches!(self.users, Users::File) { "access.toml" } else { "access list" }
+    }
+
+    /// The users whom only the file admits.
+    pub fn rescuers(&self) -> Vec<UserName> {
+        self.file.access().rescuers().iter().filter(|_| !matches!(self.users, Users::File)).cloned().collect()
+    }
+
+    /// Looks up the owner of a verified certificate.
+    ///
+    /// # Errors
+    /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
+    pub fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+        let file = self.file.access();
+        if self.denials.contains(&Denial::Certificate(Serial(proof.serial.clone()))) {
+            return Err(format!("certificate {} is revoked on this node", proof.serial));
+        }
+        let by_file = file.identify(proof);
+        let is_rescuer = |grant: &Grant| grant.user().is_some_and(|user| file.rescuers().contains(user));
+        let stands = match &by_file {
+            Ok(Principal::Node(_)) => true,
+            Ok(Principal::User(grant)) => is_rescuer(grant),
+            Err(_) => file.revokes(&proof.serial),
+        };
+        match &self.users {
+            Users::List(list) if !stands || list.access().revokes(&proof.serial) => {
+                list.access().identify_in(proof, LIST)
+            }
+            Users::Missing if !stands => Err(format!("this node lacks {LIST}")),
+            _ => by_file,
+        }
+    }
+
+    /// The rights of the user with a token.
+    pub fn bearer(&self, token: TokenHash) -> Option<Grant> {
+        let is_denied = !self.denials.is_empty() && self.denials.contains(&Denial::Token(token.id()));
+        self.source().access().bearer(token).filter(|_| !is_denied && !matches!(self.users, Users::Missing))
+    }
+
+    /// These rules with a list.
+    ///
+    /// # Errors
+    /// The first mistake of the text.
+    pub fn with_list(&self, text: String) -> Result<Rules, FileError> {
+        let list = AccessText::parse(text, Path::new(LIST), self.file.access().domain())?;
+        Ok(Rules { users: Users::List(Arc::new(list)), ..self.clone() })
+    }
+
+    /// Checks a list that a caller submits.
+    ///
+    /// # Errors
+    /// The reason, if the list is invalid, or the caller is no admin now or with that list (hazard D22).
+    pub fn check_list(&self, text: &str, caller: Presented<'_>) -> Result<(), String> {
+        if text.len() > ACCESS_LIMIT {
+            return Err(format!("{LIST} would have {} bytes; the limit is {ACCESS_LIMIT}", text.len()));
+        }
+        let next = self.with_list(text.to_owned()).map_err(|error| error.to_string())?;
+        let list = next.source().access();
+        if let Some(user) = list.rescuers().first() {
+            return Err(format!("{user} has `rescue = true`, which belongs in a node's access.toml, not in {LIST}"));
+        }
+        if !list.has_admin() {
+            return Err(format!("{LIST} needs a user with the role admin, or it could never be changed again"));
+        }
+        self.check_admin(&next, caller)
+    }
+
+    /// Checks a denial that a caller adds.
+    ///
+    /// # Errors
+    /// The reason, if there are too many, or the caller is no admin now or with that denial.
+    pub fn check_denial(&self, denial: &Denial, caller: Presented<'_>) -> Result<(), String> {
+        let mut next = self.clone();
+        Arc::make_mut(&mut next.denials).insert(denial.clone());
+        if next.denials.len() > DENIALS_LIMIT {
+            return Err(format!("the node has {DENIALS_LIMIT} direct revocations, which is the limit"));
+        }
+        self.check_admin(&next, caller)
+    }
+
+    fn check_admin(&self, next: &Rules, caller: Presented<'_>) -> Result<(), String> {
+        match [self, next].map(|rules| rules.is_admin(caller)) {
+            [true, true] => Ok(()),
+            [false, _] => Err("this needs the role admin".to_owned()),
+            [true, false] => {
+                Err("this would take the role admin from your own certificate or token: make the change as \
+                                  another admin, or with a new certificate"
+                    .to_owned())
+            }
+        }
+    }
+
+    fn is_admin(&self, (proof, token): Presented<'_>) -> bool {
+        let grant = match (self.identify(proof), token) {
+            (Ok(Principal::User(grant)), None) => Some(grant),
+            (Ok(Principal::Node(_)), Some(token)) => self.bearer(token),
+            _ => None,
+        };
+        grant.is_some_and(|grant| grant.has(UserRole::Admin))
+    }
+}

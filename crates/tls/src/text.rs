@@ -1,0 +1,107 @@
+//! Edits the text of `access.toml`, or of the cluster's access list. Comments and layout stay as they are.
+
+use std::path::{Path, PathBuf};
+
+use drachma_types::model::UserName;
+
+use crate::access::{Access, NewUser};
+use crate::error::FileError;
+use crate::names::Domain;
+use crate::token::TokenHash;
+
+/// A valid text, with its contents.
+#[derive(Clone, Debug)]
+pub struct AccessText {
+    text: String,
+    access: Access,
+    // What errors call it.
+    place: PathBuf,
+}
+
+impl AccessText {
+    /// Checks a text. Errors name `place`.
+    ///
+    /// # Errors
+    /// The first mistake, with its line.
+    pub fn parse(text: String, place: &Path, domain: &Domain) -> Result<AccessText, FileError> {
+        Ok(AccessText { access: Access::parse(&text, place, domain)?, text, place: place.to_owned() })
+    }
+
+    /// The text.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The file, or what else errors call it.
+    pub fn place(&self) -> &Path {
+        &self.place
+    }
+
+    /// Its contents.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Adds a user. `otherwise` says what the command does for an existing one.
+    ///
+    /// # Errors
+    /// If the user exists, or its rights are invalid.
+    pub fn add_user(&mut self, user: &NewUser, otherwise: &str) -> Result<(), FileError> {
+        if self.access.has(&user.name) {
+            let advice = format!("edit its entry to change the rights, or omit --role to {otherwise}");
+            return Err(self.error(format!("{} already exists: {advice}", user.name)));
+        }
+        self.replace(self.text.clone() + &user.to_toml())
+    }
+
+    /// Adds a token's hash to a user.
+    ///
+    /// # Errors
+    /// If the user is not listed.
+    pub fn add_token(&mut self, user: &UserName, token: TokenHash) -> Result<(), FileError> {
+        let text = self.access.with_token(&self.text, user, token).ok_or_else(|| self.unknown(user))?;
+        self.replace(text).map_err(|_| self.error(format!("cannot add a token: write {user} as a [[user]] table")))
+    }
+
+    /// Removes a token; see [`Access::find_token`].
+    ///
+    /// # Errors
+    /// If there is no such token.
+    pub fn revoke_token(&mut self, id: &str) -> Result<(UserName, TokenHash), FileError> {
+        let found = self.access.find_token(id);
+        let (user, hash) = found.ok_or_else(|| self.error("no such token; `drachma token list` shows the ids"))?;
+        self.replace(self.access.without_token(&self.text, hash)).map(|()| (user, hash))
+    }
+
+    /// Revokes a certificate of a node or a listed user, unless it is revoked.
+    ///
+    /// # Errors
+    /// If the user is not listed.
+    pub fn revoke_certificate(&mut self, owner: &UserName, serial: &crate::Serial) -> Result<(), FileError> {
+        if self.access.revokes(serial.as_str()) {
+            return Ok(());
+        }
+        let unknown = || self.error(format!("there is no user {owner}"));
+        self.replace(self.access.with_revoked(&self.text, owner, serial).ok_or_else(unknown)?)
+    }
+
+    /// The name that a listed user's certificate must have.
+    pub(crate) fn certified_name(&self, user: &UserName) -> Result<&str, FileError> {
+        self.access.certified_name(user).ok_or_else(|| self.unknown(user))
+    }
+
+    fn replace(&mut self, text: String) -> Result<(), FileError> {
+        // The line would be one of a text that is never written.
+        let parsed = AccessText::parse(text, &self.place, self.access.domain());
+        *self = parsed.map_err(|error| self.error(error.message))?;
+        Ok(())
+    }
+
+    fn unknown(&self, user: &UserName) -> FileError {
+        self.error(format!("there is no user {user}: add --role to create one"))
+    }
+
+    fn error(&self, message: impl std::fmt::Display) -> FileError {
+        FileError::new(&self.place, message)
+    }
+}
