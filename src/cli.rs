@@ -96,10 +96,12 @@ pub(crate) enum Command {
     /// Check the data directory of a stopped node for damage
     #[command(subcommand)]
     Disk(commands::disk::DiskCommand),
-    /// Create, renew or show node and user certificates
+    /// Create, renew, revoke or show node and user certificates
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
     Token(TokenArgs),
+    /// Keep one list of users in the cluster
+    Access(commands::access::AccessArgs),
     /// Open the web console, read-only, with your identity
     #[command(after_help = "It runs on this machine, so the cluster needs no HTTP port.")]
     Console(ConsoleArgs),
@@ -240,6 +242,7 @@ pub fn main() -> ExitCode {
         Command::Recover(args) => commands::recover::recover(&args, globals),
         Command::Disk(command) => commands::disk::disk(&command, globals.output),
         Command::Cert(args) => commands::cert::cert(args, globals),
+        Command::Access(args) => commands::access::access(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {
             ask(globals, async |context| commands::console::console(&args, context, globals).await)

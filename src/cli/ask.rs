@@ -179,7 +179,7 @@ impl Ask {
             Ask::Reshard(command) => commands::reshard::reshard(context, command).await,
             Ask::Group(command) => commands::group::group(context, command).await,
             Ask::Events(args) => commands::events::events(context, args).await,
-            Ask::Placement(args) => commands::placement::placement(context, args).await,
+            Ask::Placement(args) => commands::placement::placement(context, args, globals).await,
             Ask::Upgrade(command) => commands::upgrade::upgrade(context, *command).await,
             Ask::Ping => commands::ping::ping(context).await,
             Ask::Pending(args) => commands::pending::pending(context, args).await,

@@ -25,7 +25,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
             "whoami",
         ],
     ),
-    ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config"]),
+    (
+        "Administer",
+        &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "access", "config"],
+    ),
     ("Upgrade", &["rolling-restart", "upgrade"]),
     ("Backup and recovery", &["backup", "restore", "recover", "disk"]),
     ("Other", &["shell", "run", "completions", "man", "version"]),

@@ -11,7 +11,7 @@ use crate::exit::Failure;
 use crate::named::rows;
 
 /// The hint after a denial.
-pub(super) const RIGHTS: &str = "`drachma whoami` shows your rights; they are set in access.toml";
+pub(super) const RIGHTS: &str = "`drachma whoami` shows your rights; they are set in access.toml, or the access list";
 
 impl From<books::Error> for Failure {
     fn from(error: books::Error) -> Failure {
@@ -143,6 +143,11 @@ fn hint(error: &Error) -> Option<String> {
              members or shards without it, add --direct. If it is lost for good, run `drachma placement reset`"
         }
         Error::NoPlacementGroup => "`drachma placement reset` founds one; until then, add --direct to make a change",
+        Error::NotAdmin => RIGHTS,
+        Error::AccessListsDiffer(_) => {
+            "a node can claim any number, so read the list first: `drachma access export --from NODE > FILE`. Then name that file \
+             in `drachma placement reset --access FILE`, or in `drachma access adopt FILE`"
+        }
         Error::PlacementReplaced(_) => "repeat the command to finish the plan",
         Error::PlacementAlive { group, .. } => {
             &format!("`drachma group relocate {group} NODES` moves it to other nodes")

@@ -1,4 +1,5 @@
-//! `drachma cert`: creates and shows certificates. It needs a running cluster only to look up the names of ledgers.
+//! `drachma cert`: creates, revokes and shows certificates. It needs a running cluster only for an access list, and for the
+//! names of ledgers.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,14 +12,16 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, UserName, UserRole};
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{
-    Certificate, Directory, FileError, JOIN_DAYS, Keys, MaxAmount, NODE_DAYS, NewUser, USER_DAYS, expiry,
+    AccessText, Certificate, Denial, Directory, FileError, JOIN_DAYS, Keys, MaxAmount, NODE_DAYS, NewUser, Serial,
+    USER_DAYS, expiry,
 };
 
 use super::context::present;
-use super::{Context, block_on, configured, data_dir, settings};
+use super::users::{self, Users};
+use super::{block_on, configured, data_dir};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::{data, tls};
+use crate::local::data;
 use crate::named::request;
 use crate::output::{self, Cell, Format};
 
@@ -39,7 +42,7 @@ pub struct CertArgs {
 enum CertCommand {
     /// Create any missing files: the CA, one identity file per node, owner.pem and access.toml
     Create,
-    /// Add a user to access.toml and create NAME.pem; without --role, renew the certificate of an existing user
+    /// Add a user and create NAME.pem; without --role, renew the certificate of an existing user
     User(UserArgs),
     /// Issue new identity files for nodes or users
     Renew {
@@ -49,6 +52,17 @@ enum CertCommand {
         /// Validity of the certificates [default: 3653 for nodes, 365 for users]
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7300))]
         days: Option<u16>,
+    },
+    /// Revoke a certificate of a user or node
+    Revoke {
+        /// The user or node
+        name: UserName,
+        /// The serial number, from `cert show` or a node's log [default: that of NAME.pem]
+        #[arg(long)]
+        serial: Option<Serial>,
+        /// Tell each node itself, for nodes that cannot reach the placement group
+        #[arg(long)]
+        direct: bool,
     },
     /// Show names, serial numbers and expiry dates; exit status 1 if a certificate in use is due for renewal
     Show {
@@ -79,7 +93,7 @@ struct UserArgs {
 /// The rights of a new user.
 #[derive(Args, Clone, Debug)]
 pub(super) struct RightsArgs {
-    /// reader, poster, importer, manager or operator; several are comma-separated
+    /// reader, poster, importer, manager, operator or admin; several are comma-separated
     #[arg(long, value_delimiter = ',')]
     role: Vec<UserRole>,
     /// The user's ledgers, comma-separated, such as `EUR,840`; names need a running cluster [default: all]
@@ -99,10 +113,10 @@ pub(super) struct RightsArgs {
 
 impl RightsArgs {
     /// The entry for `access.toml`; `None` without a role, which means an existing user.
-    pub(super) fn user(
+    pub(super) async fn user(
         self,
         name: &UserName,
-        directory: &Directory,
+        users: &Users<'_>,
         globals: &Globals,
     ) -> Result<Option<NewUser>, Failure> {
         let RightsArgs { role: roles, ledgers, names, keys, max_amount } = self;
@@ -113,19 +127,24 @@ impl RightsArgs {
             )));
         }
         let names = names.filter(|names| *names != ["all"]);
-        let ledgers = ledgers.map(|ledgers| numbers(&ledgers, directory, globals)).transpose()?;
+        let ledgers = match ledgers {
+            Some(ledgers) => Some(numbers(&ledgers, users.directory, globals).await?),
+            None => None,
+        };
         let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
         let posts = roles.iter().any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer));
-        let max_amount = max_amount.or_else(|| posts.then(|| default_max_amount(name, directory, globals))?);
+        let max_amount =
+            if max_amount.is_none() && posts { default_max_amount(name, users, globals).await } else { max_amount };
         Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names, max_amount }))
     }
 }
 
 /// The bound of a new poster. Nodes of version 0.2.0 would refuse the file, so it is left out while they may come back.
-fn default_max_amount(name: &UserName, directory: &Directory, globals: &Globals) -> Option<MaxAmount> {
+async fn default_max_amount(name: &UserName, users: &Users<'_>, globals: &Globals) -> Option<MaxAmount> {
     // A file that cannot be read gets its own error.
-    let is_new = directory.read_access().map_or(true, |(_, access)| access.has_max_amounts());
-    let found = if is_new { Some(FORMAT) } else { level(directory, globals) }.and_then(MaxAmount::default_at);
+    let is_new = users.is_adopted() || users.directory.read_access().map_or(true, |it| it.access().has_max_amounts());
+    let found =
+        if is_new { Some(FORMAT) } else { level(users.directory, globals).await }.and_then(MaxAmount::default_at);
     if found.is_none() {
         output::remark(format!(
             "warning: {name} gets no max_amount, because the cluster is not known to have format level 2; set it after \
@@ -136,65 +155,58 @@ fn default_max_amount(name: &UserName, directory: &Directory, globals: &Globals)
 }
 
 /// The lowest format level of the cluster's groups: from the running cluster, or else from data directories on this machine.
-fn level(directory: &Directory, globals: &Globals) -> Option<u8> {
+async fn level(directory: &Directory, globals: &Globals) -> Option<u8> {
     let settings = configured(globals).ok()?;
-    let identity = tls::identity(&settings, globals.identity.as_deref(), directory.owner()).file();
-    let globals = Globals { identity, timeout: globals.timeout.or(Some(LEVEL_TIMEOUT)), ..globals.clone() };
-    let asked = block_on(async { Ok(Context::connect(&globals).await?.admin().cluster_map().await?.founding_level()) });
-    asked.ok().or_else(|| {
+    let globals = Globals { timeout: globals.timeout.or(Some(LEVEL_TIMEOUT)), ..globals.clone() };
+    let asked = async { users::connect(directory, &globals).await.ok()?.admin().cluster_map().await.ok() };
+    asked.await.map(|map| map.founding_level()).or_else(|| {
         let is_local = !data::inspect(&settings, &data_dir(&globals, &settings)).ok()?.filled.is_empty();
         is_local.then(|| present(&globals, &settings).cluster_map().founding_level())
     })
 }
 
 /// The numbers of ledgers, as `access.toml` needs them. Only names are looked up in the cluster.
-fn numbers(ledgers: &[LedgerWord], directory: &Directory, globals: &Globals) -> Result<Vec<u32>, Failure> {
+async fn numbers(ledgers: &[LedgerWord], directory: &Directory, globals: &Globals) -> Result<Vec<u32>, Failure> {
     let Some(name) = ledgers.iter().find_map(LedgerWord::name) else {
         return Ok(ledgers.iter().filter_map(LedgerWord::number).collect());
     };
-    // With --dir, the owner's file is not where the configuration says.
-    let identity = tls::identity(&configured(globals)?, globals.identity.as_deref(), directory.owner()).file();
-    block_on(async {
-        let context = Context::connect(&Globals { identity, ..globals.clone() }).await.map_err(|failure| {
-            Failure { message: format!("cannot look up the ledger {name}: {}", failure.message), ..failure }
-                .hint("a name needs the running cluster: start it, or name it with --endpoints. A number, such as 978, needs none")
-        })?;
-        let mut numbers = Vec::new();
-        for ledger in ledgers {
-            numbers.push(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?.number);
-        }
-        Ok(numbers)
-    })
+    let context = users::connect(directory, globals).await.map_err(|failure| {
+        Failure { message: format!("cannot look up the ledger {name}: {}", failure.message), ..failure }
+            .hint("a name needs the running cluster: start it, or name it with --endpoints. A number, such as 978, needs none")
+    })?;
+    let mut numbers = Vec::new();
+    for ledger in ledgers {
+        numbers.push(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?.number);
+    }
+    Ok(numbers)
 }
 
 /// The warning if users of different ledgers can use up each other's transaction names.
-pub(super) fn shared_names(directory: &Directory) -> Option<String> {
-    let (_, access) = directory.read_access().ok()?;
-    let [left, right] = access.shared_names()?;
+pub(super) fn shared_names(users: &AccessText) -> Option<String> {
+    let [left, right] = users.access().shared_names()?;
     Some(format!(
         "{left} and {right} have no ledger in common, but can use up or cancel each other's transaction names: give each a \
          prefix with `names` in {}",
-        directory.access().display()
+        users.place().display()
     ))
 }
 
 /// The warning if users can fill up accounts.
-pub(super) fn unbounded_posters(directory: &Directory) -> Option<String> {
-    let (_, access) = directory.read_access().ok()?;
-    let users = Vec::from_iter(access.unbounded_posters().into_iter().map(UserName::as_str));
+pub(super) fn unbounded_posters(all: &AccessText) -> Option<String> {
+    let users = Vec::from_iter(all.access().unbounded_posters().into_iter().map(UserName::as_str));
     (!users.is_empty()).then(|| {
         format!(
             "{} can block an account for good, by paying a huge amount to and fro: after `drachma upgrade finish`, add \
              `max_amount = \"{DEFAULT_MAX_AMOUNT}\"` or less to each in {}; `max_amount = \"unlimited\"` accepts the risk",
             users.join(", "),
-            directory.access().display()
+            all.place().display()
         )
     })
 }
 
 /// Prints the warning of shared names.
-pub(super) fn warn_of_shared_names(directory: &Directory) {
-    shared_names(directory).into_iter().for_each(|warning| output::remark(format!("warning: {warning}")));
+pub(super) fn warn_of_shared_names(users: &AccessText) {
+    shared_names(users).into_iter().for_each(|warning| output::remark(format!("warning: {warning}")));
 }
 
 /// Runs a `cert` command.
@@ -202,17 +214,16 @@ pub(super) fn warn_of_shared_names(directory: &Directory) {
 /// # Errors
 /// Exit status 2 if a file is unusable, or the CA's key is not on this machine.
 pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
-    let mut settings = settings(globals)?;
-    if args.dir.is_some() {
-        settings = settings.with_tls_dir(args.dir);
-    }
-    let directory = tls::directory(&settings, &data_dir(globals, &settings));
+    let (settings, directory) = users::directory(args.dir, globals)?;
     let (created, advice) = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
         CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
         CertCommand::Create => create(&directory, &settings, &present(globals, &settings))?,
-        CertCommand::User(args) => user(&directory, args, globals)?,
-        CertCommand::Renew { names, days } => renew(&directory, &names, days)?,
+        CertCommand::User(args) => return block_on(user(&directory, args, globals)),
+        CertCommand::Revoke { name, serial, direct } => {
+            return block_on(revoke(&directory, (name, serial), direct, globals));
+        }
+        CertCommand::Renew { names, days } => block_on(renew(&directory, &names, days, globals))?,
         CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
         CertCommand::Join { node, zone } => {
             let settings = present(globals, &settings);
@@ -223,11 +234,15 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
             (vec![directory.join(node, &seeds, zone.as_deref())?], advice)
         }
     };
+    print((created, advice), globals)
+}
+
+fn print((created, advice): Created, globals: &Globals) -> Outcome {
     let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();
     if !rows.is_empty() {
         output::print(globals.output, &["created"], &rows)?;
     }
-    if globals.output == Format::Table {
+    if globals.output == Format::Table && !advice.is_empty() {
         output::remark(advice);
     }
     Ok(Exit::Done)
@@ -251,36 +266,78 @@ fn create(directory: &Directory, settings: &Settings, present: &Settings) -> Res
     Ok((created, advice))
 }
 
-fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Result<Created, Failure> {
-    let UserArgs { name, rights, days } = args;
-    // The file is the only record of the serial number.
-    let old = certificates(&directory.identity(&name)).ok().and_then(|all| all.into_iter().next());
-    let serial = old.map(|old| format!(" ({})", old.serial)).unwrap_or_default();
-    let Some(user) = rights.user(&name, directory, globals)? else {
-        let advice = format!("The previous certificate{serial} stays valid unless you revoke it in access.toml");
-        return Ok((vec![directory.renew_user(&name, days)?], advice));
-    };
-    let mut advice = format!(
-        "Added {name} to {}; copy that to nodes on other machines. Nodes read it within two seconds",
-        directory.access().display()
-    );
-    if !serial.is_empty() {
-        advice +=
-            &format!("\nEarlier certificates of {name}{serial} are valid again unless you revoke them in access.toml");
-    }
-    let file = directory.add_user(&user, days)?;
-    warn_of_shared_names(directory);
-    Ok((vec![file], advice))
+/// The serial number in an identity file, which is its only record.
+fn serial_of(file: &Path) -> Result<Serial, FileError> {
+    let own = certificates(file)?.into_iter().next().map(|own| own.serial).unwrap_or_default();
+    own.parse().map_err(|_| FileError::new(file, "it has no certificate"))
 }
 
-fn renew(directory: &Directory, names: &[UserName], days: Option<u16>) -> Result<Created, FileError> {
-    let renew = |name: &UserName| match name.as_str().parse() {
-        Ok(node) => directory.renew_node(node, days.unwrap_or(NODE_DAYS)),
-        Err(_) => directory.renew_user(name, days.unwrap_or(USER_DAYS)),
+async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outcome {
+    let UserArgs { name, rights, days } = args;
+    if name.as_str().parse::<NodeId>().is_ok() && rights.role.is_empty() {
+        return Err(Failure::usage(format!("{name} is a node"))
+            .hint(format!("`drachma cert renew {name}` renews its certificate")));
+    }
+    let old = serial_of(&directory.identity(&name)).ok();
+    let unless = |old| format!("unless you run `drachma cert revoke {name} --serial {old}`");
+    if rights.role.is_empty() {
+        let (created, advice) = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
+        let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
+        return print((created, advice), globals);
+    }
+    let users = Users::find(directory, globals).await?;
+    let user = rights.user(&name, &users, globals).await?.expect("it has a role");
+    let changed = users.change(|users, _| directory.add_user(users, &user, days)).await?;
+    let advice = old.map(|old| format!("Earlier certificates of {name} are valid again {}", unless(old)));
+    print((vec![changed.result.clone()], advice.unwrap_or_default()), globals)?;
+    warn_of_shared_names(&changed.users);
+    users.conclude(&format!("Added {name} to"), &changed).await
+}
+
+async fn revoke(
+    directory: &Directory,
+    (name, serial): (UserName, Option<Serial>),
+    is_direct: bool,
+    globals: &Globals,
+) -> Outcome {
+    let serial = serial.map_or_else(|| serial_of(&directory.identity(&name)), Ok);
+    let serial =
+        serial.map_err(|error| Failure::from(error).hint("--serial names a certificate whose file is elsewhere"))?;
+    let exit = if is_direct {
+        users::deny(&users::connect(directory, globals).await?.admin(), &Denial::Certificate(serial.clone())).await?
+    } else {
+        let users = Users::find(directory, globals).await?;
+        let changed = users.change(|users, _| users.revoke_certificate(&name, &serial)).await?;
+        users.warn_if_uncertain();
+        users.conclude("Revoked it in", &changed).await?
     };
+    output::print(globals.output, &["name", "revoked"], &[vec![Cell::text(name), Cell::text(serial)]])?;
+    Ok(exit)
+}
+
+async fn renew(
+    directory: &Directory,
+    names: &[UserName],
+    days: Option<u16>,
+    globals: &Globals,
+) -> Result<Created, Failure> {
+    let mut created = Vec::new();
+    for name in names {
+        if let Ok(node) = name.as_str().parse() {
+            created.push(directory.renew_node(node, days.unwrap_or(NODE_DAYS))?);
+            continue;
+        }
+        // Files come first, because the certificate with which to ask the cluster may be the one that has expired.
+        let mut known = users::last_seen(directory).into_iter().chain(directory.read_access());
+        let users = match known.find(|users| users.access().has(name)) {
+            Some(users) => users,
+            None => Users::find(directory, globals).await?.read().await?,
+        };
+        created.push(directory.renew_user(&users, name, days.unwrap_or(USER_DAYS))?);
+    }
     let advice = "Replace the file that each node or program uses; none needs a restart. The previous certificates stay valid \
-                  unless you revoke them in access.toml";
-    Ok((names.iter().map(renew).collect::<Result<_, _>>()?, advice.to_owned()))
+                  unless you revoke them with `drachma cert revoke`";
+    Ok((created, advice.to_owned()))
 }
 
 fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {

@@ -41,11 +41,13 @@ pub fn check(globals: &Globals) -> Outcome {
     let written = configured(globals)?;
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
     let directory = tls::directory(&settings, &data_dir(globals, &settings));
-    let users = super::cert::shared_names(&directory).into_iter().chain(super::cert::unbounded_posters(&directory));
+    let users = super::users::last_seen(&directory);
+    let users =
+        users.iter().flat_map(|it| [super::cert::shared_names(it), super::cert::unbounded_posters(it)]).flatten();
     let memory = settings.memory();
     // A budget that is set holds for the nodes' machines, whatever this one has.
     let memory = if memory.budget.is_some() { memory } else { memory.on_this_machine(1) };
-    let users = users.into_iter().chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
+    let users = users.chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
     let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);
     let warnings: BTreeSet<String> =
         warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();

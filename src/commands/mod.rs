@@ -1,6 +1,7 @@
 //! One file per command. Commands that send requests to a running cluster take a [`Context`], which `run --step` also
 //! has.
 
+pub mod access;
 pub mod account;
 mod advice;
 pub mod audit;
@@ -52,6 +53,7 @@ pub mod transfer;
 pub mod txn;
 pub mod up;
 pub mod upgrade;
+mod users;
 mod verdict;
 pub mod version;
 mod watch;

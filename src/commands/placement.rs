@@ -1,6 +1,7 @@
 //! `drachma placement`: the configurations and settings of the placement group, and its replacement.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use drachma_admin::placement::{self, Mark, PlacementPage, Reset, Setting};
@@ -14,8 +15,10 @@ use drachma_protocol::time::Span;
 use serde_json::json;
 
 use super::watch::{self, Watch};
-use super::{Context, outlook};
+use super::{Context, access, data_dir, outlook};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
+use crate::local::tls;
 use crate::output::{self, Cell, Format};
 
 const GROUPS: [&str; 5] = ["group", "voters", "witnesses", "read_only", "shards"];
@@ -46,6 +49,9 @@ pub enum PlacementCommand {
         /// Confirm that its events, settings, marks and configurations are lost
         #[arg(long)]
         yes: bool,
+        /// The new group's access list; needs the role admin [default: the list that the nodes agree on, if they have one]
+        #[arg(long, value_name = "FILE", value_parser = crate::files::local())]
+        access: Option<PathBuf>,
     },
 }
 
@@ -53,11 +59,11 @@ pub enum PlacementCommand {
 ///
 /// # Errors
 /// Exit status 2 if the configuration is not kept, 1 if a group that works shall be reset, 3 if the placement group is down.
-pub async fn placement(context: &Context, args: &PlacementArgs) -> Outcome {
+pub async fn placement(context: &Context, args: &PlacementArgs, globals: &Globals) -> Outcome {
     match &args.command {
         None => show(context, &placement::show(&context.admin(), args.version).await?),
         Some(PlacementCommand::Set { values }) => set(context, values).await,
-        Some(PlacementCommand::Reset { yes }) => reset(context, *yes).await,
+        Some(PlacementCommand::Reset { yes, access }) => reset(context, *yes, access.as_deref(), globals).await,
     }
 }
 
@@ -149,13 +155,15 @@ pub(super) async fn mark(context: &Context, nodes: &[NodeId], mark: Option<Mark>
     Ok(Exit::Done)
 }
 
-async fn reset(context: &Context, is_confirmed: bool) -> Outcome {
+async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globals: &Globals) -> Outcome {
     let admin = &context.admin();
     let reset = Reset::plan(admin).await?;
     if !is_confirmed {
         return Err(Failure::usage("a reset loses the placement group's events, settings, marks and configurations")
             .hint("if its nodes can return, start them instead; add --yes to confirm"));
     }
+    let directory = tls::directory(&context.settings, &data_dir(globals, &context.settings));
+    let users = access::for_successor(admin, &directory, file).await?;
     let outcome = Watch::new(1).run(async |watch| {
         reset.execute(admin, |now| now.waits().iter().for_each(|wait| watch.status(&wait.text))).await
     });
@@ -171,7 +179,9 @@ async fn reset(context: &Context, is_confirmed: bool) -> Outcome {
             "hint: {silent} missed this; for each that returns, run `drachma node sync {node} --from {from}`"
         ));
     }
-    Ok(Exit::Done)
+    let Some(users) = users else { return Ok(Exit::Done) };
+    context.client.refresh_map(context.timeout).await;
+    access::seed(admin, &directory, users).await.map_err(|it| it.hint("finish with `drachma access adopt`"))
 }
 
 fn settings() -> impl Iterator<Item = Setting> {

@@ -1,17 +1,16 @@
-//! `drachma token`: creates, lists and revokes bearer tokens for the HTTP API. It edits `access.toml`, and needs a running
-//! cluster only to look up the names of ledgers.
+//! `drachma token`: creates, lists and revokes bearer tokens for the HTTP API, in the cluster's access list or in `access.toml`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use drachma_protocol::model::UserName;
-use drachma_tls::{Directory, TokenHash};
+use drachma_tls::{AccessText, Denial, Directory, LIST, Token, TokenHash};
 
+use super::block_on;
 use super::cert::{RightsArgs, warn_of_shared_names};
-use super::{data_dir, settings};
-use crate::exit::{Exit, Outcome};
+use super::users::{self, Users};
+use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
-use crate::local::tls;
 use crate::output::{self, Cell, Format};
 
 /// `drachma token`.
@@ -28,7 +27,7 @@ pub struct TokenArgs {
 enum TokenCommand {
     /// Print a new token for a user; with --role, add the user first
     #[command(
-        after_help = "The token is shown only once: access.toml keeps its hash. A user may have several, for rotation."
+        after_help = "The token is shown only once: only its hash is kept. A user may have several, for rotation."
     )]
     Create {
         /// Lower-case letters, digits and hyphens
@@ -42,59 +41,84 @@ enum TokenCommand {
     },
     /// List the ids of all tokens
     List,
-    /// Remove a token from access.toml
+    /// Revoke a token
     Revoke {
         /// Its id from `token list`, or the token itself
         id: String,
+        /// Tell each node itself, for nodes that cannot reach the placement group
+        #[arg(long)]
+        direct: bool,
     },
 }
 
 /// Runs a `token` command.
 ///
 /// # Errors
-/// Exit status 2 if `access.toml` is unusable, or lacks the user or token.
+/// Exit status 2 if `access.toml` is unusable, or there is no such user or token. With an access list: 1 if the change is refused,
+/// and 3 if the placement group is down.
 pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
-    let mut settings = settings(globals)?;
-    if args.dir.is_some() {
-        settings = settings.with_tls_dir(args.dir);
-    }
-    let (directory, format) = (tls::directory(&settings, &data_dir(globals, &settings)), globals.output);
-    let row = |(user, hash): (UserName, TokenHash)| vec![Cell::text(user), Cell::text(hash.id())];
-    match args.command {
-        TokenCommand::Create { user, rights, lenient } => {
-            let new = rights.user(&user, &directory, globals)?;
-            let token = directory.add_token(&user, new.as_ref(), lenient)?;
-            match format {
-                // Alone, for `TOKEN=$(drachma token create shop)`.
-                Format::Table => output::line(token.as_str())?,
-                Format::Json => {
-                    let row = [row((user.clone(), token.digest())), vec![Cell::text(token.as_str())]].concat();
-                    output::print(format, &["user", "id", "token"], &[row])?;
-                }
+    let (_, directory) = users::directory(args.dir, globals)?;
+    block_on(async {
+        match args.command {
+            TokenCommand::Create { user, rights, lenient } => {
+                let users = Users::find(&directory, globals).await?;
+                let token = if lenient { Token::generate_lenient() } else { Token::generate() };
+                let token = token.ok_or_else(|| Failure::usage("the system has no random numbers"))?;
+                create(&users, (user, token), rights, globals).await
             }
-            advise(&format!("Added token {} of {user} to", token.digest().id()), &directory, format);
-            if new.is_some() {
-                warn_of_shared_names(&directory);
+            TokenCommand::List => {
+                let users = Users::find(&directory, globals).await?.read().await?;
+                output::print(globals.output, &["user", "id"], &Vec::from_iter(users.access().tokens().map(row)))?;
+                Ok(Exit::Done)
+            }
+            TokenCommand::Revoke { id, direct: true } => revoke_directly(&directory, &id, globals).await,
+            TokenCommand::Revoke { id, direct: false } => {
+                let users = Users::find(&directory, globals).await?;
+                let changed = users.change(|users, _| users.revoke_token(&id)).await?;
+                output::print(globals.output, &["user", "revoked"], &[row(changed.result.clone())])?;
+                users.warn_if_uncertain();
+                users.conclude("Removed it from", &changed).await
             }
         }
-        TokenCommand::List => {
-            let rows: Vec<_> = directory.read_access()?.1.tokens().map(row).collect();
-            output::print(format, &["user", "id"], &rows)?;
-        }
-        TokenCommand::Revoke { id } => {
-            output::print(format, &["user", "revoked"], &[row(directory.revoke_token(&id)?)])?;
-            advise("Removed it from", &directory, format);
-        }
-    }
-    Ok(Exit::Done)
+    })
 }
 
-fn advise(change: &str, directory: &Directory, format: Format) {
-    if format == Format::Table {
-        let file = directory.access();
-        output::remark(format!(
-            "{change} {}; copy that to nodes on other machines. Nodes read it within two seconds",
-            file.display()
-        ));
+fn row((user, hash): (UserName, TokenHash)) -> Vec<Cell> {
+    vec![Cell::text(user), Cell::text(hash.id())]
+}
+
+async fn create(users: &Users<'_>, (user, token): (UserName, Token), rights: RightsArgs, globals: &Globals) -> Outcome {
+    let new = rights.user(&user, users, globals).await?;
+    let changed = users.change(|users, _| {
+        new.iter().try_for_each(|new| users.add_user(new, "add a token"))?;
+        users.add_token(&user, token.digest())
+    });
+    let changed = changed.await?;
+    match globals.output {
+        // Alone, for `TOKEN=$(drachma token create shop)`.
+        Format::Table => output::line(token.as_str())?,
+        Format::Json => {
+            let row = [row((user.clone(), token.digest())), vec![Cell::text(token.as_str())]].concat();
+            output::print(globals.output, &["user", "id", "token"], &[row])?;
+        }
     }
+    let exit = users.conclude(&format!("Added token {} of {user} to", token.digest().id()), &changed).await;
+    if new.is_some() {
+        warn_of_shared_names(&changed.users);
+    }
+    exit
+}
+
+async fn revoke_directly(directory: &Directory, id: &str, globals: &Globals) -> Outcome {
+    let admin = users::connect(directory, globals).await?.admin();
+    let survey = users::survey(&admin).await?;
+    // The newest list may lack it already. A node that has missed the adoption has the tokens of the file.
+    let parse = |text: &String| AccessText::parse(text.clone(), Path::new(LIST), directory.domain()).ok();
+    let mut lists = survey.pages().filter_map(|(_, page)| parse(&page.text)).chain(directory.read_access());
+    let (user, hash) = lists.find_map(|list| list.access().find_token(id)).ok_or_else(|| {
+        Failure::usage("no node that responds has such a token").hint("`drachma token list` shows the ids")
+    })?;
+    let exit = users::deny(&admin, &Denial::Token(hash.id())).await?;
+    output::print(globals.output, &["user", "revoked"], &[row((user, hash))])?;
+    Ok(exit)
 }

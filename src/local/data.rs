@@ -118,6 +118,8 @@ pub fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
     for node in named(data, "") {
         if let Ok(other) = storage::cluster_map(&directory(data, node), cluster, node) {
             map.merge(&other);
+            // So that a node that is formatted with this map does not trust its access.toml (hazard D20).
+            map.access = map.access.or(other.access);
         }
     }
     map
@@ -247,6 +249,7 @@ fn joined_by(settings: &Settings, found: Vec<(Option<Found>, PathBuf)>) -> Resul
             return Err(LocalError::Data(format!("{one} and {two} belong to different clusters")));
         }
         map.merge(&newer);
+        map.access = map.access.or(newer.access);
     }
     join(settings, &place, (first, map))
 }

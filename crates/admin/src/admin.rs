@@ -32,6 +32,11 @@ impl Admin {
         &self.client
     }
 
+    /// The timeout for each response.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// The group's serving leader, with its status. Waits for an election: at most for the timeout, and at most 5 s.
     pub async fn elected(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
         let end = Instant::now() + self.timeout.min(ELECTION);

@@ -163,6 +163,15 @@ pub enum Error {
     /// A placement group that works is not replaced.
     #[error("the placement group {group} is not lost: {leader} leads it")]
     PlacementAlive { group: GroupId, leader: NodeId },
+    /// The user may not change the access list.
+    #[error("this needs the role admin")]
+    NotAdmin,
+    /// A node has refused an access list or a denial, for this reason.
+    #[error("{0}")]
+    AccessRefused(String),
+    /// No access list is known to be the newest. These nodes have these versions.
+    #[error("no majority of the nodes has the same access list, or one has another ({})", list(.0))]
+    AccessListsDiffer(Vec<String>),
     /// The configuration is not kept, or does not exist yet.
     #[error("there is no configuration {number}; those from {oldest} to {newest} are kept")]
     NoSuchConfiguration { number: u64, oldest: u64, newest: u64 },
@@ -276,6 +285,9 @@ impl Error {
             | Error::NotMoving(_)
             | Error::PlacementReplaced(_)
             | Error::PlacementAlive { .. }
+            | Error::NotAdmin
+            | Error::AccessRefused(_)
+            | Error::AccessListsDiffer(_)
             | Error::EventEnded { .. }
             | Error::TooManyEvents
             | Error::EventCancelled(_)

@@ -42,6 +42,7 @@
 //! | submit, follow, pause or cancel such a change | [`event`] |
 //! | change settings; mark nodes; replace a lost placement group | [`placement`] |
 //! | list or remove nodes; see their rates and latencies | [`node`] |
+//! | read or change the access list | [`access`] |
 //! | transfer a leadership | [`leader`] |
 //! | see versions and format levels; finish an upgrade | [`upgrade`] |
 //! | restart nodes one at a time | [`restart`] |
@@ -70,6 +71,7 @@
 
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+pub mod access;
 mod admin;
 pub mod audit;
 mod checks;

@@ -1,0 +1,223 @@
+//! Reads and replaces the cluster's access list, and finds out where it is in force. Changes need the role `admin`.
+//!
+//! The list is the text of an `access.toml`. To change it, take a [`Survey`], edit its [current](Survey::current) list,
+//! [`submit`] that, and wait until it is [in force](wait_in_force).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::access::{AccessCall, DenyCall, SetAccessCall};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::catalog::CatalogResult;
+use tokio::time::{Instant, sleep};
+
+pub use drachma_protocol::message::access::AccessPage;
+pub use drachma_protocol::placement::access::{AccessList, AccessVersion};
+
+use crate::admin::PAUSE;
+use crate::{Admin, Error};
+
+/// How long a change waits for nodes that do not respond at all.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// What the nodes say about their access lists.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// Every node, with its response if there was one.
+    pub nodes: BTreeMap<NodeId, Option<AccessPage>>,
+    /// The placement group, with its full voters.
+    placement: Option<(GroupId, Vec<NodeId>)>,
+}
+
+impl Survey {
+    /// Asks all nodes. Any user may, but only admins and operators get the texts.
+    pub async fn take(admin: &Admin, with_text: bool) -> Survey {
+        admin.client.refresh_map(admin.timeout).await;
+        let placement = admin.client.map().placement.map(|group| {
+            (group.group, group.nodes.iter().copied().filter(|node| !group.witnesses.contains(node)).collect())
+        });
+        Survey { nodes: ask(admin, admin.nodes(), with_text).await, placement }
+    }
+
+    /// The nodes that have responded.
+    pub fn pages(&self) -> impl Iterator<Item = (NodeId, &AccessPage)> {
+        self.nodes.iter().filter_map(|(node, page)| Some((*node, page.as_ref()?)))
+    }
+
+    /// Whether a node knows that the cluster has a list.
+    pub fn is_adopted(&self) -> bool {
+        self.pages().any(|(_, page)| page.is_adopted)
+    }
+
+    /// The newest list that a voter of the placement group has from that group; `None` if they have none.
+    ///
+    /// # Errors
+    /// If no majority of the voters has responded: the others may have a newer one.
+    pub fn current(&self) -> Result<Option<AccessList>, Error> {
+        let (group, voters) = self.placement.as_ref().ok_or(Error::NoPlacementGroup)?;
+        let pages = Vec::from_iter(self.pages().filter(|(node, _)| voters.contains(node)));
+        if 2 * pages.len() <= voters.len() {
+            return Err(Error::PlacementDown(*group));
+        }
+        let lists = pages.into_iter().filter_map(|(_, page)| list_of(page));
+        Ok(lists.filter(|list| list.version.group == *group).max_by_key(|list| list.version.number))
+    }
+
+    /// The list of one node.
+    pub fn of(&self, node: NodeId) -> Option<AccessList> {
+        list_of(self.nodes.get(&node)?.as_ref()?)
+    }
+
+    /// The list of a cluster whose placement group is lost. A higher number proves nothing then, because any node can claim one
+    /// (hazard D21). So a majority of all nodes must have the list, and no node that responds another one.
+    ///
+    /// # Errors
+    /// If that is not so.
+    pub fn agreed(&self) -> Result<AccessList, Error> {
+        let lists = Vec::from_iter(self.pages().filter_map(|(node, page)| Some((node, list_of(page)?))));
+        match lists.first() {
+            Some((_, first)) if 2 * lists.len() > self.nodes.len() && lists.iter().all(|(_, it)| it == first) => {
+                Ok(first.clone())
+            }
+            _ => Err(Error::AccessListsDiffer(
+                lists.iter().map(|(node, it)| format!("{node}: {}", it.version)).collect(),
+            )),
+        }
+    }
+}
+
+fn list_of(page: &AccessPage) -> Option<AccessList> {
+    page.version.map(|version| AccessList { version, text: page.text.clone() })
+}
+
+async fn ask(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<NodeId, Option<AccessPage>> {
+    let mut pages = BTreeMap::from_iter(nodes.iter().map(|node| (*node, None)));
+    for (node, answer) in admin.ask_nodes(nodes, OperatorCall::Access(AccessCall { with_text })).await {
+        if let OperatorAnswer::Access(page) = answer {
+            pages.insert(node, Some(page));
+        }
+    }
+    pages
+}
+
+/// Replaces the list with the number `after`, which is 0 if the placement group has none. Returns the new version, or `None` if the
+/// leader has another list: take a new survey then, which may show this very text.
+///
+/// # Errors
+/// If the list is refused, or the placement group does not confirm it.
+pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<AccessVersion>, Error> {
+    let call = Call::Operator(OperatorCall::SetAccess(SetAccessCall { after, text: text.to_owned() }));
+    let (end, mut leader, mut is_open) = (Instant::now() + 2 * admin.timeout, None, false);
+    // An admin need not be an operator, who could ask for the leader.
+    let mut turn = 0;
+    loop {
+        turn += 1;
+        let voters = admin.client.map().placement.ok_or(Error::NoPlacementGroup)?;
+        let (group, next) = (voters.group, voters.nodes.get(turn % voters.nodes.len().max(1)).copied());
+        let Some(node) = leader.take().or(next).filter(|_| Instant::now() < end) else {
+            return Err(if is_open { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
+        };
+        let request = Request { group, call: call.clone() };
+        match admin.client.request(node, &request, admin.timeout.min(SILENCE)).await {
+            Ok(Response::Operator(OperatorAnswer::Catalog(done))) => {
+                let CatalogResult::Submitted(number) = done.result else { return Ok(None) };
+                return Ok(Some(AccessVersion { group, number }));
+            }
+            Ok(Response::Operator(OperatorAnswer::AccessRefused(it))) => return Err(Error::AccessRefused(it.why)),
+            Ok(Response::Refused(refused)) if refused.why == Why::Denied => return Err(Error::NotAdmin),
+            // A leader that steps down refuses what it has proposed, too.
+            Ok(Response::Refused(refused)) => (leader, is_open) = (refused.leader.filter(|it| *it != node), true),
+            _ => {}
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Where a change is in force.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Coverage {
+    /// The number of all nodes.
+    pub nodes: usize,
+    /// The nodes where it is not known to be, each with the reason.
+    pub lacking: BTreeMap<NodeId, String>,
+}
+
+const NO_RESPONSE: &str = "no response";
+
+/// Waits until every node has a list in force and on its disk, or a later one. Waits two seconds for nodes that do not respond, and
+/// for the others as long as the timeout.
+pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
+    let (begun, mut nodes) = (Instant::now(), admin.nodes());
+    let (count, hasty) = (nodes.len(), Admin { timeout: admin.timeout.min(SILENCE), ..admin.clone() });
+    loop {
+        let mut pages = ask(&hasty, nodes, false).await;
+        pages.retain(|_, page| !page.as_ref().and_then(|it| it.version).is_some_and(|it| it.includes(version)));
+        let patience = if pages.values().any(Option::is_some) { admin.timeout } else { hasty.timeout };
+        if pages.is_empty() || begun.elapsed() >= patience {
+            let why = |page: AccessPage| page.version.map_or("has no list".to_owned(), |it| format!("has list {it}"));
+            let lacking = pages.into_iter().map(|(node, page)| (node, page.map_or(NO_RESPONSE.to_owned(), why)));
+            return Coverage { nodes: count, lacking: lacking.collect() };
+        }
+        nodes = pages.into_keys().collect();
+        sleep(PAUSE).await;
+    }
+}
+
+/// Makes each node that responds refuse `token ID` or `certificate SERIAL` for ever. It needs no placement group.
+///
+/// # Errors
+/// If a node refuses it, and none has taken it.
+pub async fn deny(admin: &Admin, denial: String) -> Result<Coverage, Error> {
+    let (nodes, call) = (admin.nodes(), Call::Operator(OperatorCall::Deny(DenyCall { denial })));
+    // Each node gets the whole timeout, because it writes to its disk.
+    let asked = nodes.iter().map(|node| {
+        let (admin, node, request) = (admin.clone(), *node, Request { group: GroupId::NONE, call: call.clone() });
+        async move { (node, admin.client.request(node, &request, admin.timeout).await) }
+    });
+    let (mut lacking, mut refusal) = (BTreeMap::new(), None);
+    for (node, response) in tokio::task::JoinSet::from_iter(asked).join_all().await {
+        let error = match response {
+            Ok(Response::Operator(OperatorAnswer::Access(_))) => continue,
+            Ok(Response::Operator(OperatorAnswer::AccessRefused(it))) => Some(Error::AccessRefused(it.why)),
+            Ok(Response::Refused(refused)) if refused.why == Why::Denied => Some(Error::NotAdmin),
+            _ => None,
+        };
+        lacking.insert(node, error.as_ref().map_or(NO_RESPONSE.to_owned(), ToString::to_string));
+        refusal = error.or(refusal);
+    }
+    match refusal {
+        Some(error) if lacking.len() == nodes.len() => Err(error),
+        _ => Ok(Coverage { nodes: nodes.len(), lacking }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// n1 to n3 are the voters of g0. Each node has a list `(group, number, text)`, or does not respond.
+    fn survey(lists: [Option<(u16, u64, &str)>; 5]) -> Survey {
+        let page = |(group, number, text): (u16, u64, &str)| AccessPage {
+            version: Some(AccessVersion { group: GroupId(group), number }),
+            text: text.to_owned(),
+            ..AccessPage::default()
+        };
+        let nodes = (1..).map(NodeId).zip(lists.map(|list| list.map(page))).collect();
+        Survey { nodes, placement: Some((GroupId(0), [1, 2, 3].map(NodeId).to_vec())) }
+    }
+
+    #[test]
+    fn d21_no_node_passes_off_its_own_list_as_the_newest() {
+        let [old, new, forged] = [(0, 4, "old"), (0, 5, "new"), (0, 99, "forged")].map(Some);
+        assert_eq!(survey([old, new, None, forged, new]).current().unwrap().unwrap().text, "new");
+        assert!(survey([old, None, None, new, new]).current().is_err());
+        assert_eq!(survey([Some((7, 9, "replaced")); 5]).current().unwrap(), None);
+
+        assert_eq!(survey([new, None, None, new, new]).agreed().unwrap().text, "new");
+        for other in [old, forged, Some((0, 5, "forged")), None] {
+            assert!(survey([new, None, None, new, other]).agreed().is_err(), "{other:?}");
+        }
+    }
+}

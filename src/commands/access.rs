@@ -1,0 +1,224 @@
+//! `drachma access`: adopts, exports and replaces the cluster's access list, and shows where it is in force.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use clap::{Args, Subcommand};
+use drachma_admin::access::{self, AccessList, AccessPage, Survey};
+use drachma_admin::{Admin, Error};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::UserRole;
+use drachma_tls::{AccessText, Directory, FileError, LIST};
+use tokio::time::sleep;
+
+use super::block_on;
+use super::cert::warn_of_shared_names;
+use super::users::{self, PAUSE, Users, advised, split_header};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
+use crate::output::{self, Cell, Format};
+
+/// `drachma access`.
+#[derive(Args, Clone, Debug)]
+pub struct AccessArgs {
+    /// Directory with access.toml and owner.pem [default: from the configuration]
+    #[arg(long, global = true, value_name = "DIR", value_parser = crate::files::local())]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: AccessCommand,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum AccessCommand {
+    /// Store access.toml in the cluster; from then on, one command changes the users on all nodes
+    #[command(after_help = "It needs the role admin and format level 2, and cannot be undone.")]
+    Adopt {
+        /// The users [default: access.toml, if all nodes have the same; after `placement reset`, the list that they agree on]
+        #[arg(value_parser = crate::files::local())]
+        file: Option<PathBuf>,
+    },
+    /// Print the access list, to edit it, or as the access.toml of a restored cluster
+    Export {
+        /// Print this node's list [default: the newest]
+        #[arg(long, value_name = "NODE")]
+        from: Option<NodeId>,
+    },
+    /// Replace the access list by an edited export; refused if the list has changed since
+    Apply {
+        /// The edited output of `access export`
+        #[arg(value_parser = crate::files::local())]
+        file: PathBuf,
+    },
+    /// Show which list each node has in force; exit status 3 unless all have the newest
+    Status,
+}
+
+/// Runs an `access` command.
+///
+/// # Errors
+/// Exit status 1 if a change is refused, 2 if a file is unusable, 3 if the placement group is down.
+pub fn access(args: AccessArgs, globals: &Globals) -> Outcome {
+    let (_, directory) = users::directory(args.dir, globals)?;
+    block_on(async {
+        let admin = users::connect(&directory, globals).await?.admin();
+        match args.command {
+            AccessCommand::Adopt { file } => adopt(&admin, &directory, file.as_deref()).await,
+            AccessCommand::Export { from } => export(&admin, from).await,
+            AccessCommand::Apply { file } => apply(&Users::of(&directory, admin, globals.output), &file).await,
+            AccessCommand::Status => status(&admin, globals.output).await,
+        }
+    })
+}
+
+async fn adopt(admin: &Admin, directory: &Directory, file: Option<&Path>) -> Outcome {
+    let survey = users::survey(admin).await?;
+    if let Some(list) = survey.current().map_err(advised)? {
+        users::remember(directory, &list);
+        return Err(Failure::failed(format!("the cluster already has access list {}", list.version))
+            .hint("`drachma access export` and `drachma access apply` change it"));
+    }
+    let text = match file {
+        Some(file) => without_header(&directory.read_file(file)?),
+        None if survey.is_adopted() => survey.agreed()?.text,
+        None => shared_file(admin, directory).await?,
+    };
+    seed(admin, directory, text).await
+}
+
+/// The text of a file, which may be an export.
+fn without_header(file: &AccessText) -> String {
+    split_header(file.text()).1.to_owned()
+}
+
+/// The text of `access.toml`, once all nodes that respond have it. An old copy would revive revoked tokens.
+async fn shared_file(admin: &Admin, directory: &Directory) -> Result<String, Failure> {
+    let (file, end) = (directory.read_access()?, Instant::now() + admin.timeout());
+    loop {
+        let survey = Survey::take(admin, false).await;
+        let others = survey.pages().filter(|(_, page)| page.file_hash != file.access().hash());
+        let others = Vec::from_iter(others.map(|(node, _)| node));
+        if others.is_empty() {
+            return Ok(without_header(&file));
+        }
+        if Instant::now() >= end {
+            let path = directory.access();
+            return Err(Failure::failed(format!("{} is not in force on {}", path.display(), output::list(others)))
+                .hint("compare it with their files; `drachma access adopt FILE` takes a file without this check"));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Gives a placement group its first list, and says where that is in force.
+pub(super) async fn seed(admin: &Admin, directory: &Directory, text: String) -> Outcome {
+    let end = Instant::now() + 2 * admin.timeout();
+    let first_admin = |error| match error {
+        Error::NotAdmin => {
+            Failure::from(error).hint("before the first list, add \"admin\" to your `roles` in each node's access.toml")
+        }
+        error => advised(error),
+    };
+    let list = loop {
+        if let Some(version) = access::submit(admin, 0, &text).await.map_err(first_admin)? {
+            break AccessList { version, text };
+        }
+        match users::survey(admin).await?.current().map_err(advised)? {
+            Some(list) if list.text == text => break list,
+            None if Instant::now() < end => sleep(PAUSE).await,
+            _ => {
+                return Err(Failure::failed("the placement group has not taken the list")
+                    .hint("`drachma access status` shows whether another admin was faster"));
+            }
+        }
+    };
+    users::remember(directory, &list);
+    let coverage = access::wait_in_force(admin, list.version).await;
+    Ok(users::report(&format!("Adopted access list {}", list.version), &coverage))
+}
+
+async fn export(admin: &Admin, from: Option<NodeId>) -> Outcome {
+    let survey = users::survey(admin).await?;
+    let list = match (from, survey.current()) {
+        _ if !survey.is_adopted() => return Err(not_adopted()),
+        (Some(node), _) => survey.of(node).ok_or_else(|| Failure::unavailable(format!("{node} has sent no list")))?,
+        (None, Ok(Some(list))) => list,
+        (None, _) => survey.agreed()?,
+    };
+    output::value(users::exported(&list).trim_end().as_bytes())?;
+    Ok(Exit::Done)
+}
+
+fn not_adopted() -> Failure {
+    Failure::failed("the cluster has no access list: each node's access.toml is in force")
+        .hint("`drachma access adopt` stores that file in the cluster")
+}
+
+async fn apply(users: &Users<'_>, path: &Path) -> Outcome {
+    let file = users.directory.read_file(path)?;
+    let (exported, text) = split_header(file.text());
+    let edited = AccessText::parse(text.to_owned(), Path::new(LIST), users.directory.domain())?;
+    let changed = users.change(|present, version| {
+        let version = version.map(|it| it.to_string()).unwrap_or_default();
+        // Otherwise it would undo the revocations since.
+        if exported != Some(&version) {
+            let why = format!(
+                "it is no export of the present list, {version}: repeat your edits in a new `drachma access export`"
+            );
+            return Err(FileError::new(path, why));
+        }
+        present.clone_from(&edited);
+        Ok(())
+    });
+    let changed = changed.await?;
+    warn_of_shared_names(&changed.users);
+    users.conclude(&format!("Stored {} as", path.display()), &changed).await
+}
+
+async fn status(admin: &Admin, format: Format) -> Outcome {
+    let survey = users::survey(admin).await?;
+    let newest = survey.current().ok().flatten().map(|list| list.version);
+    let state = |page: &Option<AccessPage>| match page {
+        None => "no response",
+        Some(_) if !survey.is_adopted() => "access.toml",
+        Some(_) if newest.is_none() => "unconfirmed",
+        Some(page) if page.version == newest => "newest",
+        Some(_) => "stale",
+    };
+    let row = |(node, page): (&NodeId, &Option<AccessPage>)| {
+        let AccessPage { version, denials, rescuers, .. } = page.clone().unwrap_or_default();
+        vec![
+            Cell::text(node),
+            Cell::maybe(version),
+            Cell::text(state(page)),
+            Cell::list(&denials),
+            Cell::list(&rescuers),
+        ]
+    };
+    let rows = Vec::from_iter(survey.nodes.iter().map(row));
+    output::print(format, &["node", "list", "state", "revoked_directly", "rescue"], &rows)?;
+    let is_good = survey.nodes.values().all(|page| ["newest", "access.toml"].contains(&state(page)));
+    Ok(if is_good { Exit::Done } else { Exit::Unavailable })
+}
+
+/// The list for the successor of a lost placement group; `None` if the cluster has none, or the user cannot submit it.
+///
+/// # Errors
+/// If the file is unusable; or, without one, if the nodes do not agree.
+pub(super) async fn for_successor(
+    admin: &Admin,
+    directory: &Directory,
+    file: Option<&Path>,
+) -> Result<Option<String>, Failure> {
+    let survey = users::survey(admin).await?;
+    let is_admin = admin.client().grant(admin.timeout()).await?.has(UserRole::Admin);
+    match file {
+        Some(_) if !is_admin => Err(Error::NotAdmin.into()),
+        Some(file) => Ok(Some(without_header(&directory.read_file(file)?))),
+        None if !survey.is_adopted() => Ok(None),
+        None if is_admin => Ok(Some(survey.agreed()?.text)),
+        None => {
+            output::remark("warning: no user can be added or revoked until an admin runs `drachma access adopt`");
+            Ok(None)
+        }
+    }
+}
