@@ -47,7 +47,13 @@ impl FrameSink for Sink {
             Kind::Tunnel => is_a::<drachma_protocol::ids::NodeId>(frame.body)?,
             Kind::Paxos => is_a::<PaxosMessage>(frame.body)?,
             Kind::Txn => is_a::<TxnMessage>(frame.body)?,
-            Kind::Cluster | Kind::Digest | Kind::Report | Kind::Announcement | Kind::News | Kind::AccessWanted | Kind::AccessList => {
+            Kind::Cluster
+            | Kind::Digest
+            | Kind::Report
+            | Kind::Announcement
+            | Kind::News
+            | Kind::AccessWanted
+            | Kind::AccessList => {
                 drachma_protocol::placement::keeper::MapMessage::decode(frame.kind, frame.body)?;
             }
         }

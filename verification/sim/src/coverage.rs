@@ -148,6 +148,7 @@ const GROWTH: &[&str] = &[
     "event cancelled",
     "deposed placer orders",
     "placement group replaced",
+    "access list stored",
     "accounts moved",
     "node upgraded",
     "node downgraded",

@@ -228,6 +228,10 @@ fn overrides(bug: Bug) -> Overrides {
             "format=2,upgrade=1000000".parse().expect("it is a valid list")
         }
         Bug::MoveAcrossLevels => "format=2,upgrade=1000000,shard-moves=400000".parse().expect("it is a valid list"),
+        // The placement group must be replaced, which needs all nodes up.
+        Bug::AccessNumbersCompared => "placement=1,format=2,members=10000000,shard-moves=0,policies=0,kinds=none"
+            .parse()
+            .expect("it is a valid list"),
         // With this interval, the disk of n1 is too full.
         Bug::DiskLimitIgnored => {
             "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")

@@ -4,6 +4,7 @@
 //! Roles are run as by the actors: all waiting inputs are passed in, then the role gets its turn. Which role of a node
 //! goes first is drawn. Messages that leave a node are encoded, and decoded on arrival.
 
+mod access;
 mod altered;
 mod auditor;
 mod balancing;

@@ -206,6 +206,7 @@ impl World<'_> {
                 self.reply(from, to, &response);
             }
             Effect::Owners(owners) => self.with_keeper(node, |keeper, _| keeper.on_own_owners(owners)),
+            Effect::Access(list) => super::access::on_applied(self, node, list),
             Effect::Guests(list) => self.newest.learn_guests((node, self.nodes[node].boot), list),
             Effect::Group(fact) => {
                 if let Some((group, replica)) =

@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::trace_event::TraceEvent;
 
 /// A node that is in no group.
-const LIAR: NodeId = NodeId(9_999);
+pub(super) const LIAR: NodeId = NodeId(9_999);
 
 impl World<'_> {
     /// Tells a random node a lie about a random group.

@@ -28,11 +28,12 @@ pub(super) struct Maps {
     /// Every fact that some node has saved.
     known: ClusterMap,
     pub(super) rng: Rng,
+    pub(super) lists: super::access::Lists,
 }
 
 impl Maps {
     pub(super) fn new(founding: ClusterMap, rng: Rng) -> Maps {
-        Maps { known: founding, rng }
+        Maps { known: founding, rng, lists: Default::default() }
     }
 }
 
@@ -49,6 +50,7 @@ impl World<'_> {
                     let delay = exponential(&mut self.maps.rng, 2 * self.swarm.disk.mean_sync);
                     self.at(self.now + 1 + delay, Event::MapSaved { node, boot, map });
                 }
+                Output::Access(list) => super::access::store(self, node, list),
                 Output::Conflict(conflict) => self.fail("members", Class::Safety, format!("{id}: {conflict}")),
             }
         }

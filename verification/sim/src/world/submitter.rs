@@ -62,6 +62,10 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     let pause = if world.healed { FINISH_EVERY } else { 1 + exponential(&mut rng, mean).min(4 * FINISH_EVERY) };
     world.at(world.now + pause, Event::Submit);
     go_on_replacing(world, &mut rng);
+    let change = super::access::turn(world, &mut rng);
+    if let Some((call, group)) = change.zip(placing::catalog(world).map(|(group, _)| group)) {
+        send(world, &mut rng, group, call);
+    }
     let Some((group, catalog)) = placing::catalog(world) else { return };
     let open = Vec::from_iter(catalog.open().map(|event| (event.number, event.state)));
     let paused = open.iter().filter(|(_, state)| *state == EventState::Paused).map(|it| CatalogOrder::Resume(it.0));
@@ -82,12 +86,16 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         _ => Vec::from_iter(request(world, &mut rng).map(|request| CatalogOrder::Submit(Box::new(request)))),
     };
     for order in orders {
-        let leader = world.leaders.get(&group).copied().filter(|_| rng.chance(90));
-        let node = leader.unwrap_or_else(|| pick(&mut rng, &world.census.voters(group)));
-        world.operator.submitter.asked += 1;
-        let request = Request { group, call: Call::Operator(OperatorCall::Catalog(CatalogCall { order })) };
-        world.ask(world.swarm.client_count + 4, node, world.operator.submitter.asked, &request);
+        send(world, &mut rng, group, OperatorCall::Catalog(CatalogCall { order }));
     }
+}
+
+fn send(world: &mut World<'_>, rng: &mut Rng, group: GroupId, call: OperatorCall) {
+    let leader = world.leaders.get(&group).copied().filter(|_| rng.chance(90));
+    let node = leader.unwrap_or_else(|| pick(rng, &world.census.voters(group)));
+    world.operator.submitter.asked += 1;
+    let request = Request { group, call: Call::Operator(call) };
+    world.ask(world.swarm.client_count + 4, node, world.operator.submitter.asked, &request);
 }
 
 /// A new request, or the last one again.

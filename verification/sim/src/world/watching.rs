@@ -285,7 +285,9 @@ pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<
     if let Some(unfinished) = upgrade::unrest(world) {
         return Some(unfinished);
     }
-    if let Some(unknown) = world.unknown_owner().or_else(|| placing::unrest(world, may_wait)) {
+    if let Some(unknown) =
+        world.unknown_owner().or_else(|| placing::unrest(world, may_wait)).or_else(|| super::access::unrest(world))
+    {
         return Some(unknown);
     }
     if let Some(unfinished) = restorer::unrest(world).or_else(|| follower::unrest(world)) {
