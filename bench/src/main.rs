@@ -25,7 +25,9 @@ use drachma::exit::Outcome;
 use drachma::output::Format;
 use tokio::task::LocalSet;
 
-use experiments::{balance, costly, figures, growth, large, moves, payments, reclaim, reshard, scale, stream, upgrade};
+use experiments::{
+    balance, costly, figures, growth, large, moves, payments, reclaim, repair, reshard, scale, stream, upgrade,
+};
 use options::{Cli, Command};
 
 // The same allocator as in the nodes.
@@ -53,6 +55,7 @@ fn main() -> ExitCode {
         Command::Run(options) => run::main(&options),
         Command::Move(options) => on_one_thread(moves::measure(&options)),
         Command::Reclaim(options) => on_one_thread(reclaim::measure(&options)),
+        Command::Repair(options) => on_one_thread(repair::measure(&options)),
         Command::Http(options) => on_one_thread(payments::measure(&options)),
         Command::Memory(options) => on_one_thread(payments::memory(&options)),
         Command::Large(options) => on_one_thread(large::memory(&options)),

@@ -42,6 +42,8 @@ pub(crate) enum Command {
     Move(experiments::moves::MoveOptions),
     /// Move half of a group's shards away and back, and measure the disk space
     Reclaim(experiments::reclaim::ReclaimOptions),
+    /// Damage one page of a leader's history, and measure the pause and the bytes of its repair
+    Repair(experiments::repair::RepairOptions),
     /// Send the costliest requests that the limits allow as one user, and time the transfers of another
     Costly(experiments::costly::CostlyOptions),
     /// Replace nodes under load, and measure the impact on clients

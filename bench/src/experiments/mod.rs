@@ -5,6 +5,7 @@
 //! of one user on another; they use the clients of [`transfers`]. [`payments`] measures the HTTP API and [`scale`] the capacity of
 //! several groups, both with the clients of [`payer`]. [`stream`] measures the change stream, backups and restores, and
 //! [`large`] the memory and the restart of a large node. [`upgrade`] replaces the build of a cluster under load.
+//! [`repair`] measures the repair of a damaged page.
 
 pub(crate) mod balance;
 #[cfg(feature = "compare")]
@@ -17,6 +18,7 @@ pub(crate) mod moves;
 mod payer;
 pub(crate) mod payments;
 pub(crate) mod reclaim;
+pub(crate) mod repair;
 pub(crate) mod reshard;
 pub(crate) mod scale;
 pub(crate) mod stream;
