@@ -5,6 +5,7 @@
 //! workload, and those of [`shop`] use HTTP. [`simulated`] runs all that in the simulator. Both produce a [`report`], which [`page`] converts to a file
 //! for a browser.
 
+mod commands;
 mod growth;
 mod judgement;
 mod leaders;
@@ -26,7 +27,7 @@ use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_sim::script::{FOR_EVER, Script};
+use drachma_sim::script::{FOR_EVER, Script, Verb};
 use drachma_workload::play::Play;
 
 use drachma::exit::{Failure, Outcome};
@@ -36,6 +37,9 @@ use report::Report;
 
 /// The default cluster of a script: three groups of three replicas, where every account exists.
 const CLUSTER: &str = include_str!("cluster.toml");
+
+/// What it needs for `rot`: history files after seconds, and a scrubber that finds a flip before the next ones come.
+const ROTTING: &str = "scrub_every = \"10s\"\n[chaos]\nallowed = true\nsmall_tables = true\n";
 
 /// `drachma chaos`.
 #[derive(Clone, Debug, Subcommand)]
@@ -102,13 +106,17 @@ impl Plan {
 /// # Errors
 /// If the script or the configuration is invalid, or the cluster does not start.
 pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
-    let settings = match &globals.config {
+    let built_in = |more: &str| Settings::parse(&format!("{CLUSTER}{more}"), "the built-in cluster for chaos scripts");
+    let mut settings = match &globals.config {
         Some(config) => Settings::load(Some(config))?,
-        None => Settings::parse(CLUSTER, "the built-in cluster for chaos scripts")?,
+        None => built_in("")?,
     };
     let file = args.file.display().to_string();
     let text = text_file::read(&args.file).map_err(Failure::usage)?;
     let mut script = read::read(&text, &file, &settings)?;
+    if globals.config.is_none() && !args.sim && script.verbs().any(|verb| verb == Verb::Rot) {
+        settings = built_in(ROTTING)?;
+    }
     if let Some(length) = args.length {
         script.length = u64::try_from(length.as_micros()).unwrap_or(FOR_EVER);
     }

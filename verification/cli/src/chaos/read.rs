@@ -30,6 +30,8 @@ struct Raw {
     length: Value<String>,
     gap: Value<String>,
     #[serde(default)]
+    backup: bool,
+    #[serde(default)]
     step: Vec<RawStep>,
 }
 
@@ -92,6 +94,7 @@ pub(super) fn read(text: &str, origin: &str, cluster: &Settings) -> Result<Scrip
             None => None,
             gap => Some(reader.duration(gap, LONGEST, Duration::from_millis(1)..LONGEST, "gap")?),
         },
+        backup: raw.backup,
         steps,
     })
 }

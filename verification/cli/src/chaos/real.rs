@@ -7,11 +7,12 @@ use drachma_client::{Client, Recorder};
 use drachma_config::TlsMode;
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
-use drachma_sim::script::{Director, Seen};
+use drachma_sim::script::{Director, Seen, Verb};
 use drachma_sim::verify::clients;
 use drachma_workload::play::Play;
 use tempfile::TempDir;
 
+use super::commands::{self, Backup};
 use super::growth::Growth;
 use super::leaders::Leaders;
 use super::load::Load;
@@ -76,10 +77,11 @@ impl Stage<'_> {
         }
         let mut director = Director::new(&plan.script, plan.groups(), rng.next_u64());
         let mut growth = Growth::new(plan.cluster(), client.clone(), leaders.clone());
-        if plan.script.steps.iter().flat_map(|step| &step.verbs).any(|verb| verb.is_growth()) {
+        if plan.script.verbs().any(Verb::is_growth) {
             growth.watch();
         }
         let shop = if plan.http { Some(Shop::start(Site::of(&local)?, &recorder, &mut rng).await?) } else { None };
+        let backup = plan.script.backup.then(|| Backup::start(&local)).transpose()?;
         let nodes = Nodes::new(local, client.clone(), leaders.clone(), growth, rng.fork());
         let play = Play::new(plan.script.workload, plan.settings.accounts());
         let load = Load::start(&plan.script, play, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
@@ -91,6 +93,14 @@ impl Stage<'_> {
             verdicts.push(shop.close(ENDS).await);
         }
         verdicts.extend(stage.judge().await);
+        verdicts.extend(backup.map(|backup| backup.judge(&stage.nodes.local)));
+        if plan.script.verbs().any(|verb| verb == Verb::Rot) {
+            // During the last checks, a node may have exited, or a snapshot may have linked a damaged file.
+            stage.await_recovery().await?;
+            stage.tick()?;
+            verdicts.extend(stage.nodes.flaws.drain(..).map(|flaw| Verdict::of("processes", Err(flaw))));
+            verdicts.push(commands::judge_disks(&mut stage.nodes)?);
+        }
         recorder.flush().map_err(cannot)?;
         stage.progress.tell(stage.now(), "checking the history");
         verdicts.push(judge_history(&history)?);
@@ -140,15 +150,21 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Ends all faults, and waits until the cluster has recovered and every client has its response.
-    async fn heal(&mut self) -> Result<Vec<Verdict>, Failure> {
-        self.progress.tell(self.now(), "all faults ended");
-        self.nodes.heal()?;
+    async fn await_recovery(&mut self) -> Result<(), Failure> {
         let begun = Instant::now();
         while !self.nodes.is_well() && begun.elapsed() < HEALS {
             self.tick()?;
             tokio::time::sleep(LOOK).await;
         }
+        Ok(())
+    }
+
+    /// Ends all faults, and waits until the cluster has recovered and every client has its response.
+    async fn heal(&mut self) -> Result<Vec<Verdict>, Failure> {
+        self.progress.tell(self.now(), "all faults ended");
+        self.nodes.heal()?;
+        let begun = Instant::now();
+        self.await_recovery().await?;
         let well = match self.nodes.is_well() {
             true => Ok(format!("all nodes healthy {:.1} s after the last fault ended", begun.elapsed().as_secs_f64())),
             false => Err(format!(

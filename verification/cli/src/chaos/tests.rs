@@ -6,7 +6,7 @@ use std::path::Path;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::FailpointStep as Leaves;
 use drachma_sim::faults::{FaultPoint, Point};
-use drachma_sim::script::{Moment, Verb, Whom, Workload};
+use drachma_sim::script::{Moment, Whom, Workload};
 
 use super::*;
 

@@ -81,6 +81,8 @@ pub enum Act {
     PauseAt(Option<NodeId>, Point, u32, u64),
     /// Damage the disk of this node; if the node stops because of that, it stays down for this long.
     Damage(NodeId, Harm, u64),
+    /// Flip a bit on the disk of this running node.
+    Rot(NodeId),
     /// Every step of this node takes the first duration, for the second.
     Slow(NodeId, u64, u64),
     /// Crash these nodes; each restarts after its own downtime.

@@ -152,7 +152,7 @@ impl Director {
         };
         let text = format!("{} {names}{point}", verb.word());
         let acts = self.acts(step, verb, &whom, is_open);
-        Some(Cue { text, length: step.length, acts })
+        Some(Cue { text, length: if verb == Verb::Rot { 0 } else { step.length }, acts })
     }
 
     /// The current targets; nothing if there are none.
@@ -224,6 +224,7 @@ impl Director {
             Verb::Resume => each(&Act::Resume),
             Verb::Slow => each(&|node| Act::Slow(node, u64::from(step.factor) * USUAL_STEP, length)),
             Verb::Flip => damage(Harm::Rot),
+            Verb::Rot => each(&Act::Rot),
             Verb::Misplace => damage(Harm::Misdirect),
             Verb::Truncate => damage(Harm::Truncate),
             Verb::Misread => each(&|node| Act::Damage(node, Harm::Misread, length)),

@@ -48,8 +48,17 @@ pub struct Script {
     pub length: u64,
     /// The longest acceptable time without a response in microseconds, if it is checked.
     pub gap: Option<u64>,
+    /// Whether a continuous backup runs beside real processes, and is verified at the end.
+    pub backup: bool,
     /// The faults.
     pub steps: Vec<Step>,
+}
+
+impl Script {
+    /// All verbs of its steps.
+    pub fn verbs(&self) -> impl Iterator<Item = Verb> {
+        self.steps.iter().flat_map(|step| step.verbs.iter().copied())
+    }
 }
 
 /// A fault to inject.

@@ -30,9 +30,8 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
     (clients.operations, clients.pace) = (u64::MAX, u64::MAX);
     (clients.timeout, clients.deadline, clients.sessions) = (PATIENCE, 2_000_000, 1);
     clients.play = Some(Play::new(script.workload, accounts));
-    let verbs = || script.steps.iter().flat_map(|step| &step.verbs);
-    clients.moving = verbs().any(|verb| matches!(verb, Verb::MoveShard | Verb::RemoveGroup));
-    clients.changing = verbs().any(|verb| verb.is_growth());
+    clients.moving = script.verbs().any(|verb| matches!(verb, Verb::MoveShard | Verb::RemoveGroup));
+    clients.changing = script.verbs().any(Verb::is_growth);
     swarm.client_count = script.clients;
     swarm.safety = script.length;
     (swarm.drift, swarm.repairs) = (Drift::Usual, Some(REPAIRS));

@@ -27,8 +27,17 @@ fn step(verb: Verb, whom: Whom) -> Step {
 
 fn director(steps: Vec<Step>) -> Director {
     let (proves, simulator_only, workload) = (String::new(), None, Workload::Transfer);
-    let script =
-        Script { proves, simulator_only, workload, clients: 2, rate: 100, length: 1_000_000, gap: None, steps };
+    let script = Script {
+        proves,
+        simulator_only,
+        workload,
+        clients: 2,
+        rate: 100,
+        length: 1_000_000,
+        gap: None,
+        backup: false,
+        steps,
+    };
     Director::new(&script, groups(), 5)
 }
 

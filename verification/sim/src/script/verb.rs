@@ -45,6 +45,8 @@ pub enum Verb {
     PowerLoss,
     /// The process is killed, and a bit of its files is flipped before it restarts.
     Flip,
+    /// A bit of its files is flipped while the process runs.
+    Rot,
     /// The process is killed, and bytes of its files are moved before it restarts.
     Misplace,
     /// The process is killed, and a file is truncated before it restarts.
@@ -86,7 +88,7 @@ struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
 const NO_CLOCK: Option<&str> = Some("no process can be given a clock of its own");
 
-const ENTRIES: [Entry; 38] = [
+const ENTRIES: [Entry; 39] = [
     Entry(Verb::Lose, "lose", &[1], None),
     Entry(Verb::Duplicate, "duplicate", &[2], None),
     Entry(Verb::Delay, "delay", &[3], None),
@@ -113,6 +115,7 @@ const ENTRIES: [Entry; 38] = [
         Some("a killed process leaves its writes to the system, which has them"),
     ),
     Entry(Verb::Flip, "flip", &[21], None),
+    Entry(Verb::Rot, "rot", &[21], None),
     Entry(Verb::Misplace, "misplace", &[22], None),
     Entry(Verb::Truncate, "truncate", &[20], None),
     Entry(Verb::Misread, "misread", &[21], Some("what the system reads right cannot be made wrong for one process")),

@@ -12,7 +12,7 @@ use crate::checkers::Restarted;
 use crate::coverage::Kind;
 use crate::disk::Crash;
 use crate::draw::{exponential, shuffle};
-use crate::faults::{Act, Fall, Point, Seen};
+use crate::faults::{Act, Fall, Harm, Point, Seen};
 use crate::network::{Endpoint, Link};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
@@ -89,6 +89,7 @@ impl World<'_> {
                 self.network.add_weather(&links, weather);
                 self.at(self.now + length, Event::Clear(links, weather));
             }
+            Act::Rot(node) => self.with(node, |world, node| world.damage(node, Harm::Rot, super::damage::RETRY)),
             Act::Restart(node) => self.with(node, |world, node| match world.nodes[node].is_up() {
                 true => world.crash(node, Crash::Kill, RESTART),
                 false => {

@@ -1,5 +1,5 @@
-//! Executes a script's actions on real processes: kills and pauses them by signals, damages the files of
-//! stopped nodes, and makes the nodes themselves drop, delay and damage frames.
+//! Executes a script's actions on real processes: kills and pauses them by signals, damages their
+//! files, and makes the nodes themselves drop, delay and damage frames.
 //!
 //! [`Nodes::tick`] is called repeatedly: it ends expired faults, notices which nodes have ended or are paused, and
 //! repairs disks as an operator would (`looks`).
@@ -7,6 +7,7 @@
 mod disks;
 mod looks;
 mod obedience;
+mod rot;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use drachma_sim::script::{FOR_EVER, USUAL_STEP};
 use tokio::task::JoinSet;
 
 use obedience::Obedience;
+use rot::Rot;
 use rules::{Rule, What};
 
 use super::growth::Growth;
@@ -96,6 +98,8 @@ pub(super) struct Nodes {
     beat: u64,
     /// Nodes whose disk was damaged and is not repaired yet.
     hurt: BTreeSet<NodeId>,
+    /// The bits that were flipped under running nodes.
+    pub(super) rot: Rot,
     /// Nodes that were started and do not serve requests yet.
     starting: BTreeSet<NodeId>,
     admissions: JoinSet<(NodeId, u64)>,
@@ -129,6 +133,7 @@ impl Nodes {
             slow: BTreeMap::new(),
             beat: 0,
             hurt: BTreeSet::new(),
+            rot: Rot::default(),
             starting: BTreeSet::new(),
             admissions: JoinSet::new(),
             rng,
@@ -197,6 +202,7 @@ impl Nodes {
                 self.ending.insert(node, length);
             }
             Act::Damage(node, harm, length) => self.damage(node, harm, length)?,
+            Act::Rot(node) => self.flip(node),
             Act::LeaderTransfer(group) => self.leader_transfer(group),
             Act::MoveShard(source, target, number) => self.move_shard(source, target, number),
             Act::ChangeMembers(group, call) => self.growth.change_members(group, call),
@@ -350,6 +356,17 @@ impl Nodes {
         Ok(())
     }
 
+    /// Flips a bit in a file of a running node.
+    fn flip(&mut self, node: NodeId) {
+        let groups = self.growth.groups().into_iter().filter(|fact| fact.voters.contains(&node));
+        let peers = Vec::from_iter(groups.map(|fact| fact.voters.into_iter().filter(|it| *it != node).collect()));
+        let directory = data::directory(self.local.data(), node);
+        self.notes.push(match self.rot.flip(node, &directory, &peers, &mut self.rng) {
+            Some(done) => format!("{node}: {done}"),
+            None => format!("skipped {node}: a unit would lose its last good copy"),
+        });
+    }
+
     /// Gives a node that is down an empty disk.
     fn renew(&mut self, node: NodeId) -> Result<(), Failure> {
         data::wipe(self.local.data(), node)?;
@@ -384,6 +401,7 @@ impl Nodes {
             && self.paused.is_empty()
             && self.starting.is_empty()
             && self.hurt.is_empty()
+            && self.rot.unrepaired().is_empty()
             && self.growth.open() == 0
             && all.into_iter().all(|node| self.obedience.is_calm(node))
     }
@@ -392,12 +410,13 @@ impl Nodes {
     pub(super) fn complaint(&mut self) -> String {
         let changes = self.growth.open();
         format!(
-            "down: [{}], paused: [{}], starting: [{}], disk not recovered: [{}], links not restored: [{}], \
+            "down: [{}], paused: [{}], starting: [{}], disk not recovered: [{}], bits not repaired: [{}], links not restored: [{}], \
              changes of members or groups not complete: {changes}",
             list(&self.down),
             list(&self.paused),
             list(&self.starting),
             list(&self.hurt),
+            list(self.rot.unrepaired()),
             list(self.all().into_iter().filter(|node| !self.obedience.is_calm(*node)))
         )
     }

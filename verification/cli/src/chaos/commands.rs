@@ -1,0 +1,84 @@
+//! The checks that use the operator's commands: a continuous backup, and `disk check`.
+
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use drachma::exit::Failure;
+use drachma::local::{LocalCluster, data};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::nodes::Nodes;
+use super::report::Verdict;
+
+fn command(local: &LocalCluster, words: &[&str]) -> Command {
+    let mut command = Command::new(local.executable());
+    command.args(words).arg("--config").arg(local.data().join("cluster.toml"));
+    command
+        .args(["--timeout", "30s"])
+        .env_remove("DRACHMA_ENDPOINTS")
+        .env_remove("DRACHMA_IDENTITY")
+        .stdin(Stdio::null());
+    command
+}
+
+/// Runs a command; the error has its output.
+fn run(command: &mut Command) -> Result<(), String> {
+    let output = command.output().map_err(|error| error.to_string())?;
+    let said = || String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(said()) }
+}
+
+/// A running `drachma backup --follow`.
+pub(super) struct Backup {
+    process: Child,
+    place: PathBuf,
+    log: PathBuf,
+}
+
+impl Backup {
+    /// Starts it, with a directory and a log beside the nodes'.
+    ///
+    /// # Errors
+    /// If a system call fails.
+    pub(super) fn start(local: &LocalCluster) -> Result<Backup, Failure> {
+        let (place, log) = (local.data().join("backup"), local.data().join("backup.log"));
+        let mut follow = command(local, &["backup", "--follow"]);
+        let process = follow.arg(&place).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
+        Ok(Backup { process, place, log })
+    }
+
+    /// Stops it, and continues the backup to the end. That adds the cluster's own digests, with which `verify` compares.
+    pub(super) fn judge(mut self, local: &LocalCluster) -> Verdict {
+        let has_run = self.process.try_wait().is_ok_and(|status| status.is_none())
+            && kill_process(Pid::from_child(&self.process), Signal::TERM).is_ok()
+            && self.process.wait().is_ok_and(|status| status.success());
+        let followed = match has_run {
+            true => Ok(()),
+            false => Err(format!("it has failed: {}", std::fs::read_to_string(&self.log).unwrap_or_default().trim())),
+        };
+        let verified = followed
+            .and_then(|()| run(command(local, &["backup"]).arg(&self.place)))
+            .and_then(|()| run(command(local, &["backup", "verify"]).arg(&self.place)));
+        Verdict::of("backup", verified.map(|()| "it has followed throughout, and verifies".to_owned()))
+    }
+}
+
+impl Drop for Backup {
+    fn drop(&mut self) {
+        // It has ended already, unless the run was interrupted.
+        drop(self.process.kill().and_then(|()| self.process.wait()));
+    }
+}
+
+/// Stops the nodes, and checks their directories.
+///
+/// # Errors
+/// If a system call fails.
+pub(super) fn judge_disks(nodes: &mut Nodes) -> Result<Verdict, Failure> {
+    let all = nodes.running();
+    nodes.local.stop(&all)?;
+    let (local, count) = (&nodes.local, nodes.rot.count);
+    let check = |node| run(command(local, &["disk", "check"]).arg(data::directory(local.data(), node)));
+    let checked = all.into_iter().try_for_each(check);
+    Ok(Verdict::of("disks", checked.map(|()| format!("after {count} flipped bits, `disk check` finds no damage"))))
+}

@@ -1,0 +1,110 @@
+//! Flips bits in the files of running nodes, and sees from their disks which flips are not repaired yet.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::rng::Rng;
+
+/// The parts of a data directory that have data. One is drawn first, or nearly all flips would hit the many files of the history.
+const PARTS: [&str; 9] = ["log", "log", "history", "history", "snapshots", "twins", "promises", "", ""];
+/// The files at its top that have data.
+const AT_TOP: [&str; 3] = ["identity", "map", "summary"];
+/// The parts whose only other copies are on other nodes.
+const REPLICATED: [&str; 2] = ["log", "history"];
+/// How many files are drawn until one may be hit.
+const TRIES: usize = 20;
+
+struct Flip {
+    node: NodeId,
+    part: &'static str,
+    path: PathBuf,
+    /// It stays open, to follow the file through its names.
+    file: File,
+    offset: u64,
+    /// The byte with the flipped bit.
+    byte: u8,
+}
+
+impl Flip {
+    /// The number of the file's names.
+    fn names(&self) -> u64 {
+        self.file.metadata().map_or(0, |it| it.nlink())
+    }
+
+    /// Whether the file is still in use, with the flipped bit.
+    fn is_open(&self) -> bool {
+        let mut byte = [0];
+        // A damaged segment may be set aside.
+        let is_used = self.names() > 0 && (self.part == "history" || self.path.exists());
+        is_used && self.file.read_exact_at(&mut byte, self.offset).is_ok() && byte == [self.byte]
+    }
+}
+
+/// The flips of a run.
+#[derive(Default)]
+pub(in crate::chaos) struct Rot {
+    open: Vec<Flip>,
+    /// The number of all flips.
+    pub(in crate::chaos) count: usize,
+}
+
+impl Rot {
+    /// Flips a random bit of a node's data, and says where; `None` if it finds none whose unit keeps a good copy. `groups` has the
+    /// other replicas of each of the node's groups.
+    pub(super) fn flip(
+        &mut self,
+        node: NodeId,
+        directory: &Path,
+        groups: &[Vec<NodeId>],
+        rng: &mut Rng,
+    ) -> Option<String> {
+        self.open.retain(|flip| flip.is_open());
+        let flip = (0..TRIES).find_map(|_| {
+            let part = PARTS[rng.below(PARTS.len() as u64) as usize];
+            let path = draw_file(directory, part, rng).filter(|path| self.keeps_a_copy(node, (part, path), groups))?;
+            // The node may delete the file at any time.
+            let file = File::options().read(true).write(true).open(&path).ok()?;
+            let mut bytes = vec![0; usize::try_from(file.metadata().ok()?.len()).ok()?];
+            file.read_exact_at(&mut bytes, 0).ok()?;
+            // Zeros may be padding, which no checksum covers.
+            let data = Vec::from_iter((0..).zip(bytes).filter(|(_, byte)| *byte != 0));
+            let (offset, byte) = *data.get(rng.below(data.len().max(1) as u64) as usize)?;
+            let byte = byte ^ (1 << rng.below(8));
+            file.write_all_at(&[byte], offset).ok()?;
+            Some(Flip { node, part, path, file, offset, byte })
+        })?;
+        let said =
+            format!("flipped a bit of byte {} of {}", flip.offset, flip.path.strip_prefix(directory).ok()?.display());
+        self.open.push(flip);
+        self.count += 1;
+        Some(said)
+    }
+
+    /// It does not decode files, so it takes all of a node's log for one unit, and all of its history. Twins have the same name.
+    fn keeps_a_copy(&self, node: NodeId, (part, path): (&str, &Path), groups: &[Vec<NodeId>]) -> bool {
+        if !REPLICATED.contains(&part) {
+            return !self.open.iter().any(|flip| flip.node == node && flip.path.file_name() == path.file_name());
+        }
+        let is_whole = |peer: &NodeId| !self.open.iter().any(|flip| flip.node == *peer && flip.part == part);
+        groups.iter().all(|peers| peers.iter().any(is_whole))
+    }
+
+    /// The files that still have a flipped bit. A history file that no snapshot links ends with its process, and is not scrubbed.
+    pub(in crate::chaos) fn unrepaired(&self) -> Vec<String> {
+        let is_unlinked = |flip: &Flip| flip.part == "history" && flip.names() == 1 && flip.path.exists();
+        let open = self.open.iter().filter(|flip| flip.is_open() && !is_unlinked(flip));
+        open.map(|flip| format!("byte {} of {}", flip.offset, flip.path.display())).collect()
+    }
+}
+
+fn draw_file(directory: &Path, part: &str, rng: &mut Rng) -> Option<PathBuf> {
+    let entries = fs::read_dir(directory.join(part)).ok()?.flatten().map(|entry| entry.path());
+    let mut files = Vec::from_iter(entries.filter(|path| path.is_file()));
+    files.retain(|path| !part.is_empty() || AT_TOP.iter().any(|name| path.ends_with(name)));
+    // A snapshot gets its name later, and then could be hit in both twins.
+    files.retain(|path| !path.to_string_lossy().ends_with("unfinished"));
+    files.sort();
+    files.get(rng.below(files.len().max(1) as u64) as usize).cloned()
+}
