@@ -26,7 +26,7 @@ on_clusters=(tests slow-tests faults examples growth python clients openapi cons
 # They run at the lowest priority, in the time that the others leave idle. The last two hold cargo's lock, which the tests need first.
 computing=(size seeds models scripts lints docs)
 gate=(build "${without_build[@]}" "${on_clusters[@]}" "${computing[@]}")
-after_gate=(generated scenarios release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
+after_gate=(generated scenarios disks rot release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -76,7 +76,7 @@ step_tests() {
 step_slow-tests() {
   build_debug
   # Most of them compute, so each gets a processor.
-  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip disks::
 }
 
 step_docs() {
@@ -159,7 +159,8 @@ step_models() {
 step_scripts() {
   build_debug
   printf '%s\n' verification/scenarios/*.toml | xargs -n 1 -P "$(nproc)" sh -c '
-    said=$("$0" chaos run "$1" --sim --seed 7 2>&1) || { echo "$1:"; echo "$said"; exit 1; }' "$drachma"
+    short=$(! grep -q "^length = .10m" "$1" || echo --for 15s)
+    said=$("$0" chaos run "$1" --sim --seed 7 $short 2>&1) || { echo "$1:"; echo "$said"; exit 1; }' "$drachma"
 }
 
 # Faults of all kinds, on nine processes; then with TLS and clients over HTTP.
@@ -244,15 +245,24 @@ step_generated() {
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k generate
 }
 
-# Every fault-injection script that real processes can run.
+# Every fault-injection script that real processes can run, but for the long one of `rot`.
 step_scenarios() {
   build_debug
   local script said failed=0
-  for script in $(grep -L '^where = "sim"' verification/scenarios/*.toml); do
+  for script in $(grep -L -e '^where = "sim"' -e '^length = "10m"' verification/scenarios/*.toml); do
     echo "$script"
     said=$("$drachma" chaos run "$script" --seed "$from" 2>&1) || { echo "$said"; failed=1; }
   done
   return $failed
+}
+
+# The matrix of disk faults, on real processes.
+step_disks() { cargo test --workspace --quiet --test all disks:: -- --ignored --nocapture; }
+
+# A flipped bit every second, for ten minutes or DRACHMA_ROT_FOR.
+step_rot() {
+  build_release
+  "$target/release/drachma" chaos run verification/scenarios/rotting-disks.toml --seed "$from" --http --for "${DRACHMA_ROT_FOR:-10m}"
 }
 
 step_release() {

@@ -6,6 +6,7 @@
 mod bad_input;
 mod cluster;
 mod command_line;
+mod disks;
 mod docs;
 mod flood;
 mod http;

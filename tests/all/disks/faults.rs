@@ -1,0 +1,176 @@
+//! The faults of the matrix.
+
+use std::fmt;
+
+use drachma_protocol::rng::Rng;
+
+/// What happens to a file.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Kind {
+    Flip,
+    /// A block has zeros.
+    Zero,
+    Truncate,
+    Missing,
+    /// Two blocks have changed places.
+    Swap,
+    /// Its last writes are lost. A file that never changes has the contents of another one.
+    Older,
+    /// Reading one of its sectors fails with `EIO`.
+    Unreadable,
+}
+
+/// A file of a node; of g1, if each group has one.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum File {
+    /// A full segment of the log.
+    Log,
+    /// The newest segment.
+    Tail,
+    Summary,
+    Promises,
+    Snapshot,
+    SnapshotTwin,
+    /// Rows of the history. Each node loses other ones.
+    Rows,
+    /// Their index by attributes.
+    Attributes,
+    /// The index by which a retry is recognised.
+    Ids,
+    Map,
+    MapTwin,
+    Identity,
+    IdentityTwin,
+}
+
+/// What the nodes do when the damage comes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum State {
+    Stopped,
+    /// They were killed.
+    Crashed,
+    /// They are stopped, and n3 starts only after the others have been asked for balances.
+    Late,
+    Running,
+    /// They run, and nothing old is read until the scrubber has found the damage.
+    Cold,
+}
+
+/// The damage of one node.
+#[derive(Clone, Copy)]
+pub(super) struct Harm {
+    pub(super) kind: Kind,
+    pub(super) file: File,
+    /// Where, in thousandths of the file's data.
+    pub(super) place: usize,
+}
+
+/// A row of the matrix.
+pub(super) struct Fault {
+    /// Those of n1, n2 and n3, as far as they have any.
+    pub(super) harms: Vec<Harm>,
+    pub(super) state: State,
+    is_random: bool,
+}
+
+impl Fault {
+    pub(super) fn has(&self, kind: Kind) -> bool {
+        self.harms.iter().any(|harm| harm.kind == kind)
+    }
+}
+
+/// Such as `flip log x2 stopped`, or `random: zero map@310 + flip rows@72 cold`.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = |harm: &Harm| if self.is_random { format!("@{}", harm.place) } else { String::new() };
+        let mut harms = Vec::from_iter(self.harms.iter().map(|it| format!("{:?} {:?}{}", it.kind, it.file, place(it))));
+        harms.dedup();
+        let title = match self.harms.len() {
+            0 => "none".to_owned(),
+            _ if self.is_random => format!("random: {}", harms.join(" + ")),
+            count => format!("{} x{count}", harms.join(" + ")),
+        };
+        f.write_str(&format!("{title} {:?}", self.state).to_lowercase())
+    }
+}
+
+/// Faults of every kind in every file, on each number of replicas.
+type Block<'a> = (&'a [Kind], &'a [File], &'a [usize], State);
+
+/// Whether a file can suffer this. A full segment has no older version of its own, and the identity never changes.
+fn is_possible(kind: Kind, file: File) -> bool {
+    kind != Kind::Older || !matches!(file, File::Log | File::Identity | File::IdentityTwin)
+}
+
+/// The fixed faults, and a number of random ones.
+pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
+    use File::{Attributes, Identity, IdentityTwin, Ids, Log, Map, MapTwin, Promises, Rows, Snapshot};
+    use File::{SnapshotTwin, Summary, Tail};
+    use Kind::{Flip, Missing, Older, Swap, Truncate, Unreadable, Zero};
+    use State::{Cold, Crashed, Late, Running, Stopped};
+    const KINDS: [Kind; 7] = [Flip, Zero, Truncate, Missing, Swap, Older, Unreadable];
+    const FILES: [File; 13] = [
+        Log,
+        Tail,
+        Summary,
+        Promises,
+        Snapshot,
+        SnapshotTwin,
+        Rows,
+        Attributes,
+        Ids,
+        Map,
+        MapTwin,
+        Identity,
+        IdentityTwin,
+    ];
+    let blocks: [Block<'_>; 15] = [
+        (&KINDS, &[Log, Tail, Summary, Promises, Snapshot, Rows, Map], &[1], Stopped),
+        (&[Flip, Missing], &[SnapshotTwin, Attributes, Ids, MapTwin, Identity, IdentityTwin], &[1], Stopped),
+        (&[Zero, Unreadable], &[Ids, Identity], &[1], Stopped),
+        (&[Flip, Missing, Unreadable], &[Log, Snapshot, Rows, Map], &[1], Running),
+        (&[Zero], &[Ids, Attributes], &[1], Running),
+        (&[Truncate], &[Tail], &[1], Running),
+        (&[Swap], &[Rows], &[1], Running),
+        (&[Flip], &[Rows], &[1], Cold),
+        (&[Flip], &FILES, &[3], Cold),
+        (&[Flip], &[Log, Snapshot, Rows, Promises, Map], &[2, 3], Stopped),
+        (&[Flip], &[Rows, Log], &[2, 3], Running),
+        (&[Flip], &[Log, Tail, Snapshot], &[3], Crashed),
+        (&[Unreadable], &[Log, Snapshot, Rows], &[3], Stopped),
+        (&[Older], &[Tail], &[2], Stopped),
+        (&[Older], &[Tail], &[1, 2], Late),
+    ];
+    let mut faults = Vec::new();
+    let mut add = |harms: Vec<(Kind, File)>, state| {
+        // Different entries on each node; and in a file of promises, different slots.
+        let harms = harms.into_iter().zip([330, 670, 480]).map(|((kind, file), place)| Harm { kind, file, place });
+        faults.push(Fault { harms: harms.collect(), state, is_random: false });
+    };
+    add(Vec::new(), Stopped);
+    for (kinds, files, counts, state) in blocks {
+        let pairs = files.iter().flat_map(|file| kinds.iter().map(|kind| (*kind, *file)));
+        for pair in pairs.filter(|(kind, file)| is_possible(*kind, *file)) {
+            counts.iter().for_each(|count| add(vec![pair; *count], state));
+        }
+    }
+    add(vec![(Flip, Log), (Flip, Snapshot)], Stopped);
+    add(vec![(Flip, Log), (Flip, Snapshot), (Flip, Rows)], Stopped);
+
+    // Each node loses another kind of file, so every unit keeps a copy wherever the damage is.
+    for _ in 0..random {
+        let mut files = FILES;
+        rng.shuffle(&mut files);
+        let harm = |file: &File| {
+            let kind = KINDS[rng.below(KINDS.len() as u64) as usize];
+            Harm {
+                kind: if is_possible(kind, *file) { kind } else { Flip },
+                file: *file,
+                place: rng.below(950) as usize,
+            }
+        };
+        let harms = files[..3].iter().map(harm).collect();
+        faults.push(Fault { harms, state: [Stopped, Running, Cold][rng.below(3) as usize], is_random: true });
+    }
+    faults
+}

@@ -1,0 +1,188 @@
+//! Finds the files of a node, damages them, and tells from the disk alone whether the damage is still there.
+
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::{fmt, fs};
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::wire::codec::{Decode, Reader};
+
+use super::Base;
+use super::faults::{File, Harm, Kind};
+use super::sectors::Disk;
+
+/// The size of a segment's header, and of the largest block that is damaged.
+const BLOCK: usize = 4096;
+
+/// The files below a directory, in order. A running node may delete some meanwhile.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut all = Vec::from_iter(entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }));
+    all.sort();
+    all
+}
+
+/// The segments that have records. The next one is allocated ahead.
+pub(super) fn segments(directory: &Path) -> Vec<PathBuf> {
+    let first_record = |path: &PathBuf| sample(&fs::File::open(path).ok()?, BLOCK as u64);
+    let has_records = |path: &PathBuf| first_record(path).is_some_and(|bytes| bytes.iter().any(|byte| *byte != 0));
+    files(&directory.join("log")).into_iter().filter(has_records).collect()
+}
+
+/// The slot of g1's newest snapshot.
+pub(super) fn snapshot_slot(directory: &Path) -> Option<u64> {
+    let slot =
+        |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix("g1-")?.strip_suffix(".snapshot")?.parse().ok();
+    fs::read_dir(directory.join("snapshots")).ok()?.flatten().filter_map(slot).max()
+}
+
+pub(super) fn writes_snapshot(directory: &Path) -> bool {
+    let folders = ["snapshots", "twins"].map(|name| fs::read_dir(directory.join(name)));
+    let mut entries = folders.into_iter().flatten().flatten().flatten();
+    entries.any(|entry| entry.path().extension().is_some_and(|it| it == "unfinished"))
+}
+
+fn snapshot(directory: &Path, folder: &str) -> PathBuf {
+    directory.join(format!("{folder}/g1-{}.snapshot", snapshot_slot(directory).unwrap()))
+}
+
+pub(super) fn snapshot_bytes(directory: &Path) -> Vec<u8> {
+    fs::read(snapshot(directory, "snapshots")).unwrap()
+}
+
+/// What a history file has, and for rows the position of the first. Its pages may be compressed, so only its index tells.
+fn classify(path: &Path) -> (File, u64) {
+    let bytes = fs::read(path).unwrap();
+    let index = u64::from_be_bytes(*bytes.last_chunk().unwrap()) as usize;
+    // A checksum and a version; then the ends of the pages, whether they are packed, and the data of this kind of file.
+    let mut reader = Reader::new(&bytes[index + 10..]);
+    reader.array_of(3).unwrap();
+    Vec::<u64>::decode(&mut reader).and_then(|_| bool::decode(&mut reader)).unwrap();
+    let mut rest = Reader::new(&bytes[bytes.len() - reader.remaining()..]);
+    match rest.array_len() {
+        Ok(2) => (File::Attributes, 0),
+        Ok(_) => (File::Ids, 0),
+        Err(_) => (File::Rows, reader.uint().unwrap()),
+    }
+}
+
+/// The history files of a kind that g1's snapshot links, by size. Of rows, only each log's batch with the node's number.
+fn history(directory: &Path, file: File, node: NodeId) -> Vec<PathBuf> {
+    let first = if file == File::Rows { 64 * u64::from(node.0 - 1) } else { 0 };
+    let mut all = files(&snapshot(directory, "snapshots").with_extension("history"));
+    all.retain(|path| classify(path) == (file, first));
+    all.sort_by_key(|path| path.metadata().unwrap().len());
+    assert!(!all.is_empty(), "{node} has no file of {file:?}");
+    all
+}
+
+/// The file to damage, and its older contents.
+fn find(base: &Base, (node, directory): (NodeId, &Path), harm: &Harm) -> (PathBuf, Vec<u8>) {
+    let path = match harm.file {
+        File::Rows | File::Attributes | File::Ids => {
+            let all = history(directory, harm.file, node);
+            let path = &all[all.len() * harm.place / 1000];
+            let other = files(path.parent().unwrap()).into_iter().find(|other| other != path).unwrap();
+            return (path.clone(), fs::read(other).unwrap());
+        }
+        File::Snapshot => return (snapshot(directory, "snapshots"), base.snapshots[&node].clone()),
+        File::SnapshotTwin => return (snapshot(directory, "twins"), base.snapshots[&node].clone()),
+        File::Log => segments(directory).into_iter().nth_back(1).unwrap(),
+        File::Tail => segments(directory).pop().unwrap(),
+        File::Summary => directory.join("summary"),
+        File::Promises => directory.join("promises/g1"),
+        File::Map => directory.join("map"),
+        File::MapTwin => directory.join("twins/map"),
+        File::Identity => directory.join("identity"),
+        File::IdentityTwin => directory.join("twins/identity"),
+    };
+    let older = base.scratch.0.join(format!("data/{node}")).join(path.strip_prefix(directory).unwrap());
+    (path, fs::read(older).unwrap_or_default())
+}
+
+/// Damage that was done.
+pub(super) struct Wound {
+    directory: PathBuf,
+    path: PathBuf,
+    sign: Sign,
+}
+
+/// How to recognise it.
+enum Sign {
+    /// The file is missing, and g1 still has the snapshot of this slot.
+    Missing(Option<u64>),
+    /// The file has these bytes at this offset, or none can be read there. It stays open, so that no other gets its inode.
+    Bytes(fs::File, u64, Option<Vec<u8>>),
+}
+
+/// Some bytes of a file, with zeros beyond its end.
+fn sample(file: &fs::File, offset: u64) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; 16];
+    file.read_at(&mut bytes, offset).ok().map(|_| bytes)
+}
+
+impl Wound {
+    pub(super) fn is_open(&self) -> bool {
+        match &self.sign {
+            Sign::Missing(slot) => !self.path.exists() && snapshot_slot(&self.directory) == *slot,
+            Sign::Bytes(file, offset, bytes) => {
+                let inode = file.metadata().unwrap().ino();
+                let is_live = |path: &PathBuf| !path.starts_with(self.directory.join("aside"));
+                let is_same = |path: PathBuf| path.metadata().is_ok_and(|it| it.ino() == inode);
+                files(&self.directory).into_iter().filter(is_live).any(is_same) && sample(file, *offset) == *bytes
+            }
+        }
+    }
+}
+
+impl fmt::Display for Wound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.path.display())
+    }
+}
+
+/// Damages a node's file in place, because history files have several names.
+pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Harm, disk: Option<&Disk>) -> Wound {
+    let (path, older) = find(base, (node, directory), harm);
+    let file = fs::File::options().read(true).write(true).open(&path).unwrap();
+    let mut good = vec![0; file.metadata().unwrap().len() as usize];
+    file.read_exact_at(&mut good, 0).unwrap();
+    // In the tail only the trial's own small entries count. A large one could be hit on all replicas.
+    let is_old = |at: usize| harm.file == File::Tail && older.get(at) == Some(&good[at]);
+    let data = Vec::from_iter((0..good.len()).filter(|at| good[*at] != 0 && !is_old(*at)));
+    let (at, length) = (data[data.len() * harm.place / 1000], data[data.len() - 1] + 1);
+    let size = BLOCK.min(length / 4);
+    let start = (at / size * size).min(length - size);
+    let wound = |sign| Wound { directory: directory.to_owned(), path: path.clone(), sign };
+    let mut bad = good.clone();
+    match harm.kind {
+        Kind::Flip => bad[at] ^= 1 << (harm.place % 8),
+        Kind::Zero => bad[start..start + size].fill(0),
+        Kind::Truncate => bad.truncate(at),
+        Kind::Swap => {
+            let other = if start < length / 2 { length - size - size / 2 } else { size / 2 };
+            bad[other..other + size].copy_from_slice(&good[start..start + size]);
+            bad[start..start + size].copy_from_slice(&good[other..other + size]);
+        }
+        Kind::Older => bad = older,
+        Kind::Missing => {
+            let (inode, slot) = (file.metadata().unwrap().ino(), snapshot_slot(directory));
+            let links = files(directory).into_iter().filter(|it| it.metadata().is_ok_and(|it| it.ino() == inode));
+            links.for_each(|link| fs::remove_file(link).unwrap());
+            return wound(Sign::Missing(slot));
+        }
+        Kind::Unreadable => {
+            disk.unwrap().spoil(&file, at as u64);
+            return wound(Sign::Bytes(file, at as u64, None));
+        }
+    }
+    let byte = |bytes: &[u8], at: usize| bytes.get(at).copied().unwrap_or(0);
+    let changed = Vec::from_iter((0..good.len().max(bad.len())).filter(|at| byte(&good, *at) != byte(&bad, *at)));
+    assert!(!changed.is_empty(), "the damage changes nothing in {}", path.display());
+    // Only these bytes, because a running node may append to the file meanwhile.
+    let range = changed[0].min(bad.len())..(changed[changed.len() - 1] + 1).min(bad.len());
+    file.write_all_at(&bad[range.clone()], range.start as u64).unwrap();
+    file.set_len(bad.len() as u64).unwrap();
+    let bytes = sample(&file, changed[0] as u64);
+    wound(Sign::Bytes(file, changed[0] as u64, bytes))
+}
