@@ -440,6 +440,7 @@ fn sink(registry: MailboxRegistry) -> Sink {
             LogEvent::Fetched(group, start, entries) => (group, Input::Fetched { start, entries }),
             LogEvent::Snapshotted { group, slot, bytes } => (group, Input::Snapshotted { slot, bytes }),
             LogEvent::SnapshotDamaged(group, slot) => (group, Input::SnapshotDamaged(slot)),
+            LogEvent::SnapshotAbandoned(group) => (group, Input::SnapshotAbandoned),
             LogEvent::SnapshotDue(group) => (group, Input::SnapshotDue),
             LogEvent::TaskDone(group) => (group, Input::TaskDone),
             LogEvent::SnapshotRead { group, slot, offset, piece } => {

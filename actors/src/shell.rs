@@ -531,6 +531,8 @@ fn warning(event: Event) -> Option<&'static str> {
     Some(match event {
         Event::CommittedWithoutRecord => "another group has committed a transaction that this one never prepared",
         Event::Diverged => "the replicas' states have diverged, so the group stops writing",
+        Event::HistoryDamaged => "a file of the history is damaged",
+        Event::RowsLost => "no replica has a good copy of some rows",
         Event::IgnoreMalformed => "ignored an invalid message from another node",
         Event::IgnoreSnapshot => "discarded a damaged snapshot from another node",
         Event::NoBallotLeft => "cannot start an election",

@@ -194,14 +194,6 @@ pub enum StorageError {
         /// The offset in the file, in bytes.
         offset: u64,
     },
-    /// A file of the history is damaged.
-    #[error(
-        "{path}: damaged. The node stops; after a restart it copies the data from other replicas, if there are any"
-    )]
-    HistoryDamaged {
-        /// The file.
-        path: PathBuf,
-    },
     /// The snapshot at which a log begins is intact, but not a valid state of this group.
     #[error(
         "{path}: cannot be loaded: {error}. The file is not damaged: start the node with the version and the \

@@ -144,21 +144,6 @@ impl Layout {
         self.data.join("quarantine")
     }
 
-    /// Renames a damaged file of the history that snapshots link, so that it is never opened again.
-    pub(super) fn refuse_linked(&self, number: u64) -> Result<(), StorageError> {
-        for (group, slot, _) in self.whole_snapshots()? {
-            let linked = self.linked(group, slot);
-            let path = linked.join(rows_file(number));
-            match fs::rename(&path, linked.join(refused_file(number))) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(StorageError::io(&path)(error));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
     /// Removes linked files of snapshots that were never completed, or are deleted, except for the one being written.
     pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<(), StorageError> {
         let (snapshots, whole) = (self.snapshots(), self.whole_snapshots()?);
@@ -213,7 +198,7 @@ pub(super) fn rows_file(number: u64) -> String {
     format!("{number:016x}.rows")
 }
 
-/// Its name after it was found to be damaged.
+/// The name that version 0.2.0 gave it when it found damage.
 pub(super) fn refused_file(number: u64) -> String {
     format!("{number:016x}.damaged")
 }

@@ -1,7 +1,8 @@
 //! History files, and the threads that write them.
 //!
 //! They extend memory: they are durable only once a snapshot links them, and after a restart only those remain. A file
-//! is opened for each page that is read, because there may be more files than a process can have open.
+//! is opened for each page that is read, because there may be more files than a process can have open. A read that
+//! fails because of damage returns no bytes, so it makes a hole like a wrong checksum.
 
 use std::fs::{self, File};
 use std::io::{Error, ErrorKind, IoSliceMut};
@@ -59,26 +60,64 @@ pub(super) struct Written {
     number: u64,
     /// Kept open until it is durable, because an I/O error might not be reported to a file that is opened again.
     unsynced: Mutex<Option<(File, Steps)>>,
+    /// Its name in the last snapshot, which serves if its own name is lost.
+    linked: Mutex<Option<PathBuf>>,
+    is_suspect: bool,
 }
 
 impl Written {
-    /// Opens a file that a snapshot links under a separate name; returns `None` if it is missing.
-    pub(super) fn open(layout: &Layout, linked: &Path, number: u64) -> Result<Option<Written>, StorageError> {
-        let path = new_name(layout, factory::seed());
-        match fs::hard_link(linked, &path) {
-            Ok(()) => Ok(Some(Written { layout: layout.clone(), path, number, unsynced: Mutex::new(None) })),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StorageError::io(linked)(error)),
-        }
+    fn new(layout: &Layout, path: PathBuf, number: u64) -> Written {
+        let (unsynced, linked) = Default::default();
+        Written { layout: layout.clone(), path, number, unsynced, linked, is_suspect: false }
     }
 
-    /// Ends the process. Unreadable files count as damaged.
-    fn fail(&self, error: Error) -> ! {
-        if error.raw_os_error() == Some(Errno::IO.raw_os_error()) {
-            // Whether this succeeds or not, the node stops for the original reason.
-            let _ = self.layout.refuse_linked(self.number);
+    /// Opens a file in the `directory` of a snapshot under a separate name; returns `None` if it is missing.
+    pub(super) fn open(layout: &Layout, directory: &Path, number: u64) -> Result<Option<Written>, StorageError> {
+        for (name, is_suspect) in [(files::rows_file(number), false), (files::refused_file(number), true)] {
+            let (linked, path) = (directory.join(name), new_name(layout, factory::seed()));
+            match with_directory(layout, || fs::hard_link(&linked, &path)) {
+                Ok(()) => {
+                    let mut file = Written::new(layout, path, number);
+                    (file.linked, file.is_suspect) = (Mutex::new(Some(linked)), is_suspect);
+                    return Ok(Some(file));
+                }
+                Err(error) if files::is_damage(&error) => {}
+                Err(error) => return Err(StorageError::io(&linked)(error)),
+            }
         }
-        fail(&StorageError::io(&self.path)(error))
+        Ok(None)
+    }
+
+    /// Uses the file by its name.
+    fn by_name<T>(&self, action: impl Fn(&Path) -> std::io::Result<T>) -> std::io::Result<T> {
+        action(&self.path).or_else(|error| {
+            let linked = self.linked.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let linked = linked.filter(|_| error.kind() == ErrorKind::NotFound).ok_or(error)?;
+            with_directory(&self.layout, || fs::hard_link(&linked, &self.path)).or_else(ignore_existing)?;
+            action(&self.path)
+        })
+    }
+
+    /// `None` if the file is damaged. Any other error ends the process.
+    fn unless_damaged<T>(&self, result: std::io::Result<T>) -> Option<T> {
+        match result {
+            Err(error) if !files::is_damage(&error) => fail(&StorageError::io(&self.path)(error)),
+            result => result.ok(),
+        }
+    }
+}
+
+fn ignore_existing(error: Error) -> std::io::Result<()> {
+    if error.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(error) }
+}
+
+/// Adds a name to the directory of the history, and creates that again if it is lost.
+fn with_directory<T>(layout: &Layout, add: impl Fn() -> std::io::Result<T>) -> std::io::Result<T> {
+    match add() {
+        Err(error) if error.kind() == ErrorKind::NotFound && !layout.history().exists() => {
+            private::make_directory(&layout.history()).and_then(|_| add())
+        }
+        added => added,
     }
 }
 
@@ -94,8 +133,11 @@ impl RowDevice for HistoryFiles {
     fn create(&mut self) -> Result<Written, StorageError> {
         let number = factory::seed();
         let path = new_name(&self.layout, number);
-        let file = private::options().append(true).create_new(true).open(&path).map_err(StorageError::io(&path))?;
-        Ok(Written { layout: self.layout.clone(), path, number, unsynced: Mutex::new(Some((file, Steps::default()))) })
+        let file = with_directory(&self.layout, || private::options().append(true).create_new(true).open(&path));
+        let file = file.map_err(StorageError::io(&path))?;
+        let mut written = Written::new(&self.layout, path, number);
+        written.unsynced = Mutex::new(Some((file, Steps::default())));
+        Ok(written)
     }
 
     fn append(&mut self, file: &mut Written, bytes: &[u8]) -> Result<(), StorageError> {
@@ -120,11 +162,7 @@ impl RowDevice for HistoryFiles {
 
 impl RowFile for Written {
     fn read(&self, offset: u64, into: &mut [u8]) {
-        let read = File::open(&self.path).and_then(|file| files::read_at(&file, offset, into));
-        // The unread part stays zero, and the checksum reveals it.
-        if let Err(error) = read {
-            self.fail(error);
-        }
+        self.unless_damaged(self.by_name(|path| File::open(path)).and_then(|file| files::read_at(&file, offset, into)));
     }
 
     fn read_at_once(&self, offset: u64, into: &mut [u8]) -> bool {
@@ -139,10 +177,7 @@ impl RowFile for Written {
     }
 
     fn size(&self) -> u64 {
-        match fs::metadata(&self.path) {
-            Ok(metadata) => metadata.len(),
-            Err(error) => self.fail(error),
-        }
+        self.unless_damaged(self.by_name(|path| fs::metadata(path))).map_or(0, |metadata| metadata.len())
     }
 
     fn link(&self, name: &Path) -> std::io::Result<u64> {
@@ -153,19 +188,21 @@ impl RowFile for Written {
             written = steps.unsynced() as u64;
         }
         *unsynced = None;
-        match fs::hard_link(&self.path, name) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(written),
+        match self.by_name(|path| fs::hard_link(path, name)).or_else(ignore_existing) {
+            Ok(()) => *self.linked.lock().unwrap_or_else(PoisonError::into_inner) = Some(name.to_owned()),
+            // The snapshot names it all the same, so the scrubber or the next start finds the hole (hazard D26).
+            Err(error) if files::is_damage(&error) && self.size() == 0 => {}
+            Err(error) => return Err(error),
         }
+        Ok(written)
     }
 
     fn number(&self) -> u64 {
         self.number
     }
 
-    fn refuse(&self, _page: usize) -> ! {
-        let refused = self.layout.refuse_linked(self.number);
-        fail(&refused.err().unwrap_or_else(|| StorageError::HistoryDamaged { path: self.path.clone() }))
+    fn is_suspect(&self) -> bool {
+        self.is_suspect
     }
 }
 

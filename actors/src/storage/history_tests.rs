@@ -2,16 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
+use std::path::Path;
 
 use drachma_protocol::ids::{AccountId, Slot, TransferId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotName, SnapshotReader};
+use drachma_protocol::lsm::{Unreadable, readable};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
 use drachma_protocol::model::{Grant, Outcome, Transfer};
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::files::Layout;
+use super::files::{Layout, refused_file, rows_file};
+use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_tests::genesis;
 use super::tests::{CLUSTER, Directory, G1, Log, flip};
@@ -191,31 +194,58 @@ fn a_snapshot_of_the_same_slot_frees_the_files_that_it_no_longer_links() {
 }
 
 #[test]
-fn a_damaged_file_of_the_history_is_found_and_not_opened_again() {
+fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are() {
+    let faults: [fn(&Path); 5] = [
+        |path| flip(path, 20),
+        |path| flip(path, fs::metadata(path).unwrap().len() - 1),
+        |path| fs::File::options().write(true).open(path).unwrap().set_len(30).unwrap(),
+        |path| fs::remove_file(path).unwrap(),
+        make_unreadable,
+    ];
+    for (case, fault) in faults.into_iter().enumerate() {
+        let directory = Directory::formatted();
+        let (log, ledger) = with_snapshot(&directory);
+        let layout = ledger.files().layout();
+        drop(ledger);
+        log.handle.crash();
+        let mut log = Log::start(directory.open().unwrap());
+        fault(&directory.0.join("snapshots/g1-1.history").join(rows_file(layout[0].1.number)));
+        let mut files = SnapshotFiles::new(Layout::new(&directory.0));
+        assert_eq!(file::read(&mut files, G1, Slot(1), 1 << 63).unwrap(), None, "case {case}: a peer gets no rows");
+        for _ in 0..2 {
+            let mut ledger = load(&directory).unwrap();
+            let outcome = |number| readable(|| ledger.view().outcome(TxnId::from(&transfer(number))));
+            assert_eq!([outcome(0), outcome(64)], [Err(Unreadable), Ok(Some(Outcome::Committed))], "case {case}");
+            assert_eq!(Vec::from_iter(ledger.files().holes().into_iter().map(|(_, it)| it.rows)), vec![0..64; 1]);
+            log.snapshot(G1, &mut ledger);
+        }
+    }
+}
+
+#[test]
+fn a_file_that_an_earlier_version_has_set_aside_is_opened_and_reported() {
     let directory = Directory::formatted();
     let (log, ledger) = with_snapshot(&directory);
+    let (number, linked) = (ledger.files().layout()[0].1.number, directory.0.join("snapshots/g1-1.history"));
     drop(ledger);
     log.handle.crash();
-    drop(directory.open().unwrap());
-    let linked = "snapshots/g1-1.history";
-    for name in directory.files(linked) {
-        let path = directory.0.join(linked).join(&name);
-        let size = fs::metadata(&path).unwrap().len();
-        flip(&path, size - 1); // The bytes that say where the index begins.
-        let error = load(&directory).expect_err("it is damaged");
-        let StorageError::SnapshotDamaged { path: file, .. } = &error else { panic!("{error}") };
-        assert!(*file == path && error.is_lost_snapshot(), "{error}");
-        flip(&path, size - 1);
-    }
-    check(&load(&directory).unwrap());
-    // A page requested by another replica.
-    let mut files = SnapshotFiles::new(Layout::new(&directory.0));
-    let rows = |files: &mut SnapshotFiles| file::read(files, G1, Slot(1), 1 << 63);
-    assert!(rows(&mut files).unwrap().is_some());
-    let before = directory.files(linked);
-    before.iter().for_each(|name| flip(&directory.0.join(linked).join(name), 20));
-    let error = rows(&mut files).expect_err("it is damaged");
-    assert!(matches!(error, StorageError::HistoryDamaged { .. }), "{error}");
-    assert_eq!(directory.files(linked).iter().filter(|name| name.ends_with(".damaged")).count(), 1);
-    assert!(load(&directory).expect_err("the damaged file is no longer found").is_lost_snapshot());
+    fs::rename(linked.join(rows_file(number)), linked.join(refused_file(number))).unwrap();
+    let mut log = Log::start(directory.open().unwrap());
+    let mut ledger = load(&directory).unwrap();
+    check(&ledger);
+    assert_eq!(ledger.files().holes().len(), 1);
+    log.snapshot(G1, &mut ledger);
+    assert_eq!(directory.files("snapshots/g1-1.history").iter().filter(|name| name.ends_with(".rows")).count(), LINKED);
+    assert!(!linked.join(refused_file(number)).exists());
+}
+
+#[test]
+fn a_running_node_reads_by_the_names_in_its_snapshot_when_its_own_are_lost() {
+    let directory = Directory::formatted();
+    let (mut log, mut ledger) = with_snapshot(&directory);
+    fs::remove_dir_all(directory.0.join("history")).unwrap();
+    apply(&mut ledger, &[]);
+    log.snapshot(G1, &mut ledger);
+    assert_eq!(directory.files("snapshots/g1-2.history").len(), LINKED);
+    check(&ledger);
 }

@@ -145,6 +145,8 @@ pub enum LogEvent {
     SnapshotDue(GroupId),
     /// A file of the snapshot of this slot is damaged or missing.
     SnapshotDamaged(GroupId, Slot),
+    /// The snapshot of this group was not written, because some of its rows could not be read.
+    SnapshotAbandoned(GroupId),
     /// A task on a group's history is done.
     TaskDone(GroupId),
     /// A piece of a snapshot.

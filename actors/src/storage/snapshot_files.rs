@@ -51,6 +51,12 @@ impl SnapshotFiles {
         Ok(whole.iter().map(|(group, ..)| group).collect::<BTreeSet<_>>().len() < whole.len())
     }
 
+    /// Deletes the unfinished snapshot of a group.
+    pub(super) fn abandon(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.unfinished.remove(&group);
+        Side::BOTH.into_iter().try_for_each(|side| files::remove_file(&self.layout.unfinished_snapshot(group, side)))
+    }
+
     /// Deletes all snapshots of a group, and the files that they link. `writing` is an unfinished one of another group.
     pub(super) fn remove_group(
         &mut self,
@@ -102,14 +108,8 @@ impl SnapshotDevice for SnapshotFiles {
         slot: Slot,
         number: u64,
     ) -> Result<Option<Arc<dyn RowFile>>, StorageError> {
-        let linked = self.layout.linked(group, slot).join(files::rows_file(number));
-        let file = Written::open(&self.layout, &linked, number)?;
+        let file = Written::open(&self.layout, &self.layout.linked(group, slot), number)?;
         Ok(file.map(|file| Arc::new(file) as Arc<dyn RowFile>))
-    }
-
-    fn refuse_linked(&mut self, number: u64) -> StorageError {
-        let path = self.layout.snapshots().join("*.history").join(files::rows_file(number));
-        self.layout.refuse_linked(number).err().unwrap_or(StorageError::HistoryDamaged { path })
     }
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
@@ -136,8 +136,10 @@ impl SnapshotDevice for SnapshotFiles {
         // The previous snapshot will be deleted, and an open file would keep its disk space.
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.sync_snapshots()?;
-        // It may have replaced one of the same slot, from before a sweep.
-        let is_replaced = |path: &PathBuf| path.extension().is_some_and(|it| it == "rows") && !linked.contains(path);
+        // It may have replaced one of the same slot, from before a sweep or a repair.
+        let is_replaced = |path: &PathBuf| {
+            path.extension().is_some_and(|it| it == "rows" || it == "damaged") && !linked.contains(path)
+        };
         files::entries(&directory)?.into_iter().filter(is_replaced).try_for_each(|path| files::remove_file(&path))
     }
 
@@ -191,10 +193,6 @@ pub(crate) fn load(
         }
         LoadError::Snapshot(SnapshotError::Header) => StorageError::SnapshotDamaged { path, group, offset: 0 },
         LoadError::Snapshot(SnapshotError::Chunk(offset)) => StorageError::SnapshotDamaged { path, group, offset },
-        LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::History(number))) => {
-            let (path, refused) = (linked.join(files::rows_file(number)), linked.join(files::refused_file(number)));
-            StorageError::SnapshotDamaged { path: if refused.exists() { refused } else { path }, group, offset: 0 }
-        }
         LoadError::Snapshot(SnapshotError::Snapshot(error)) => StorageError::SnapshotUnusable { path, group, error },
     })
 }

@@ -291,7 +291,7 @@ impl Directory {
         let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, raised(time).snapshot()).unwrap();
         let paths = Side::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
         let [first, twin] = paths.each_ref().map(|path| fs::read(path).unwrap());
-        assert!(first == twin && size == 2 * first.len() as u64);
+        assert!(first == twin && size == Some(2 * first.len() as u64));
         (paths, first)
     }
 

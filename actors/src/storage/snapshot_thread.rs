@@ -295,7 +295,13 @@ impl SnapshotThread {
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
-        let Some(Current { group, slot, begun, bytes, .. }) = self.current.take() else { return Ok(()) };
+        let Some(Current { group, slot, begun, bytes, writer, .. }) = self.current.take() else { return Ok(()) };
+        if writer.is_abandoned() {
+            self.files.abandon(group)?;
+            self.note(group, |state| state.writing = false);
+            (self.sink)(LogEvent::SnapshotAbandoned(group));
+            return Ok(());
+        }
         self.files.finish_snapshot(group, slot)?;
         self.comparing.retain(|checker| checker.name().group != group);
         self.tidy_at = Some(Instant::now() + TIDY_AFTER);

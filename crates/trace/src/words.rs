@@ -164,6 +164,8 @@ impl Words {
             PaxosMessage::ReadIndex(m) => format!("at {} us", m.asked.0),
             PaxosMessage::ReadIndexReply(m) => format!("at {} us, {} chosen", m.question.asked.0, m.chosen),
             PaxosMessage::FetchChosen(m) => format!("from slot {}", m.from),
+            PaxosMessage::FetchRows(m) => format!("of log {} from row {}", m.log, m.first),
+            PaxosMessage::HistoryRows(m) => format!("of log {} from row {}, {} pages", m.log, m.first, m.pages.len()),
             PaxosMessage::FetchSnapshot(m) => format!("at {}, byte {}", m.slot, m.offset),
             PaxosMessage::SnapshotPiece(m) => format!("at {}, byte {}", m.slot, m.offset),
         };

@@ -190,6 +190,16 @@ bugs! {
     // The ledger.
     RunLostInMerge = "run-lost-in-merge", Safety: "Of the runs of ids that are merged one is left out.";
     FilterForgets = "filter-forgets", Safety: "The filter of a run does not know all of its ids.";
+    HoleIsGap = "hole-is-gap", Safety: "A page of the history that cannot be read counts as gaps (hazard D1).";
+    GapsTooEarly = "gaps-too-early", Safety:
+        "A repair takes the gaps of a replica that has applied more entries (hazard D3).";
+    RepairInPlace = "repair-in-place", Safety: "A repair changes the file that the last snapshot links (hazard D4).";
+    ChunksMixed = "chunks-mixed", Safety: "A repair mixes the pages of two replicas in a swept chunk (hazard D5).";
+    UnknownDatesEmpty = "unknown-dates-empty", Safety:
+        "Rows whose attribute file cannot be opened match no period (hazard D7).";
+    RebuildSkipsHoles = "rebuild-skips-holes", Safety: "A rebuilt run lacks the ids of unreadable rows (hazard D25).";
+    HoleStopsSnapshots = "hole-stops-snapshots", Liveness:
+        "No snapshot is taken while the history has a hole (hazard D26).";
     FenceOffByOne = "fence-off-by-one", Safety: "The first id of a page is looked for in the page before.";
     WaitingUnknown = "waiting-unknown", Crash: "What waits is not recognised when it comes again (hazard S16).";
     AnsweredWhileWaiting = "answered-while-waiting", Safety: "A batch is answered while some of it waits (hazard A4).";

@@ -75,6 +75,7 @@ use snapshot::Snapshot;
 pub use commit::bundles::Bundles;
 pub use copies::{Copies, Obstacle, ShardMessage};
 pub use genesis::{Genesis, Limits};
+pub use history::holes::{Files, Repairs};
 pub use history::outcomes::Known;
 pub(crate) use query::check::Checking;
 pub use query::export::Export;
@@ -167,7 +168,9 @@ impl Ledger {
         let (mut done, before) = (0, reads());
         while !self.state.history.awaits_pages() && (done == 0 || self.last_work < budget) {
             done += 1;
+            history::prefetch::set_applying(&mut self.state.history, true);
             let ended = self.state.advance(&mut entry, outputs);
+            history::prefetch::set_applying(&mut self.state.history, false);
             self.last_work = done + READ_WORK * reads().wrapping_sub(before);
             if ended {
                 self.buffers = entry.into_buffers();
@@ -217,10 +220,21 @@ impl Ledger {
         self.entry.is_some()
     }
 
-    /// The next background task for the history: rows to flush, files to merge or pages to read; or a shard to free.
+    /// The next background task for the history: rows to flush, files to merge, pages to read or indexes to rebuild; or a shard to free.
     /// Call it until it returns `None`.
     pub fn next_task(&mut self) -> Option<StorageTask> {
-        self.state.history.next_task().or_else(|| self.state.moves.garbage.pop())
+        let task = self.state.history.next_task().or_else(|| self.repairs().next_rebuild());
+        task.or_else(|| self.state.moves.garbage.pop())
+    }
+
+    /// The files of the history. If they may have holes, every query must run within [`readable`](crate::lsm::readable).
+    pub fn files(&self) -> Files<'_> {
+        Files(&self.state.history)
+    }
+
+    /// The same, for repairing them.
+    pub fn repairs(&mut self) -> Repairs<'_> {
+        Repairs(&mut self.state.history)
     }
 
     /// Frees the memory of rows that have been flushed.
@@ -318,7 +332,7 @@ impl Ledger {
 
     /// Continues the sweep; returns `None` if none is in progress. No file of more than `room` bytes is written.
     pub(crate) fn sweep(&mut self, room: u64) -> Option<SweepStep> {
-        history::sweep::step(&mut self.state.history, room)
+        history::sweep::step(&mut self.state.history, self.state.clock.applied, room)
     }
 
     /// Begins the next round of copying a shard, with its current state.

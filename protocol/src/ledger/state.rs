@@ -168,7 +168,7 @@ impl LedgerState {
     }
 
     /// Whether the current entry waits for history pages. It continues once the
-    /// [tasks](crate::ledger::Ledger::next_task) for them are complete.
+    /// [tasks](crate::ledger::Ledger::next_task) for them are complete, or [their file](crate::ledger::Files::awaited) is repaired.
     pub fn is_reading(&self) -> bool {
         self.history.is_reading()
     }

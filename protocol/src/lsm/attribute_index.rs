@@ -21,6 +21,7 @@ use foldhash::quality::FixedState;
 use super::CHUNKS;
 use super::file::{PageWriter, Pages, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
+use crate::planted::{Bug, planted};
 use crate::time::{Date, Dated, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
@@ -165,6 +166,14 @@ impl Dates {
     const NONE: Dates =
         Dates { posted: (Date(u64::MAX), Date(0)), effective: (Date(u64::MAX), Date(0)), timestamps: Spans::NONE };
 
+    /// Those of rows whose index cannot be read: they match every period (hazard D7).
+    fn unknown() -> Dates {
+        let mut timestamps = Spans { len: 1, ..Spans::NONE };
+        timestamps.all[0] = (Timestamp(0), Timestamp(u64::MAX));
+        let all = Dates { posted: (Date(0), Date(u64::MAX)), effective: (Date(0), Date(u64::MAX)), timestamps };
+        planted!(Bug::UnknownDatesEmpty => Dates::NONE, else all)
+    }
+
     fn add(&mut self, row: &impl Indexed) {
         let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
         (self.posted, self.effective) = (with(self.posted, row.date()), with(self.effective, row.effective()));
@@ -260,6 +269,14 @@ impl AttributeIndex {
         (((run + 1) * self.run) as u64, &self.dates[run].timestamps)
     }
 
+    /// The dates that flushed rows at these positions may have.
+    pub(super) fn dates_of(&self, positions: &Range<u64>) -> RangeInclusive<Date> {
+        let runs = &self.dates[positions.start as usize / self.run..(positions.end as usize).div_ceil(self.run)];
+        let widen = |(first, last): (Date, Date), run: &Dates| (first.min(run.posted.0), last.max(run.posted.1));
+        let (first, last) = runs.iter().fold(Dates::NONE.posted, widen);
+        first..=last
+    }
+
     /// Removes the entries of the newest run, which is not full.
     pub(super) fn drop_open_run(&mut self) {
         self.open.clear();
@@ -293,6 +310,7 @@ impl AttributeIndex {
 
     /// Replaces the file of a batch.
     pub(super) fn replace_flushed(&mut self, batch: usize, attributes: Arc<FlushedAttributes>) {
+        self.dates[batch * CHUNKS..][..CHUNKS].copy_from_slice(&attributes.dates);
         self.flushed[batch] = attributes;
     }
 
@@ -451,8 +469,8 @@ impl FlushedAttributes {
         writer: PageWriter<'_, D>,
     ) -> Result<FlushedAttributes, D::Error> {
         let mut attributes = Vec::with_capacity(self.fences.len() * PAGE);
-        for page in 0..self.fences.len() {
-            attributes.extend(self.pages.read_or_end(page).as_chunks().0.iter().copied().map(u64::from_be_bytes));
+        for page in (0..self.fences.len()).map_while(|page| self.pages.uncached(page)) {
+            attributes.extend(page.as_chunks().0.iter().copied().map(u64::from_be_bytes));
         }
         FlushedAttributes::write_sorted(attributes, &self.dates, is_kept, writer)
     }
@@ -481,6 +499,11 @@ impl FlushedAttributes {
         Some(FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
     }
 
+    /// Stands in for a file that cannot be opened. Every search in it meets a hole.
+    pub(super) fn unusable(pages: Pages) -> FlushedAttributes {
+        FlushedAttributes { pages, fences: [0].into(), dates: [Dates::unknown(); CHUNKS].into() }
+    }
+
     pub(super) fn pages(&self) -> &Pages {
         &self.pages
     }
@@ -492,7 +515,7 @@ impl FlushedAttributes {
         let pages = self.fences[page..].iter().take_while(|fence| **fence <= last).enumerate();
         let mut rows = Vec::new();
         for (next, _) in pages {
-            let page = self.pages.page(page + next);
+            let Some(page) = self.pages.page(page + next) else { break };
             let attributes = page.as_chunks().0.iter().map(|attribute| u64::from_be_bytes(*attribute));
             rows.extend(
                 attributes.filter(|attribute| (first..=last).contains(attribute)).map(|attribute| attribute & ROW),

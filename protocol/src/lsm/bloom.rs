@@ -20,6 +20,11 @@ impl Filter {
         Filter { blocks: vec![Line::default(); bits.div_ceil(BLOCK).max(1)].into() }
     }
 
+    /// A filter that may have any id.
+    pub(super) fn full() -> Filter {
+        Filter { blocks: [Line([u64::MAX; WORDS])].into() }
+    }
+
     /// Decodes a filter; returns `None` if the size is wrong.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Filter> {
         let (words, rest) = bytes.as_chunks();

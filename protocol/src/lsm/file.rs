@@ -1,7 +1,7 @@
 //! Paged files, written once sequentially and read one page at a time.
 //!
-//! Each page has a checksum, seeded with the page's and the file's number. A damaged or misplaced page ends the
-//! process, like any other disk error. The last page, the *index*, contains the end of each other page and the data for
+//! Each page has a checksum, seeded with the page's and the file's number. A damaged, misplaced or unreadable page is
+//! a *hole*: the file remembers it, and the reader's result is discarded ([`readable`]). The last page, the *index*, contains the end of each other page and the data for
 //! finding their contents; the eight bytes after it say where it begins. So a file can be reopened given only its
 //! number. In every version of the format, the index begins with its checksum and that version, in two bytes.
 //!
@@ -9,13 +9,15 @@
 //! raw transfer would pay for that.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_slice};
 
 /// Storage for the rows that a ledger does not keep in memory.
@@ -48,8 +50,8 @@ pub trait RowDevice {
 
 /// A file that can be read.
 pub trait RowFile: Send + Sync {
-    /// Fills `into` with the bytes from `offset` on. Leaves the part beyond the end of the file unchanged. A read error
-    /// ends the process.
+    /// Fills `into` with the bytes from `offset` on. Leaves the part that it cannot read unchanged, so that the
+    /// checksum fails.
     fn read(&self, offset: u64, into: &mut [u8]);
 
     /// As [`read`](Self::read) if the bytes are in the page cache; otherwise returns `false` at once.
@@ -57,14 +59,14 @@ pub trait RowFile: Send + Sync {
         false
     }
 
-    /// The size in bytes.
+    /// The size in bytes; 0 if the file is missing.
     fn size(&self) -> u64;
 
     /// A number that is almost certainly unique, even when disk space is reused.
     fn number(&self) -> u64;
 
     /// Makes the file durable and gives it an additional, permanent name. Returns how many bytes had to be written to
-    /// disk for this.
+    /// disk for this. A missing file stays missing (hazard D26).
     ///
     /// # Errors
     /// If the file may not be durable; in memory it never is.
@@ -72,15 +74,45 @@ pub trait RowFile: Send + Sync {
         Err(std::io::ErrorKind::Unsupported.into())
     }
 
-    /// Reports a damaged page: ends the process, and prevents the file from ever being opened again.
-    fn refuse(&self, page: usize) -> ! {
-        panic!("history file {:016x}: page {page} is damaged", self.number());
+    /// Whether an earlier process has found damage in it.
+    fn is_suspect(&self) -> bool {
+        false
+    }
+
+    /// Replaces the content under all names of the file. Only a planted bug does that (hazard D4).
+    #[doc(hidden)]
+    fn overwrite(&self, _bytes: &[u8]) {}
+}
+
+/// Stands in for a file that a snapshot names, and that is gone.
+struct MissingFile(u64);
+
+impl RowFile for MissingFile {
+    fn read(&self, _offset: u64, _into: &mut [u8]) {}
+
+    fn size(&self) -> u64 {
+        0
+    }
+
+    fn number(&self) -> u64 {
+        self.0
+    }
+
+    fn link(&self, _name: &Path) -> std::io::Result<u64> {
+        Ok(0)
     }
 }
 
 /// A device in memory. Counts its files to number them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryDevice(u64);
+
+impl MemoryDevice {
+    /// A device whose first file has the number after this one.
+    pub fn after(number: u64) -> MemoryDevice {
+        MemoryDevice(number)
+    }
+}
 
 /// A file in memory.
 #[derive(Clone, Debug)]
@@ -96,7 +128,7 @@ impl RowDevice for MemoryDevice {
     type File = MemoryFile;
 
     fn create(&mut self) -> Result<MemoryFile, Infallible> {
-        self.0 += 1;
+        self.0 = self.0.wrapping_add(1);
         Ok(MemoryFile { number: self.0, bytes: Vec::new() })
     }
 
@@ -133,6 +165,38 @@ const INDEX: usize = usize::MAX;
 
 thread_local! {
     static READS: Cell<usize> = const { Cell::new(0) };
+    /// Within [`readable`]: whether a read has met a hole.
+    static HAS_FAILED: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Counts the files that were found damaged, so that a log need not look at all of its files in each turn. It only triggers that
+/// search, so it does no harm that all logs of a process share it.
+static FINDINGS: AtomicU64 = AtomicU64::new(0);
+
+pub(super) fn findings() -> u64 {
+    FINDINGS.load(Ordering::Acquire)
+}
+
+/// A read has met a hole.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("a page of the history is damaged or missing")]
+pub struct Unreadable;
+
+/// Runs code that reads the history, and discards its result if it has met a hole. That code takes the hole for gaps, so it must
+/// change nothing that is used afterwards. Outside this function a hole panics: no reader can mistake it for a gap (hazard D1).
+///
+/// # Errors
+/// If a page could not be read. Its file is then marked as damaged.
+pub fn readable<T>(read: impl FnOnce() -> T) -> Result<T, Unreadable> {
+    struct Outer(Option<bool>);
+    impl Drop for Outer {
+        fn drop(&mut self) {
+            HAS_FAILED.set(self.0);
+        }
+    }
+    let _outer = Outer(HAS_FAILED.replace(Some(false)));
+    let result = read();
+    if HAS_FAILED.get() == Some(true) { Err(Unreadable) } else { Ok(result) }
 }
 
 /// Pages that this thread has read from files so far. Callers with little time stop after a few.
@@ -153,37 +217,80 @@ impl std::ops::Deref for Page {
 }
 
 /// The pages of a file.
-pub(super) struct Pages {
+pub(crate) struct Pages {
+    /// Empty if the file or its index cannot be read.
     ends: Box<[u64]>,
     file: Arc<dyn RowFile>,
     bytes: u64,
     is_packed: bool,
+    /// Whether a repair has written the file.
+    is_repair: bool,
+    /// Whether the file must be replaced.
+    is_damaged: AtomicBool,
     at_hand: Mutex<PageCache>,
 }
 
-/// The pages of a file that are in memory.
+/// The pages of a file that are in memory, and those that cannot be read.
 #[derive(Default)]
 struct PageCache {
     // The last page read, because reads of neighbouring rows tend to follow.
     last: Option<(usize, Page)>,
-    // Pages prefetched for later reads.
-    ahead: BTreeMap<usize, Page>,
+    // Pages that stay in memory for as long as their readers keep them.
+    pinned: BTreeMap<usize, (Weak<Vec<u8>>, usize)>,
+    holes: BTreeSet<usize>,
+    // The holes that no replica can fill.
+    lost: BTreeSet<usize>,
 }
 
 impl PageCache {
-    fn get(&self, number: usize) -> Option<&Page> {
-        let last = self.last.as_ref().filter(|(of, _)| *of == number).map(|(_, page)| page);
-        last.or_else(|| self.ahead.get(&number))
+    fn get(&self, number: usize) -> Option<Page> {
+        let last = self.last.as_ref().filter(|(of, _)| *of == number).map(|(_, page)| page.clone());
+        last.or_else(|| self.pinned.get(&number).and_then(|(bytes, start)| Some(Page(bytes.upgrade()?, *start))))
+    }
+
+    fn pin(&mut self, number: usize, page: &Page) {
+        let is_new = self.pinned.insert(number, (Arc::downgrade(&page.0), page.1)).is_none();
+        if is_new && self.pinned.len().is_multiple_of(32) {
+            self.pinned.retain(|_, (bytes, _)| bytes.strong_count() > 0);
+        }
     }
 }
 
+/// Why a page is not at hand.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Absence {
+    /// It must be read from the disk.
+    OnDisk,
+    /// It cannot be read until its file is repaired.
+    Hole,
+}
+
 impl Pages {
+    fn new(file: Arc<dyn RowFile>, ends: Vec<u64>, bytes: u64, is_packed: bool) -> Pages {
+        let (is_damaged, at_hand) = Default::default();
+        Pages { ends: ends.into(), file, bytes, is_packed, is_repair: false, is_damaged, at_hand }
+    }
+
     /// Opens a file written earlier, and returns the data from its index; `None` if either is damaged, or of another
     /// version.
     pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
-        let (size, (_, content)) = (file.size(), read_index(&*file).filter(|(version, _)| *version == VERSION)?);
+        let index = read_index(&*file).or_else(|| read_index(&*file));
+        let (size, (_, content)) = (file.size(), index.filter(|(version, _)| *version == VERSION)?);
         let (ends, is_packed, leads): (Vec<u64>, bool, T) = from_slice(&content).ok()?;
-        Some((Pages { ends: ends.into(), file, bytes: size, is_packed, at_hand: Mutex::default() }, leads))
+        let pages = Pages::new(file, ends, size, is_packed);
+        if pages.file.is_suspect() {
+            pages.note_damage();
+        }
+        Some((pages, leads))
+    }
+
+    /// A file that is missing, or whose index is damaged: all of its pages are holes.
+    pub(super) fn unusable(number: u64, file: Option<Arc<dyn RowFile>>) -> Pages {
+        let file = file.unwrap_or_else(|| Arc::new(MissingFile(number)));
+        let bytes = file.size();
+        let pages = Pages::new(file, Vec::new(), bytes, true);
+        pages.note_hole(0);
+        pages
     }
 
     pub(super) fn file(&self) -> &Arc<dyn RowFile> {
@@ -195,8 +302,59 @@ impl Pages {
         self.bytes
     }
 
+    /// The offset after each page.
+    pub(super) fn ends(&self) -> &[u64] {
+        &self.ends
+    }
+
     pub(super) fn is_packed(&self) -> bool {
         self.is_packed
+    }
+
+    /// Whether a repair has written the file.
+    pub(super) fn is_repair(&self) -> bool {
+        self.is_repair
+    }
+
+    /// Whether the file must be replaced, even if all of its pages can still be read.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Acquire)
+    }
+
+    /// Whether a page is known to be unreadable.
+    pub(super) fn has_holes(&self) -> bool {
+        self.is_damaged() && !self.at_hand().holes.is_empty()
+    }
+
+    /// Whether a page has no good copy on any replica.
+    pub(super) fn has_lost_pages(&self) -> bool {
+        self.is_damaged() && !self.at_hand().lost.is_empty()
+    }
+
+    /// The known holes among the first `count` pages, each with whether it is lost.
+    pub(super) fn holes(&self, count: usize) -> Vec<(usize, bool)> {
+        let known = self.at_hand();
+        (0..count).filter(|page| self.is_hole(&known, *page)).map(|page| (page, known.lost.contains(&page))).collect()
+    }
+
+    fn is_hole(&self, known: &PageCache, number: usize) -> bool {
+        number >= self.ends.len() || known.holes.contains(&number)
+    }
+
+    pub(super) fn note_damage(&self) {
+        if !self.is_damaged.swap(true, Ordering::AcqRel) {
+            FINDINGS.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+
+    pub(super) fn note_hole(&self, number: usize) {
+        self.at_hand().holes.insert(number);
+        self.note_damage();
+    }
+
+    /// Records which holes no replica can fill.
+    pub(super) fn set_lost(&self, pages: BTreeSet<usize>) {
+        self.at_hand().lost = pages;
     }
 
     /// The cached pages. Never locked during a disk read, because a snapshot's thread can wait and other threads
@@ -205,57 +363,78 @@ impl Pages {
         self.at_hand.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads a page, which must exist. Ends the process if it is damaged.
-    pub(super) fn page(&self, number: usize) -> Page {
+    /// Reads a page, which must exist; `None` for a hole, see [`readable`].
+    pub(super) fn page(&self, number: usize) -> Option<Page> {
         if let Some(page) = self.at_hand().get(number) {
-            return page.clone();
+            return Some(page);
         }
         READS.set(READS.get().wrapping_add(1));
-        let page = self.read_or_end(number);
+        let page = self.uncached(number)?;
         self.at_hand().last = Some((number, page.clone()));
+        Some(page)
+    }
+
+    /// A page that can be had without waiting for the disk, such as from the page cache. Reading it again cannot fail for as long
+    /// as the result is kept (hazard D2).
+    pub(super) fn pin(&self, number: usize) -> Result<Page, Absence> {
+        let mut known = self.at_hand();
+        let page = match known.get(number) {
+            Some(page) => page,
+            None if self.is_hole(&known, number) => return Err(Absence::Hole),
+            None => {
+                drop(known);
+                let page = self.read_with(number, |offset, into| self.file.read_at_once(offset, into));
+                let page = page.ok_or(Absence::OnDisk)?;
+                READS.set(READS.get().wrapping_add(1));
+                known = self.at_hand();
+                known.last = Some((number, page.clone()));
+                page
+            }
+        };
+        known.pin(number, &page);
+        Ok(page)
+    }
+
+    /// Reads a page from the disk and pins it; `None` for a hole.
+    pub(super) fn read_ahead(&self, number: usize) -> Option<Page> {
+        let page = self.read(number)?;
+        self.at_hand().pin(number, &page);
+        Some(page)
+    }
+
+    /// As [`page`](Self::page), for a thread that goes through the file.
+    pub(super) fn uncached(&self, number: usize) -> Option<Page> {
+        // A failing disk may take seconds for each attempt.
+        let is_hole = self.is_damaged() && self.is_hole(&self.at_hand(), number);
+        let page = if is_hole { None } else { self.read(number) };
+        if page.is_none() && planted!(Bug::HoleIsGap => false, else true) {
+            let is_expected = HAS_FAILED.get().is_some();
+            assert!(is_expected, "history file {:016x}: page {number} is damaged", self.file.number());
+            HAS_FAILED.set(Some(true));
+        }
         page
     }
 
-    /// Whether a page can be read without the disk. Takes it from the page cache if it is there.
-    pub(super) fn comes_at_once(&self, number: usize) -> bool {
-        if self.at_hand().get(number).is_some() {
-            return true;
-        }
-        let page = self.read_with(number, |offset, into| self.file.read_at_once(offset, into));
-        let Some(page) = page else { return false };
-        READS.set(READS.get().wrapping_add(1));
-        self.at_hand().last = Some((number, page));
-        true
-    }
-
-    /// Reads a page and keeps it until [`forget`](Self::forget) is called.
-    pub(super) fn read_ahead(&self, number: usize) {
-        let page = self.read_or_end(number);
-        self.at_hand().ahead.insert(number, page);
-    }
-
-    /// Releases a page kept by [`read_ahead`](Self::read_ahead).
-    pub(super) fn forget(&self, number: usize) {
-        self.at_hand().ahead.remove(&number);
-    }
-
-    /// Reads a page without the cache, for a thread that goes through the file. Ends the process if it is damaged.
-    pub(super) fn read_or_end(&self, number: usize) -> Page {
-        // Retry once, because a disk error may be transient.
-        self.read(number).or_else(|| self.read(number)).unwrap_or_else(|| self.file.refuse(number))
-    }
-
-    /// Reads a page from the disk; returns `None` if it is damaged.
+    /// Reads a page from the disk, even a known hole. If that fails, records the hole and returns `None`.
     pub(super) fn read(&self, number: usize) -> Option<Page> {
-        self.read_with(number, |offset, into| {
-            self.file.read(offset, into);
-            true
-        })
+        let read = || {
+            self.read_with(number, |offset, into| {
+                self.file.read(offset, into);
+                true
+            })
+        };
+        // Retry once, because a disk error may be transient.
+        let page = read().or_else(read);
+        if page.is_none() {
+            self.note_hole(number);
+        }
+        page
     }
 
     fn read_with(&self, number: usize, read: impl FnOnce(u64, &mut [u8]) -> bool) -> Option<Page> {
+        let end = *self.ends.get(number)?;
         let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
-        let mut bytes = vec![0; (self.ends[number] - start) as usize];
+        let mut bytes = vec![0; (end - start) as usize];
         if !read(start, &mut bytes) {
             return None;
         }
@@ -300,13 +479,25 @@ pub(super) struct PageWriter<'a, D: RowDevice> {
     written: u64,
     buffer: Vec<u8>,
     is_packed: bool,
+    is_repair: bool,
 }
 
 impl<'a, D: RowDevice> PageWriter<'a, D> {
     /// Creates the file.
     pub(super) fn new(device: &'a mut D, is_packed: bool) -> Result<PageWriter<'a, D>, D::Error> {
         let file = device.create()?;
-        Ok(PageWriter { device, file, ends: Vec::new(), written: 0, buffer: Vec::new(), is_packed })
+        Ok(PageWriter { device, file, ends: Vec::new(), written: 0, buffer: Vec::new(), is_packed, is_repair: false })
+    }
+
+    /// Creates a file that replaces a damaged one.
+    pub(super) fn for_repair(device: &'a mut D, is_packed: bool) -> Result<PageWriter<'a, D>, D::Error> {
+        Ok(PageWriter { is_repair: true, ..PageWriter::new(device, is_packed)? })
+    }
+
+    /// Appends a hole: a page with a wrong checksum, which earlier versions take for damage, too.
+    pub(super) fn push_hole(&mut self) {
+        self.buffer.extend(checksum(&self.file, self.ends.len(), &[]).map(|byte| !byte));
+        self.ends.push(self.written + self.buffer.len() as u64);
     }
 
     /// Appends a page.
@@ -339,8 +530,8 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
         self.buffer.extend_from_slice(&start.to_be_bytes());
         self.flush()?;
         self.device.finish(&mut self.file)?;
-        let PageWriter { file, ends, written: bytes, is_packed, .. } = self;
-        Ok(Pages { ends: ends.into(), file: Arc::new(file), bytes, is_packed, at_hand: Mutex::default() })
+        let PageWriter { file, ends, written, is_packed, is_repair, .. } = self;
+        Ok(Pages { is_repair, ..Pages::new(Arc::new(file), ends, written, is_packed) })
     }
 }
 
@@ -383,8 +574,8 @@ mod tests {
             let (again, leads) = Pages::open::<u64>(pages.file().clone()).unwrap();
             assert_eq!((leads, again.bytes(), pages.bytes() < WRITE as u64), (7, pages.bytes(), is_packed));
             for (number, content) in [(3, &b"four"[..]), (0, b"one"), (1, &large), (1, &large), (2, b"")] {
-                assert_eq!(&*pages.page(number), content, "page {number}");
-                assert_eq!(&*again.page(number), content, "page {number}");
+                assert_eq!(&*pages.page(number).unwrap(), content, "page {number}");
+                assert_eq!(&*again.page(number).unwrap(), content, "page {number}");
             }
         }
     }
@@ -407,7 +598,9 @@ mod tests {
         }
         let mut rotten = pages;
         rotten.file = Arc::new(MemoryFile { number, bytes: vec![0; bytes.len()] });
-        let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotten.page(0).to_vec()));
-        assert!(read.is_err(), "the process ends");
+        assert_eq!(readable(|| rotten.page(1).is_some()), Err(Unreadable));
+        assert_eq!(rotten.holes(2), [(1, false)]);
+        let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotten.page(0).is_some()));
+        assert!(read.is_err(), "a reader that expects no hole gets no result");
     }
 }

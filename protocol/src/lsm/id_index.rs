@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use super::bloom::Filter;
 use super::file::{PageWriter, Pages, RowDevice, RowFile};
 use super::sweep::{Positions, is_worth_rewriting};
-use super::{Job, PageRef, Runnable, StorageTask, Work};
+use super::{Job, PageRef, Pins, Runnable, StorageTask, Work};
 use crate::collections::index::Index;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
@@ -56,6 +56,13 @@ fn decode(row: &[u8; ROW]) -> IdEntry {
     (txn, u64::from_be_bytes(*row.last_chunk().expect("the number is within the row")))
 }
 
+/// Adds the positions of an id's entries in a page.
+fn find_in_page(txn: TxnId, page: &[u8], found: &mut Candidates) {
+    let ids = page.as_chunks().0;
+    let from = ids[ids.partition_point(|place| decode(place).0 < txn)..].iter().map(decode);
+    found.extend(from.take_while(|place| place.0 == txn).map(|(_, position)| position));
+}
+
 /// A sorted file of flushed ids.
 pub(super) struct Run {
     pages: Arc<Pages>,
@@ -68,7 +75,7 @@ pub(super) struct Run {
 
 /// The parameters of the filters of runs. The tables have the same hashes, so a lookup computes only one.
 #[derive(Clone)]
-struct Filters {
+pub(super) struct Filters {
     hasher: FixedState,
     /// Bits per id.
     bits: usize,
@@ -85,7 +92,7 @@ wire_struct!(Leads { fences, last, len, filter });
 
 impl Run {
     /// Writes sorted ids, at most `room` of them.
-    fn write<D: RowDevice>(
+    pub(super) fn write<D: RowDevice>(
         ids: impl Iterator<Item = IdEntry>,
         room: usize,
         Filters { hasher, bits }: &Filters,
@@ -125,6 +132,12 @@ impl Run {
         })
     }
 
+    /// Stands in for a file that cannot be opened. It may have any id, so every lookup meets a hole (hazard D1).
+    pub(super) fn unusable(pages: Pages) -> Run {
+        let last = TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) };
+        Run { pages: pages.into(), fences: [TxnId::default()].into(), last, len: 0, filter: Filter::full() }
+    }
+
     fn covers(&self, txn: TxnId) -> bool {
         txn <= self.last && self.fences.first().is_some_and(|first| *first <= txn)
     }
@@ -142,14 +155,6 @@ impl Run {
         Some(self.fences.partition_point(before).saturating_sub(1))
     }
 
-    /// Adds the positions of an id's entries in a page.
-    fn find(&self, txn: TxnId, page: usize, found: &mut Candidates) {
-        let page = self.pages.page(page);
-        let ids = page.as_chunks().0;
-        let from = ids[ids.partition_point(|place| decode(place).0 < txn)..].iter().map(decode);
-        found.extend(from.take_while(|place| place.0 == txn).map(|(_, position)| position));
-    }
-
     /// The entries with this id, ordered by the account under which it was used.
     fn places_of(&self, id: TransferId) -> impl Iterator<Item = IdEntry> {
         let is_within = id <= self.last.id && self.fences.first().is_some_and(|first| first.id <= id);
@@ -160,10 +165,9 @@ impl Run {
 
     /// All entries from a page on, read page by page.
     fn places_from(&self, page: usize) -> impl Iterator<Item = IdEntry> {
-        (page..self.fences.len()).flat_map(|page| {
-            let page = self.pages.page(page);
-            (0..page.len() / ROW).map(move |at| decode(&page.as_chunks().0[at]))
-        })
+        (page..self.fences.len())
+            .map_while(|page| self.pages.page(page))
+            .flat_map(|page| (0..page.len() / ROW).map(move |at| decode(&page.as_chunks().0[at])))
     }
 
     pub(super) fn pages(&self) -> &Pages {
@@ -176,7 +180,7 @@ impl Run {
     }
 }
 
-/// Merges the ids of flushed batches, or several runs, into one run; or purges a run.
+/// Merges the ids of flushed batches, or several runs, into one run; or purges or copies a run.
 pub(super) struct Compaction {
     filters: Filters,
     batches: Vec<Arc<Vec<IdEntry>>>,
@@ -226,7 +230,8 @@ impl Runnable for Compaction {
         if ids == 0 {
             return Ok(None);
         }
-        Ok(Some(Arc::new(Run::write(merged, ids, &self.filters, PageWriter::new(device, self.is_packed)?)?)))
+        let writer = if self.runs.len() == 1 { PageWriter::for_repair } else { PageWriter::new };
+        Ok(Some(Arc::new(Run::write(merged, ids, &self.filters, writer(device, self.is_packed)?)?)))
     }
 }
 
@@ -295,9 +300,20 @@ impl IdIndex {
     /// Adds the ids of a reopened log's first `tables` tables, which are in `runs`.
     pub(super) fn open(&mut self, tables: usize, runs: Vec<Arc<Run>>) {
         assert!(self.written == 0 && self.tables.is_empty(), "ids in runs come first");
+        self.written = tables;
+        self.replace_runs(runs);
+    }
+
+    /// Replaces all runs by others with the same ids, and abandons a merge of the old ones.
+    pub(super) fn replace_runs(&mut self, runs: Vec<Arc<Run>>) {
         self.last = runs.iter().map(|run| run.last).max().unwrap_or_default();
-        (self.written, self.runs, self.may_merge) = (tables, runs, true);
+        (self.runs, self.may_merge, self.jobs[1]) = (runs, true, None);
         self.forget_absent();
+    }
+
+    /// What a new run needs for its filter.
+    pub(super) fn filters(&self) -> &Filters {
+        &self.filters
     }
 
     /// Clears the cache, because a new run may contain cached ids.
@@ -321,20 +337,27 @@ impl IdIndex {
         &self.runs
     }
 
-    /// The positions of all rows that record an id, and possibly of others.
-    pub(super) fn find(&self, txn: TxnId) -> Candidates {
+    /// The first result of `check` for the positions of all rows that record an id, and possibly of others. It gets the newer
+    /// ones first, and if one of these has a result, no run is read.
+    #[inline]
+    pub(super) fn find_map<R>(&self, txn: TxnId, mut check: impl FnMut(Candidates) -> Option<R>) -> Option<R> {
         if self.is_empty() {
-            return Candidates::new();
+            return None;
         }
         let hash = self.filters.hasher.hash_one(txn);
         let absent = self.absent.get(hash as usize % ABSENT).and_then(|cached| cached.filter(|(id, _)| *id == txn));
-        let mut found = if matches!(absent, Some((_, true))) { Candidates::new() } else { self.find_in_tables(hash) };
-        if absent.is_none() && txn <= self.last {
-            for run in &self.runs {
-                run.page_of(txn, hash).into_iter().for_each(|page| run.find(txn, page, &mut found));
-            }
+        if matches!(absent, Some((_, true))) {
+            return None;
         }
-        found
+        let newer = Some(self.find_in_tables(hash)).filter(|found| !found.is_empty()).and_then(&mut check);
+        if newer.is_some() || absent.is_some() || txn > self.last {
+            return newer;
+        }
+        let mut found = Candidates::new();
+        for page in self.runs.iter().filter_map(|run| run.pages.page(run.page_of(txn, hash)?)) {
+            find_in_page(txn, &page, &mut found);
+        }
+        check(found)
     }
 
     fn is_empty(&self) -> bool {
@@ -391,8 +414,9 @@ impl IdIndex {
         black_box(self.open.as_ref().map(|table| txns.iter().fold(0, |all, txn| all | table.peek(txn))));
     }
 
-    /// As [`find`](Self::find), without waiting for the disk. The error is a page that must be read first.
-    pub(super) fn prefetch(&mut self, txn: TxnId) -> Result<Candidates, PageRef> {
+    /// The positions that [`find_map`](Self::find_map) may check. Pins the pages that it reads, without waiting for the disk. The
+    /// error is a page that must be read first.
+    pub(super) fn prefetch(&mut self, txn: TxnId, pins: &mut Pins) -> Result<Candidates, PageRef> {
         if self.is_empty() {
             return Ok(Candidates::new());
         }
@@ -401,10 +425,7 @@ impl IdIndex {
         let (in_tables, runs) = (found.len(), if txn <= self.last { &self.runs[..] } else { &[] });
         for run in runs {
             let Some(page) = run.page_of(txn, hash) else { continue };
-            if !run.pages.comes_at_once(page) {
-                return Err(PageRef(run.pages.clone(), page));
-            }
-            run.find(txn, page, &mut found);
+            find_in_page(txn, pins.add(&run.pages, page)?, &mut found);
         }
         if let Some(cached) = self.absent.get_mut(hash as usize % ABSENT).filter(|_| found.len() == in_tables) {
             *cached = Some((txn, in_tables == 0));
@@ -445,11 +466,15 @@ impl IdIndex {
         self.packs_next |= is_packed;
     }
 
-    /// Starts writing a new run, or merging runs, unless one is in progress.
-    pub(super) fn next_merge(&mut self) -> Option<StorageTask> {
+    /// Starts writing a new run, or merging runs, unless one is in progress. Nothing is merged while a run is `damaged`, but
+    /// it is copied if all of its pages can be read.
+    pub(super) fn next_merge(&mut self, damaged: Option<u64>) -> Option<StorageTask> {
         let [new, merged] = &self.jobs;
         let (batches, runs) = if new.is_none() && self.flushed.len() >= self.batches {
             (self.flushed.iter().take(self.batches).cloned().collect(), Vec::new())
+        } else if let Some(number) = damaged {
+            let run = self.runs.iter().find(|run| run.pages.file().number() == number && merged.is_none())?;
+            (Vec::new(), vec![Some(run).filter(|run| !run.pages.has_holes())?.clone()])
         } else if merged.is_none() && std::mem::take(&mut self.may_merge) {
             (Vec::new(), self.alike()?)
         } else {
@@ -489,11 +514,13 @@ impl IdIndex {
         (runs.len() >= RUNS).then_some(runs)
     }
 
-    /// Adds finished runs, and removes what they replace.
-    pub(super) fn take_merged(&mut self) {
+    /// Adds finished runs, and removes what they replace. Returns whether there were any.
+    pub(super) fn take_merged(&mut self) -> bool {
+        let mut has_changed = false;
         for at in 0..self.jobs.len() {
-            let Some(run) = self.jobs[at].as_ref().and_then(|job| job.flushed.get()).cloned() else { continue };
-            let Some(job) = self.jobs[at].take() else { continue };
+            let Some(job) = self.jobs[at].take_if(|job| job.is_done()) else { continue };
+            let Some(Ok(run)) = job.result().map(|result| result.cloned()) else { continue };
+            has_changed = true;
             if !job.what.is_long() {
                 self.flushed.drain(..self.batches);
                 if self.tables.pop_front().is_none() {
@@ -509,6 +536,7 @@ impl IdIndex {
             }
             self.forget_absent();
         }
+        has_changed
     }
 }
 
@@ -519,6 +547,17 @@ mod tests {
     use crate::rng::{Rng, rounds};
 
     const STRETCH: usize = 64;
+
+    impl IdIndex {
+        fn find(&self, txn: TxnId) -> Candidates {
+            let mut all = Candidates::new();
+            self.find_map(txn, |found| {
+                all.extend(found);
+                None::<()>
+            });
+            all
+        }
+    }
 
     /// An index, and the ids of all rows.
     struct World {
@@ -537,8 +576,9 @@ mod tests {
         fn find(&mut self, txn: TxnId) -> Option<u64> {
             let find = |ids: &IdIndex| ids.find(txn).into_iter().find(|at| self.ids[*at as usize] == txn);
             let found = find(&self.index);
-            while let Err(PageRef(pages, page)) = self.index.prefetch(txn) {
-                pages.read_ahead(page);
+            let (mut pins, mut read) = (Pins::default(), Vec::new());
+            while let Err(PageRef(pages, page, _)) = self.index.prefetch(txn, &mut pins) {
+                read.push(pages.read_ahead(page).unwrap());
             }
             assert_eq!(find(&self.index), found, "{txn:?} was prefetched");
             found
@@ -560,7 +600,7 @@ mod tests {
                 ids.sort_unstable();
                 self.index.add_flushed(Arc::new(ids), self.flushed.is_multiple_of(5));
                 self.flushed += 1;
-                while let Some(job) = self.index.next_merge() {
+                while let Some(job) = self.index.next_merge(None) {
                     job.carry_out(&mut MemoryDevice::default()).unwrap();
                     self.index.take_merged();
                     self.merged += usize::from(job.priority() == super::super::Priority::Background);

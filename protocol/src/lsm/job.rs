@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::file::RowDevice;
+use super::file::{RowDevice, Unreadable, readable};
 
 /// Work that yields a result.
 pub(crate) trait Runnable {
@@ -15,26 +15,34 @@ pub(crate) trait Runnable {
 /// Work and its result. The requester polls it for the result.
 pub(crate) struct Job<T: Runnable> {
     pub(super) what: T,
-    pub(super) flushed: OnceLock<T::Output>,
+    result: OnceLock<Result<T::Output, Unreadable>>,
 }
 
 impl<T: Runnable> Job<T> {
     /// Work that is not done yet.
     pub(crate) fn new(what: T) -> Arc<Job<T>> {
-        Arc::new(Job { what, flushed: OnceLock::new() })
+        Arc::new(Job { what, result: OnceLock::new() })
     }
 
     /// Does the work, unless it is done already.
     pub(super) fn carry_out<D: RowDevice>(&self, device: &mut D) -> Result<(), D::Error> {
-        if self.flushed.get().is_none() {
-            let flushed = self.what.run(device)?;
-            // If another thread was faster, its result is the same.
-            let _ = self.flushed.set(flushed);
+        if !self.is_done() {
+            let result = match readable(|| self.what.run(device)) {
+                Ok(output) => Ok(output?),
+                Err(hole) => Err(hole),
+            };
+            // If another thread was faster, its result is as good.
+            let _ = self.result.set(result);
         }
         Ok(())
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.flushed.get().is_some()
+        self.result.get().is_some()
+    }
+
+    /// The result, once the work is done. It has none if it has met a hole, and is repeated after the repair.
+    pub(super) fn result(&self) -> Option<Result<&T::Output, Unreadable>> {
+        self.result.get().map(|result| result.as_ref().map_err(|hole| *hole))
     }
 }

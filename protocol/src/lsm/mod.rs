@@ -8,20 +8,25 @@
 //! [`row_log`] stores the rows. [`attribute_index`] finds them by attribute, [`id_index`] by the id whose outcome they
 //! record, with a [`bloom`] filter for each file. [`mod@file`] reads and writes the files, and [`task`] has the work
 //! that runs in the background. A [`sweep`] replaces rows that are no longer needed by gaps, so that positions stay.
+//!
+//! A page that cannot be read is a *hole*. [`repair`] fills it with the rows of other replicas, and [`rebuild`] writes damaged indexes again.
 
 pub(crate) mod attribute_index;
 mod bloom;
 pub mod file;
 pub(crate) mod id_index;
 mod job;
+pub(crate) mod rebuild;
+pub(crate) mod repair;
 pub(crate) mod row_log;
 pub(crate) mod sweep;
 mod task;
 
-pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile};
+pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile, Unreadable, readable};
 pub(crate) use job::{Job, Runnable};
+pub use rebuild::{FileLayout, Finding, Part};
 use task::Work;
-pub(crate) use task::{PageRef, Reading};
+pub(crate) use task::{PageRef, Pins, Reading, Scanned};
 pub use task::{Priority, StorageTask};
 
 use crate::collections::table::PARTS;

@@ -11,10 +11,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexed, look};
-use super::file::{Page, PageWriter, Pages, RowDevice, RowFile};
+use super::file::{Page, PageWriter, Pages, RowDevice, RowFile, other_version};
 use super::id_index::{IdEntry, IdIndex, Run};
+use super::rebuild::Damage;
 use super::sweep::Sweep;
-use super::{BEHIND, CHUNKS, Job, PARTS_PER_STRETCH_OF_A_RUN, PageRef, ROWS_PER_PART, Runnable, StorageTask, Work};
+use super::{
+    BEHIND, CHUNKS, Job, PARTS_PER_STRETCH_OF_A_RUN, PageRef, Pins, ROWS_PER_PART, Runnable, StorageTask, Work,
+};
 use crate::ids::{TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec, wire_struct};
 
@@ -43,13 +46,13 @@ impl<T: Decode> Stored<T> {
         from_slice(bytes).expect("rows in the log decode")
     }
 
-    fn row(self) -> Option<T> {
+    pub(super) fn row(self) -> Option<T> {
         if let Stored::Row(row) = self { Some(row) } else { None }
     }
 }
 
 /// MessagePack's nil.
-const NIL: u8 = 0xc0;
+pub(super) const NIL: u8 = 0xc0;
 
 /// Encoded rows, one after the other.
 #[derive(Clone, Default)]
@@ -103,7 +106,7 @@ impl RowBlock {
 }
 
 /// Appends rows to a page: the end of each, then their bytes.
-fn encode_page<'a>(rows: impl Iterator<Item = &'a [u8]> + Clone, page: &mut Vec<u8>) {
+pub(super) fn encode_page<'a>(rows: impl Iterator<Item = &'a [u8]> + Clone, page: &mut Vec<u8>) {
     let mut end = 0;
     for row in rows.clone() {
         end += row.len();
@@ -135,6 +138,14 @@ pub(super) fn row_of_page(page: &[u8], rows: usize, index: usize) -> &[u8] {
     &bytes[index.checked_sub(1).map_or(0, end)..end(index)]
 }
 
+/// Calls `each` with the number and the bytes of every row in the file of a batch, except for those in holes.
+pub(super) fn read_rows(pages: &Pages, rows: usize, mut each: impl FnMut(usize, &[u8])) {
+    for first in (0..rows).step_by(PAGE) {
+        let Some(page) = pages.uncached(first / PAGE) else { continue };
+        (0..PAGE).for_each(|row| each(first + row, row_of_page(&page, PAGE, row)));
+    }
+}
+
 /// The rows of a log. A clone shares the files and the full chunks.
 #[derive(Clone)]
 pub(crate) struct StoredRows {
@@ -148,7 +159,7 @@ pub(crate) struct StoredRows {
 }
 
 impl StoredRows {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         (self.flushed.len() * CHUNKS + self.full.len()) * self.chunk + self.last.ends.len()
     }
 
@@ -157,15 +168,15 @@ impl StoredRows {
         (self.flushed.len() * CHUNKS * self.chunk) as u64
     }
 
-    /// Calls `read` with the encoded row at a position, which must exist.
-    fn read<R>(&self, position: usize, read: impl FnOnce(&[u8]) -> R) -> R {
+    /// Calls `read` with the encoded row at a position, which must exist; `None` in a hole.
+    pub(super) fn read<R>(&self, position: usize, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
         let batch = self.chunk * CHUNKS;
         if let Some(pages) = self.flushed.get(position / batch) {
             let row = position % batch;
-            return read(row_of_page(&pages.page(row / PAGE), PAGE, row % PAGE));
+            return Some(read(row_of_page(&pages.page(row / PAGE)?, PAGE, row % PAGE)));
         }
         let chunk = position / self.chunk - self.flushed.len() * CHUNKS;
-        read(self.full.get(chunk).map_or(&self.last, |chunk| &**chunk).row(position % self.chunk))
+        Some(read(self.full.get(chunk).map_or(&self.last, |chunk| &**chunk).row(position % self.chunk)))
     }
 }
 
@@ -200,15 +211,14 @@ impl<'a, T: Clone + Decode> Scan<'a, T> {
     pub(crate) fn once(&mut self, position: u64) -> Option<T> {
         let (at, batch) = (position as usize, self.rows.chunk * CHUNKS);
         let stored = match self.rows.flushed.get(at / batch) {
-            None => self.rows.read(at, Stored::of),
+            None => self.rows.read(at, Stored::of)?,
             Some(pages) => {
-                self.page.take_if(|(number, _)| *number != at / PAGE);
-                let (_, page) = self.page.get_or_insert_with(|| {
-                    let page = pages.read_or_end(at % batch / PAGE);
+                if self.page.as_ref().is_none_or(|(number, _)| *number != at / PAGE) {
+                    let page = pages.uncached(at % batch / PAGE)?;
                     self.bytes += page.len() as u64;
-                    (at / PAGE, page)
-                });
-                Stored::of(row_of_page(page, PAGE, at % PAGE))
+                    self.page = Some((at / PAGE, page));
+                }
+                Stored::of(row_of_page(&self.page.as_ref()?.1, PAGE, at % PAGE))
             }
         };
         stored.row()
@@ -261,7 +271,7 @@ pub(crate) struct Sums {
 wire_struct!(Sums { digest, named });
 
 impl Sums {
-    pub(super) fn add(&mut self, other: Sums) {
+    pub(crate) fn add(&mut self, other: Sums) {
         (self.digest, self.named) = (self.digest.wrapping_add(other.digest), self.named.wrapping_add(other.named));
     }
 }
@@ -293,38 +303,54 @@ impl LinkedFiles {
         self.batch.saturating_mul(self.batches.len() as u64)
     }
 
-    /// Appends encoded rows from `position` on, as in a snapshot, until `out` has `room` bytes or the file ends. `open`
-    /// finds a file by its number.
-    pub(crate) fn read(&self, position: u64, room: usize, open: Opener<'_>, out: &mut Vec<u8>) -> Result<(), Lost> {
+    /// Appends encoded rows from `position` on, as in a snapshot, until `out` has `room` bytes, the file ends, or a hole
+    /// begins. `open` finds a file by its number.
+    pub(crate) fn read(&self, position: u64, room: usize, open: Opener<'_>, out: &mut Vec<u8>) {
         if position >= self.rows() {
-            return Ok(());
+            return;
         }
-        let (batch, row) = (position / self.batch, position % self.batch);
-        let (number, _) = &self.batches[batch as usize];
-        let lost = || Lost(*number);
-        let (pages, _) = open(*number).and_then(Pages::open::<u64>).ok_or_else(lost)?;
-        for row in row as usize..self.batch as usize {
-            let page = pages.read(row / PAGE).or_else(|| pages.read(row / PAGE)).ok_or_else(lost)?;
-            out.extend_from_slice(row_of_page(&page, PAGE, row % PAGE));
-            if out.len() >= room {
-                break;
+        let (batch, first) = (position / self.batch, (position % self.batch) as usize);
+        let Some((pages, _)) = open(self.batches[batch as usize].0).and_then(Pages::open::<u64>) else { return };
+        for number in first / PAGE..self.batch as usize / PAGE {
+            let Some(page) = pages.read(number) else { return };
+            for row in first.saturating_sub(number * PAGE)..PAGE {
+                out.extend_from_slice(row_of_page(&page, PAGE, row));
+                if out.len() >= room {
+                    return;
+                }
             }
         }
-        Ok(())
     }
 }
 
 /// Finds a file by its number; returns `None` if it is missing.
 pub(crate) type Opener<'a> = &'a mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>;
 
-/// The number of a missing or damaged file.
+/// The number and the version of an intact file that this build cannot read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Lost(pub(crate) u64);
+pub(crate) struct OtherVersion(pub(crate) u64, pub(crate) u16);
+
+/// Opens a linked file. One that is missing, or whose index is damaged, becomes one large hole.
+fn open_file<F>(
+    number: u64,
+    find: Opener<'_>,
+    open: fn(Arc<dyn RowFile>) -> Option<F>,
+    unusable: fn(Pages) -> F,
+) -> Result<Arc<F>, OtherVersion> {
+    let file = find(number);
+    if let Some(opened) = file.clone().and_then(open) {
+        return Ok(Arc::new(opened));
+    }
+    match file.as_deref().and_then(other_version) {
+        Some(version) => Err(OtherVersion(number, version)),
+        None => Ok(Arc::new(unusable(Pages::unusable(number, file)))),
+    }
+}
 
 /// A log of rows of one type.
 #[derive(Clone)]
 pub(crate) struct RowLog<T> {
-    seed: u64,
+    pub(super) seed: u64,
     pub(super) kept: StoredRows,
     pub(super) index: AttributeIndex,
     pub(super) places: IdIndex,
@@ -339,6 +365,7 @@ pub(crate) struct RowLog<T> {
     pub(super) sweep: Option<Sweep>,
     /// Batches that begin before this position are packed when they are flushed, whatever the log.
     pub(super) packed_until: u64,
+    pub(super) damage: Damage,
     rows: PhantomData<fn() -> T>,
 }
 
@@ -360,27 +387,47 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             flush: None,
             sweep: None,
             packed_until: 0,
+            damage: Damage::default(),
             rows: PhantomData,
         }
     }
 
     /// Reopens a log whose first rows are in linked files. `parts` must be the same as when they were written.
-    pub(crate) fn open(links: &LinkedFiles, parts: usize, open: Opener<'_>) -> Result<RowLog<T>, Lost> {
-        let mut log = RowLog::new(links.seed, parts);
+    pub(crate) fn open(links: &LinkedFiles, parts: usize, open: Opener<'_>) -> Result<RowLog<T>, OtherVersion> {
         let (mut rows, mut attributes, mut runs) = (Vec::new(), Vec::new(), Vec::new());
-        for (of_rows, of_marks) in &links.batches {
-            let pages = open(*of_rows).and_then(Pages::open::<u64>).ok_or(Lost(*of_rows))?;
-            rows.push(Arc::new(pages.0));
-            attributes.push(Arc::new(open(*of_marks).and_then(FlushedAttributes::open).ok_or(Lost(*of_marks))?));
+        for (of_rows, of_attributes) in &links.batches {
+            rows.push(open_file(*of_rows, open, |file| Some(Pages::open::<u64>(file)?.0), |pages| pages)?);
+            attributes.push(open_file(*of_attributes, open, FlushedAttributes::open, FlushedAttributes::unusable)?);
         }
         for run in &links.runs {
-            runs.push(Arc::new(open(*run).and_then(Run::open).ok_or(Lost(*run))?));
+            runs.push(open_file(*run, open, Run::open, Run::unusable)?);
         }
-        log.places.open(links.rows() as usize / log.places.together(), runs);
-        log.index.open(attributes);
-        log.kept.flushed = rows;
-        (log.sums, log.sums_of_chunks, log.sums_of_runs) = (links.sums, links.sums, links.sums);
-        Ok(log)
+        Ok(RowLog::new(links.seed, parts).with_files(rows, attributes, runs, links.sums))
+    }
+
+    /// An empty log, continued by the rows in these files.
+    fn with_files(
+        mut self,
+        rows: Vec<Arc<Pages>>,
+        attributes: Vec<Arc<FlushedAttributes>>,
+        runs: Vec<Arc<Run>>,
+        sums: Sums,
+    ) -> RowLog<T> {
+        self.kept.flushed = rows;
+        self.places.open(self.kept.len() / self.places.together(), runs);
+        self.index.open(attributes);
+        (self.sums, self.sums_of_chunks, self.sums_of_runs) = (sums, sums, sums);
+        self
+    }
+
+    /// The number of batches that a snapshot links: those whose ids are in runs.
+    fn linked(&self) -> usize {
+        self.places.written() * self.places.together() / (self.kept.chunk * CHUNKS)
+    }
+
+    /// Whether a snapshot would have to read a hole, because it contains the rows of files that it does not link.
+    pub(crate) fn has_unlinked_holes(&self) -> bool {
+        self.kept.flushed[self.linked()..].iter().any(|pages| pages.has_holes())
     }
 
     /// Whether the files belong to a log with the same parameters.
@@ -414,13 +461,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The first result of `of_row` for the rows that record an id, newest first. It also gets their positions.
     pub(crate) fn find_map<R>(&self, txn: TxnId, of_row: impl Fn(u64, &T) -> Option<R>) -> Option<R> {
-        let mut found = self.places.find(txn);
-        if found.is_empty() {
-            return None;
-        }
-        found.sort_unstable();
         let row = |position| of_row(position, &self.at(position).filter(|row| row.id() == Some(txn))?);
-        found.into_iter().rev().find_map(row)
+        self.places.find_map(txn, |mut found| {
+            found.sort_unstable();
+            found.into_iter().rev().find_map(row)
+        })
     }
 
     /// The newest row that records an id and satisfies `is_valid`, which also gets its position.
@@ -474,17 +519,17 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.places.fetch_room(txns);
     }
 
-    /// Prepares the lookup of an id. Returns the page that must be read first, if there is one: a page of ids, later a
-    /// page of rows.
-    pub(crate) fn prefetch(&mut self, txn: TxnId) -> Option<PageRef> {
-        let found = match self.places.prefetch(txn) {
+    /// Prepares the lookup of an id. Pins the pages that it reads, and returns the one that must be read first, if there is
+    /// one: a page of ids, later a page of rows.
+    pub(crate) fn prefetch(&mut self, txn: TxnId, pins: &mut Pins) -> Option<PageRef> {
+        let found = match self.places.prefetch(txn, pins) {
             Ok(found) => found,
             Err(page) => return Some(page),
         };
         let batch = self.kept.chunk * CHUNKS;
         found.iter().find_map(|position| {
             let (pages, page) = (self.kept.flushed.get(*position as usize / batch)?, *position as usize % batch / PAGE);
-            (!pages.comes_at_once(page)).then(|| PageRef(pages.clone(), page))
+            pins.add(pages, page).err()
         })
     }
 
@@ -530,7 +575,14 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Prepares the log for being continued from another replica's snapshot. That one may have gaps in the last chunk, whose sums
     /// are only known for the chunk as a whole, so the chunk is dropped. Its ids stay in the index; a lookup checks the row.
+    /// If the new snapshot could not be written because of a hole, only the linked files are kept.
     pub(crate) fn keep_full_chunks(&mut self) {
+        if self.has_unlinked_holes() {
+            let (linked, runs) = (self.linked(), self.places.runs().to_vec());
+            let (rows, attributes) = (self.kept.flushed[..linked].to_vec(), self.index.flushed()[..linked].to_vec());
+            let empty = RowLog::new(self.seed, self.kept.chunk / ROWS_PER_PART);
+            *self = empty.with_files(rows, attributes, runs, self.sums_of_runs);
+        }
         if !self.kept.last.ends.is_empty() {
             self.kept.last = RowBlock::default();
             self.index.drop_open_run();
@@ -545,7 +597,12 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The row at a position, which must exist; `None` for a gap.
     pub(crate) fn at(&self, position: u64) -> Option<T> {
-        self.kept.read(position as usize, Stored::of).row()
+        self.stored_at(position)?.row()
+    }
+
+    /// The row or the gap at a position, which must exist; `None` in a hole.
+    pub(crate) fn stored_at(&self, position: u64) -> Option<Stored<T>> {
+        self.kept.read(position as usize, Stored::of)
     }
 
     /// The rows in a range, each with its position.
@@ -553,10 +610,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         (positions.start..positions.end.min(self.len())).filter_map(|position| Some((position, self.at(position)?)))
     }
 
-    /// Captures the current rows for a snapshot, which links the files of all rows whose ids are in runs.
+    /// Captures the current rows for a snapshot, which links the files of all rows whose ids are in runs, damaged
+    /// or not (hazard D26).
     pub(crate) fn snapshot(&self) -> RowsSnapshot {
-        let batch = self.kept.chunk * CHUNKS;
-        let linked = self.places.written() * self.places.together() / batch;
+        let (batch, linked) = (self.kept.chunk * CHUNKS, self.linked());
         if linked == 0 {
             return RowsSnapshot { kept: self.kept.clone(), links: LinkedFiles::default(), files: Vec::new() };
         }
@@ -576,7 +633,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The next rows to flush or runs to merge, unless either is in progress.
     pub(crate) fn next_task(&mut self) -> Option<StorageTask> {
-        self.next_stretch().or_else(|| self.places.next_merge())
+        self.damaged();
+        self.next_stretch().or_else(|| self.places.next_merge(self.damage.run()))
     }
 
     fn next_stretch(&mut self) -> Option<StorageTask> {
@@ -594,21 +652,23 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         Some(StorageTask(Work::FlushBatch(job)))
     }
 
-    /// Frees the memory of flushed rows, and the files of merged runs.
-    pub(crate) fn collect_finished(&mut self) {
-        if let Some(flushed) = self.flush.as_ref().and_then(|job| job.flushed.get()).cloned() {
+    /// Frees the memory of flushed rows, and the files of merged runs. Returns whether a lookup may now read other pages.
+    pub(crate) fn collect_finished(&mut self) -> bool {
+        let mut has_changed = false;
+        if let Some(flushed) = self.flush.as_ref().and_then(|job| job.result()?.ok()).cloned() {
             let FlushedRows { rows, attributes, ids } = flushed;
             self.places.add_flushed(ids, rows.is_packed());
             self.kept.flushed.push(rows);
             self.kept.full.drain(..CHUNKS);
             self.index.add_flushed(attributes);
-            self.flush = None;
+            (self.flush, has_changed) = (None, true);
         }
         let before = self.places.written();
-        self.places.take_merged();
+        has_changed |= self.places.take_merged();
         for _ in before..self.places.written() {
             self.sums_of_runs = self.sums_at_ends.pop_front().expect("a table whose ids are in a run is full");
         }
+        has_changed | self.take_rebuilt()
     }
 
     /// About the bytes of the full chunks behind the batch that is flushed next.
@@ -707,12 +767,8 @@ mod tests {
         let RowsSnapshot { links, files, .. } = log.snapshot();
         let mut open = |number| files.iter().find(|file| file.number() == number).cloned();
         let mut read = Vec::new();
-        links.read(links.rows() / 2, 1, &mut open, &mut read).unwrap();
+        links.read(links.rows() / 2, 1, &mut open, &mut read);
         assert_eq!(read, if links.rows() > 0 { to_vec(&row(links.rows() / 2)) } else { Vec::new() });
-        for (missing, _) in &links.batches {
-            let lost = RowLog::<Row>::open(&links, 1, &mut |number| open(number).filter(|_| number != *missing));
-            assert_eq!(lost.map(|_| ()), Err(Lost(*missing)));
-        }
         let mut again = RowLog::open(&links, 1, &mut open).unwrap();
         (again.len()..log.len()).for_each(|position| again.push(&row(position), position.into()));
         assert_eq!(again.sums(), log.sums());

@@ -2,7 +2,7 @@
 //!
 //! A sweep goes through the batches of a log, and then through its runs of ids, with one background task at a time. A task writes
 //! new files; the old ones stay valid for the snapshots and tasks that share them. So a crash loses nothing but the work since the
-//! last snapshot.
+//! last snapshot. A sweep waits for the repair of a damaged batch, and passes over one with lost rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::attribute_index::{FlushedAttributes, Indexed};
 use super::file::{PageWriter, Pages, RowDevice};
 use super::id_index::Compaction;
-use super::row_log::{PAGE, RowBlock, RowLog, Stored, Sums, row_of_page, write_rows};
+use super::row_log::{RowBlock, RowLog, Stored, Sums, read_rows, write_rows};
 use super::{CHUNKS, Job, Runnable, StorageTask, Work};
 use crate::wire::codec::{Decode, Encode};
 
@@ -112,10 +112,7 @@ impl SweepBatch {
             Batch::Memory(chunks) => return chunks.clone(),
         };
         let mut chunks = vec![RowBlock::default(); CHUNKS];
-        for first in (0..self.chunk * CHUNKS).step_by(PAGE) {
-            let page = pages.read_or_end(first / PAGE);
-            (0..PAGE).for_each(|row| chunks[(first + row) / self.chunk].push_encoded(row_of_page(&page, PAGE, row)));
-        }
+        read_rows(pages, self.chunk * CHUNKS, |at, row| chunks[at / self.chunk].push_encoded(row));
         chunks.into_iter().map(Arc::new).collect()
     }
 
@@ -158,6 +155,7 @@ impl Runnable for SweepBatch {
         swept.batch = match &self.batch {
             _ if !is_worth_rewriting(swept.removed, swept.rows) => None,
             Batch::Memory(_) => Some(Batch::Memory(chunks)),
+            Batch::Files(rows, _) if rows.has_holes() => None,
             Batch::Files(_, attributes) => {
                 let is_kept = |chunk: usize, row| chunks[chunk].has_row(row);
                 let attributes = Arc::new(attributes.rewrite(is_kept, PageWriter::new(device, true)?)?);
@@ -233,6 +231,13 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
         let (chunk, number) = (self.kept.chunk, sweep.batch);
         let first = (number * CHUNKS * chunk) as u64;
         let batch = match (self.kept.flushed.get(number), self.first_chunk(number)) {
+            (Some(rows), _) if rows.has_lost_pages() => {
+                sweep.batch += 1;
+                return SweepStep::Ended(Cost::default());
+            }
+            (Some(rows), _) if rows.is_damaged() || self.index.flushed()[number].pages().is_damaged() => {
+                return SweepStep::Wait;
+            }
             (Some(rows), _) => Batch::Files(rows.clone(), self.index.flushed()[number].clone()),
             (None, Some(at)) => {
                 let chunks = ((sweep.end - first) as usize / chunk).min(CHUNKS);
@@ -258,7 +263,9 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
         if self.places.is_merging() {
             return Some(SweepStep::Wait);
         }
-        let is_next = |pages: &Pages| pages.bytes() <= room && !sweep.purged.contains(&pages.file().number());
+        let is_next = |pages: &Pages| {
+            pages.bytes() <= room && !pages.is_damaged() && !sweep.purged.contains(&pages.file().number())
+        };
         let run = self.places.runs().iter().find(|run| is_next(run.pages()))?.clone();
         let (number, bytes) = (run.pages().file().number(), run.pages().bytes());
         let job = self.places.purge(run, sweep.stale.clone());
@@ -269,8 +276,10 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
     /// Uses the result of a task, if it is done.
     fn end_step(&mut self, sweep: &mut Sweep, running: &Running) -> Option<Cost> {
         let (old, new) = match running {
+            Running::Batch(job) if job.result()?.is_err() => (0, None),
+            Running::Purge(job, ..) if job.result()?.is_err() => (0, None),
             Running::Batch(job) => {
-                let swept = job.flushed.get()?;
+                let swept = job.result()?.ok()?;
                 if self.replace_batch(sweep.batch, swept.batch.as_ref()) {
                     if !swept.stale.0.is_empty() {
                         let Positions(stale) = Arc::make_mut(&mut sweep.stale);
@@ -282,7 +291,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
                 (job.what.batch.bytes(), swept.batch.as_ref().map(Batch::bytes))
             }
             Running::Purge(job, number, bytes) => {
-                let new = job.flushed.get()?.as_ref().map(|run| (run.pages().file().number(), run.pages().bytes()));
+                let new = job.result()?.ok()?.as_ref().map(|run| (run.pages().file().number(), run.pages().bytes()));
                 sweep.purged.extend(new.map(|(number, _)| number));
                 let is_same = new.is_some_and(|(new, _)| new == *number);
                 (*bytes, (!is_same).then(|| new.map_or(0, |(_, bytes)| bytes)))
@@ -383,7 +392,7 @@ mod tests {
         while other.len() < log.len() {
             let mut bytes = Vec::new();
             match other.len().checked_sub(snapshot.links.rows()) {
-                None => snapshot.links.read(other.len(), 1, &mut open, &mut bytes).unwrap(),
+                None => snapshot.links.read(other.len(), 1, &mut open, &mut bytes),
                 Some(row) => snapshot.encode(row as usize, &mut bytes),
             }
             match Stored::<Row>::decode(&mut Reader::new(&bytes)).unwrap() {

@@ -1,20 +1,50 @@
-//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, sweeping and scanning.
+//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, sweeping, scanning and repairing.
 
 use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use super::file::{Pages, RowDevice};
+use super::file::{Absence, Page, Pages, RowDevice, Unreadable, readable};
 use super::id_index::Compaction;
 use super::job::{Job, Runnable};
+use super::rebuild::{RebuildAttributes, RebuildRun};
+use super::repair::Patch;
 use super::row_log::FlushBatch;
 use super::sweep::SweepBatch;
 
 /// A page to read before it is needed.
 #[derive(Clone)]
-pub(crate) struct PageRef(pub(super) Arc<Pages>, pub(super) usize);
+pub(crate) struct PageRef(pub(super) Arc<Pages>, pub(super) usize, pub(super) Absence);
 
-/// Pages to read together. They stay in memory as long as this value exists.
+impl PageRef {
+    /// The number of its file, if the page is known to be a hole.
+    pub(crate) fn hole(&self) -> Option<u64> {
+        (self.2 == Absence::Hole).then(|| self.0.file().number())
+    }
+}
+
+/// Pages that stay in memory, so that reading them again cannot fail.
+#[derive(Clone, Default)]
+pub(crate) struct Pins(Vec<Page>);
+
+impl Pins {
+    /// Adds a page, unless it must be waited for.
+    pub(super) fn add(&mut self, pages: &Arc<Pages>, number: usize) -> Result<&Page, PageRef> {
+        self.0.push(pages.pin(number).map_err(|why| PageRef(pages.clone(), number, why))?);
+        Ok(&self.0[self.0.len() - 1])
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Releases all but the first pages.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.0.truncate(len);
+    }
+}
+
+/// Pages to read together. They stay in memory as long as the result exists.
 pub(crate) struct Reading(Vec<PageRef>);
 
 impl Reading {
@@ -24,32 +54,28 @@ impl Reading {
 }
 
 impl Runnable for Reading {
-    type Output = ();
+    type Output = Pins;
 
-    fn run<D: RowDevice>(&self, _device: &mut D) -> Result<(), D::Error> {
-        self.0.iter().for_each(|PageRef(pages, page)| pages.read_ahead(*page));
-        Ok(())
-    }
-}
-
-impl Drop for Reading {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|PageRef(pages, page)| pages.forget(*page));
+    fn run<D: RowDevice>(&self, _device: &mut D) -> Result<Pins, D::Error> {
+        Ok(Pins(self.0.iter().filter_map(|PageRef(pages, page, _)| pages.read_ahead(*page)).collect()))
     }
 }
 
 /// How urgent a task is, and how long it may take. No task should wait for one with a lower priority.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Priority {
-    /// An entry waits for the result.
+    /// An entry waits for the result, here or on another replica.
     Urgent,
-    /// Memory is freed afterwards.
+    /// Memory is freed afterwards, or a hole is filled.
     Normal,
     /// May involve all rows of the history.
     Background,
-    /// Reads rows for a shard move, which must neither delay flushing nor wait for a long merge.
+    /// Reads rows for a shard move or a new index of ids, which must neither delay flushing nor wait for a long merge.
     Scan,
 }
+
+/// Where a task that only reads leaves its result.
+pub(crate) type Scanned<T> = Arc<OnceLock<Result<T, Unreadable>>>;
 
 /// Work on the history of a ledger, to be done on a thread that may wait for a disk. The ledger continues meanwhile.
 #[derive(Clone)]
@@ -61,7 +87,10 @@ pub(super) enum Work {
     FlushBatch(Arc<Job<FlushBatch>>),
     Compaction(Arc<Job<Compaction>>),
     Sweep(Arc<Job<SweepBatch>>),
-    Scan(Arc<dyn Fn() + Send + Sync>),
+    Patch(Arc<Job<Patch>>),
+    Attributes(Arc<Job<RebuildAttributes>>),
+    Run(Arc<Job<RebuildRun>>),
+    Scan(Priority, Arc<dyn Fn() + Send + Sync>),
     /// Dropping the last reference frees the value and its files.
     NoUse {
         _value: Arc<dyn Any + Send + Sync>,
@@ -81,14 +110,15 @@ impl StorageTask {
 
     /// A task that only reads, and the place in which it leaves its result.
     pub(crate) fn scan<T: Send + Sync + 'static>(
+        priority: Priority,
         work: impl Fn() -> T + Send + Sync + 'static,
-    ) -> (StorageTask, Arc<OnceLock<T>>) {
+    ) -> (StorageTask, Scanned<T>) {
         let result = Arc::new(OnceLock::new());
         let place = result.clone();
         let work = move || {
-            place.get_or_init(&work);
+            place.get_or_init(|| readable(&work));
         };
-        (StorageTask(Work::Scan(Arc::new(work))), result)
+        (StorageTask(Work::Scan(priority, Arc::new(work))), result)
     }
 
     /// Does the work. [`Ledger::collect_finished`](crate::ledger::Ledger::collect_finished) then uses the result.
@@ -101,7 +131,10 @@ impl StorageTask {
             Work::FlushBatch(job) => job.carry_out(device),
             Work::Compaction(job) => job.carry_out(device),
             Work::Sweep(job) => job.carry_out(device),
-            Work::Scan(work) => {
+            Work::Patch(job) => job.carry_out(device),
+            Work::Attributes(job) => job.carry_out(device),
+            Work::Run(job) => job.carry_out(device),
+            Work::Scan(_, work) => {
                 work();
                 Ok(())
             }
@@ -113,11 +146,12 @@ impl StorageTask {
     pub fn priority(&self) -> Priority {
         match &self.0 {
             Work::Read(_) => Priority::Urgent,
-            Work::FlushBatch(_) => Priority::Normal,
+            Work::FlushBatch(_) | Work::Patch(_) | Work::Attributes(_) => Priority::Normal,
             Work::Compaction(job) if job.what.is_long() => Priority::Background,
             Work::Compaction(_) => Priority::Normal,
             Work::Sweep(_) | Work::NoUse { .. } => Priority::Background,
-            Work::Scan(_) => Priority::Scan,
+            Work::Run(_) => Priority::Scan,
+            Work::Scan(priority, _) => *priority,
         }
     }
 }
@@ -129,7 +163,8 @@ impl fmt::Debug for StorageTask {
             Work::FlushBatch(_) => "StorageTask(rows)",
             Work::Compaction(_) => "StorageTask(ids)",
             Work::Sweep(_) => "StorageTask(sweep)",
-            Work::Scan(_) => "StorageTask(scan)",
+            Work::Patch(_) | Work::Attributes(_) | Work::Run(_) => "StorageTask(repair)",
+            Work::Scan(..) => "StorageTask(scan)",
             Work::NoUse { .. } => "StorageTask(of no use)",
         })
     }

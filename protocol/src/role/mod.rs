@@ -92,6 +92,13 @@ pub enum Input {
         /// The size in bytes.
         bytes: u64,
     },
+    /// The snapshot of [`Effect::Snapshot`] was not written, because some of its rows could not be read.
+    SnapshotAbandoned,
+    /// The file of the history with this number is damaged or missing. It may have been replaced meanwhile.
+    HistoryDamaged {
+        /// The file's number.
+        file: u64,
+    },
     /// The result of [`Effect::ReadSnapshot`].
     SnapshotRead {
         /// The snapshot's slot.

@@ -405,6 +405,8 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Space(_)
             | Input::Memory(_)
             | Input::SnapshotDue
+            | Input::SnapshotAbandoned
+            | Input::HistoryDamaged { .. }
             | Input::SnapshotDamaged(_)
             | Input::Quarantine(_)
             | Input::Map(_)

@@ -56,19 +56,26 @@ pub enum PaxosMessage {
     /// The response to a witness's [`FetchChosen`], if only a snapshot has the requested entries. A witness passes it on to
     /// those who request entries that it has skipped.
     LogStart(LogStart),
+    /// Replica to replica: requests rows of the history that the sender cannot read.
+    FetchRows(FetchRows),
+    /// The response to [`FetchRows`].
+    HistoryRows(HistoryRows),
 }
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
     14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex, 19 => ReadIndexReply,
-    20 => LogStart,
+    20 => LogStart, 21 => FetchRows, 22 => HistoryRows,
 });
 
 impl PaxosMessage {
     /// See [`Message::since`](super::Message::since).
     #[inline]
     pub fn since(&self) -> u8 {
-        frame::FIRST
+        match self {
+            PaxosMessage::FetchRows(_) | PaxosMessage::HistoryRows(_) => frame::SECOND,
+            _ => frame::FIRST,
+        }
     }
 
     /// The ballot of the sender, if it sends this as candidate or leader. Only the node of that ballot's replica may
@@ -100,6 +107,8 @@ impl PaxosMessage {
             PaxosMessage::LogStart(message) => Some(message.leader),
             PaxosMessage::FetchChosen(_)
             | PaxosMessage::ChosenEntries(_)
+            | PaxosMessage::FetchRows(_)
+            | PaxosMessage::HistoryRows(_)
             | PaxosMessage::FetchSnapshot(_)
             | PaxosMessage::SnapshotPiece(_)
             | PaxosMessage::ReadIndex(_)
@@ -441,6 +450,35 @@ pub struct SnapshotPiece {
     pub version: u64,
 }
 wire_struct!(SnapshotPiece { slot, offset, piece, size, version });
+
+/// Requests a chunk of the history. Position p of a log has the same row on every replica, or a gap that a sweep has left.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct FetchRows {
+    /// The log: 0 postings, 1 outcomes, 2 balances, 3 transitions, 4 records.
+    pub log: u8,
+    /// The position of the chunk's first row.
+    pub first: u64,
+    /// As in [`FetchChosen`].
+    pub mark: Option<LogMark>,
+    /// Also requests the offer of a snapshot of at least this slot: the sender needs rows that the receiver has swept (hazard D3).
+    pub snapshot: Option<Slot>,
+}
+wire_struct!(FetchRows { log, first, mark, snapshot });
+
+/// A chunk of the history.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct HistoryRows {
+    /// The request's log.
+    pub log: u8,
+    /// The request's position.
+    pub first: u64,
+    /// Its pages of 64 rows, as in a file before compression. One that the sender cannot read is empty. They end early if the
+    /// sender's rows do.
+    pub pages: Vec<Bytes>,
+    /// An applied length at which the rows of all gaps no longer counted.
+    pub swept: Slot,
+}
+wire_struct!(HistoryRows { log, first, pages, swept });
 
 /// Requests the current chosen length, so that a replica can tell the age of its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -324,6 +324,11 @@ impl Admission {
         self.woken.pop()
     }
 
+    /// Puts back what [`next_woken`](Self::next_woken) has returned.
+    pub(crate) fn wake_again(&mut self, turn: QueuePosition, wait_point: WaitPoint) {
+        self.woken.mark(wait_point, turn);
+    }
+
     /// Schedules all operations that wait at `wait_point` for reconsideration, starting after `after`.
     pub(crate) fn wake(&mut self, shards: &Shards, wait_point: WaitPoint, after: Option<QueuePosition>) {
         let next = match wait_point {

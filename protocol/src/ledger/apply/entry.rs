@@ -13,8 +13,10 @@ use super::{close, departure, prefetch};
 use crate::format::{FIRST, NEXT};
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
 use crate::ledger::admission::budget::Budget;
+use crate::ledger::admission::lock_set::WaitPoint;
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::{QueuedKind, Requester};
+use crate::ledger::history;
 use crate::ledger::sessions::Sequence;
 use crate::ledger::shards::key_changes;
 use crate::ledger::state::LedgerState;
@@ -81,6 +83,8 @@ pub(super) enum Job {
 
 /// Commands of an entry whose pages of the history are prefetched together.
 const COMMANDS_AHEAD: usize = 64;
+/// The same in steps of their transactions, because each id may pin two pages.
+const STEPS_AHEAD: usize = 1024;
 
 /// A transaction within this group.
 #[derive(Clone)]
@@ -193,9 +197,7 @@ impl LedgerState {
         if work.expiring {
             work.expiring = self.expire_one(outputs);
         } else if let Some((turn, wait_point)) = self.admission.next_woken() {
-            self.reconsider(turn, outputs);
-            limit_waiting(self, turn, outputs);
-            self.admission.wake(&self.shards, wait_point, Some(turn));
+            wake(self, (turn, wait_point), outputs);
         } else if let Some(start) = work.start.take() {
             self.lead(start, work);
         } else if let Some(members) = work.members.take() {
@@ -222,12 +224,18 @@ impl LedgerState {
         false
     }
 
-    /// Decodes the commands that follow `next`, up to one of a client, and collects the pages that they need, so that the
-    /// disk reads them together.
+    /// Decodes the commands that follow `next`, up to one that prefetches its own pages or changes which ids are here, and
+    /// collects the pages that they need, so that the disk reads them together.
     fn look_ahead(&mut self, next: NextCommand, work: &mut EntryCursor) {
-        let mut next = Some(next);
+        let (mut next, mut steps) = (Some(next), 0);
         while let Some(found) = next {
-            let is_last = matches!(found.command, Command::Client(_)) || work.ahead.len() + 1 == COMMANDS_AHEAD;
+            steps += found.action.as_ref().map_or(0, Action::steps);
+            let is_last = work.ahead.len() + 1 == COMMANDS_AHEAD
+                || steps >= STEPS_AHEAD
+                || matches!(
+                    found.command,
+                    Command::Client(_) | Command::Bundle(_) | Command::BundleEnd(_) | Command::Move(_)
+                );
             work.ahead.push_back(found);
             next = if is_last { None } else { work.next_command() };
         }
@@ -459,9 +467,22 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
         MoveCommand::Close(number) => outputs.push(departure::output(MoveOutput::Closed(number, close::close(state)))),
     }
     if may_change_residents {
-        state.history.set_residents(state.moves.residents(&state.shards));
+        state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied.next());
     }
     None
+}
+
+/// Reconsiders a waiting operation, once the pages that it needs are in memory.
+fn wake(state: &mut LedgerState, (turn, wait_point): (QueuePosition, WaitPoint), outputs: &mut Vec<Output>) {
+    let before = history::prefetch::mark(&state.history);
+    prefetch::waiter(state, turn);
+    if state.history.lacks_pages() {
+        return state.admission.wake_again(turn, wait_point);
+    }
+    state.reconsider(turn, outputs);
+    history::prefetch::release(&mut state.history, before);
+    limit_waiting(state, turn, outputs);
+    state.admission.wake(&state.shards, wait_point, Some(turn));
 }
 
 /// Counts an operation that was reconsidered in vain, and sends it away if the entry has had too many. Otherwise a batch of

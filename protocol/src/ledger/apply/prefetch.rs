@@ -4,6 +4,8 @@
 use std::hint::black_box;
 
 use crate::ids::{AccountId, TxnId};
+use crate::ledger::admission::order::QueuePosition;
+use crate::ledger::admission::queue::QueuedKind;
 use crate::ledger::commit::bundles::transfers_of;
 use crate::ledger::history::{History, prefetch};
 use crate::ledger::shards::Shards;
@@ -35,10 +37,26 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Advance(_) => return,
     };
     history.prefetch(txn);
+    action.into_iter().for_each(|action| of_action(history, shards, action));
+}
+
+/// For an operation in the queue that is about to be reconsidered.
+pub(super) fn waiter(state: &mut LedgerState, turn: QueuePosition) {
+    let LedgerState { history, shards, admission, commits, .. } = state;
+    match admission.queue().get(turn).map(|waiter| &waiter.what) {
+        Some(QueuedKind::Transaction(waiting)) => referenced(history, shards, &waiting.transaction),
+        Some(QueuedKind::Prepare(txn)) => {
+            commits.held(*txn).into_iter().for_each(|it| of_action(history, shards, &it.action))
+        }
+        Some(QueuedKind::Transfer(_) | QueuedKind::Read(..)) | None => {}
+    }
+}
+
+fn of_action(history: &mut History, shards: &Shards, action: &Action) {
     match action {
-        Some(Action::Transaction(transaction)) => referenced(history, shards, transaction),
-        Some(Action::Expire(expire)) => ended(history, shards, expire.named()),
-        _ => {}
+        Action::Transaction(transaction) => referenced(history, shards, transaction),
+        Action::Expire(expire) => ended(history, shards, expire.named()),
+        Action::Transfer(_) => {}
     }
 }
 
@@ -71,8 +89,9 @@ fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction)
 /// For an attempt to end a pending transfer, which only needs the history if it comes too late.
 fn ended(history: &mut History, shards: &Shards, named: PendingRef) {
     let is_here = [named.txn.first, named.credit].into_iter().any(|account| shards.lookup(account).is_own());
-    if is_here && shards.scope(None).pending(named).is_none() {
-        prefetch::end(history, named.txn);
+    if is_here {
+        let is_open = shards.scope(None).pending(named).is_some_and(|row| row.pending.transfer.credit == named.credit);
+        prefetch::end(history, named.txn, is_open);
     }
 }
 

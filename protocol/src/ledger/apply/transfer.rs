@@ -11,6 +11,7 @@ use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
+use crate::ledger::history::outcomes::assert_open;
 use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::moves::Closing;
@@ -256,7 +257,7 @@ impl LedgerState {
                 };
                 let waiter = self.admission.dequeue(&mut self.shards, turn);
                 let stamp = self.clock.stamp(by, TxnId::from(&transfer));
-                assert!(self.view().outcome(stamp.txn).is_none(), "an outcome is final");
+                assert_open(&self.history, stamp.txn);
                 if rejection.is_none() {
                     self.post_all(&[alone(&transfer, transfer.checksum(), &effects).named()], stamp, None);
                 } else {

@@ -11,12 +11,12 @@ use super::{History, sweep};
 use crate::ledger::section::{Fault, Rows};
 use crate::lsm::RowFile;
 use crate::lsm::attribute_index::Indexed;
-use crate::lsm::row_log::{LinkedFiles, Lost, Opener, RowLog, RowsSnapshot, Stored};
+use crate::lsm::row_log::{LinkedFiles, Opener, OtherVersion, RowLog, RowsSnapshot, Stored};
 use crate::model::{Outcome, Reason};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 /// One of the logs of the history.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Log {
     /// Posted transfers.
     Posted,
@@ -35,6 +35,11 @@ const LOGS: usize = 5;
 impl Log {
     /// All logs, in the order of their declaration, in which their rows are fetched.
     pub(crate) const ALL: [Log; LOGS] = [Log::Posted, Log::Ids, Log::Balances, Log::Transitions, Log::Records];
+
+    /// What operators call its rows.
+    pub fn name(self) -> &'static str {
+        ["postings", "outcomes", "balances", "transitions", "records"][self as usize]
+    }
 
     /// The number of its rows.
     pub(crate) fn len_in(self, history: &History) -> u64 {
@@ -59,7 +64,7 @@ impl Log {
 }
 
 /// A row that a snapshot can have.
-trait Loaded: Encode + Decode + Indexed {
+pub(super) trait Loaded: Encode + Decode + Indexed {
     /// Its digest at a position, unless no log can have it.
     fn checked(&self, position: u64) -> Result<u128, Fault>;
 }
@@ -159,8 +164,8 @@ impl Linked {
     /// Opens linked files instead of loading their rows.
     ///
     /// # Errors
-    /// If one is missing or damaged.
-    pub(crate) fn open(&self, history: &mut History, parts: usize, open: Opener<'_>) -> Result<(), Lost> {
+    /// If one is of another version. Missing and damaged ones become holes.
+    pub(crate) fn open(&self, history: &mut History, parts: usize, open: Opener<'_>) -> Result<(), OtherVersion> {
         for log in Log::ALL.into_iter().filter(|log| self.of(*log).rows() > 0) {
             in_log!(&mut *history, log, rows => *rows = RowLog::open(self.of(log), parts, open)?);
         }
@@ -214,6 +219,7 @@ impl History {
             records,
             prefetch: _,
             residents: _,
+            residents_since: _,
             rows_by_shard,
             is_stale: _,
             meter: _,

@@ -21,6 +21,7 @@ macro_rules! in_log {
 
 pub(crate) mod attribute;
 pub(crate) mod balances;
+pub(crate) mod holes;
 pub(crate) mod linked;
 pub(crate) mod outcomes;
 pub(crate) mod posted;
@@ -32,7 +33,7 @@ pub(crate) mod transitions;
 
 use std::sync::Arc;
 
-use crate::ids::{AccountId, ShardId, TxnId};
+use crate::ids::{AccountId, ShardId, Slot, TxnId};
 use crate::ledger::meter::Meter;
 use crate::ledger::section::Rows;
 use crate::lsm::StorageTask;
@@ -60,6 +61,8 @@ pub(crate) struct History {
     records: RowLog<Fragment>,
     prefetch: Prefetch,
     residents: Arc<Residents>,
+    /// The applied length from which the residents are the present ones, or a later one. No gap is due to a later entry.
+    residents_since: Slot,
     /// The rows that each shard has got here, for estimates. Not part of the digest.
     rows_by_shard: Vec<u64>,
     /// Whether rows have stopped counting since the last sweep began. Replicas differ in it.
@@ -83,6 +86,7 @@ impl History {
             backlog_limit: u64::MAX,
             rows_by_shard: vec![0; residents.shards.len()],
             residents: Arc::new(residents),
+            residents_since: Slot(0),
             is_stale: false,
             meter: Meter::new(seed),
         }
@@ -93,8 +97,9 @@ impl History {
         &self.residents
     }
 
-    /// Changes which rows count, after a move has begun or ended.
-    pub(crate) fn set_residents(&mut self, residents: Residents) {
+    /// Changes which rows count, after a move has begun or ended. That holds from the applied length `since` on.
+    pub(crate) fn set_residents(&mut self, residents: Residents, since: Slot) {
+        self.residents_since = since;
         self.is_stale |= self.residents.exceeds(&residents);
         let rows = (0..).map(ShardId).zip(&mut self.rows_by_shard);
         rows.filter(|(shard, _)| !residents.has(*shard)).for_each(|(_, rows)| *rows = 0);
@@ -173,7 +178,11 @@ impl History {
 
     /// Frees the memory of rows that have been flushed.
     pub(crate) fn collect_finished(&mut self) {
-        Log::ALL.into_iter().for_each(|log| in_log!(&mut *self, log, rows => rows.collect_finished()));
+        for log in Log::ALL {
+            if in_log!(&mut *self, log, rows => rows.collect_finished()) {
+                self.prefetch.on_files_changed();
+            }
+        }
     }
 
     /// Whether more rows wait to be flushed than memory should hold.

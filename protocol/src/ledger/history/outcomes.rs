@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::linked::Log;
 use super::posted::PostedRow;
+use super::prefetch::Lookup;
 use super::residents::{Origin, Residents};
 use super::{History, count_row_of};
 use crate::ids::TxnId;
@@ -18,6 +19,7 @@ use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
+use crate::lsm::readable;
 use crate::model::{Blame, ContentDigest, Decided, Decision, Outcome, Reason, Rejection, Transfer, checksum};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
@@ -126,9 +128,8 @@ pub(crate) enum Record {
 impl History {
     /// The row by which the group knows an id.
     pub(crate) fn find(&self, txn: TxnId) -> Option<Record> {
-        let posted = self.posted.find(txn, |position, row| row.is_record(position, &self.residents));
-        let other = || self.outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, &self.residents));
-        posted.map(Record::Posted).or_else(|| other().map(|(_, row)| Record::Row(row)))
+        self.prefetch.check(Lookup::Outcome(txn));
+        find(self, txn)
     }
 
     /// The outcome of an id, whatever its content.
@@ -172,7 +173,7 @@ impl History {
         rejection: Option<Rejection>,
         stamp: Stamp,
     ) -> u128 {
-        assert!(self.find(txn).is_none(), "an outcome is final");
+        assert_open(self, txn);
         let row = new_row(self, txn, digest, rejection, stamp);
         push(self, txn, row);
         checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None))
@@ -192,6 +193,18 @@ impl History {
             self.outcomes.push(&(txn, row), hash(txn, &row));
         }
     }
+}
+
+fn find(history: &History, txn: TxnId) -> Option<Record> {
+    let History { posted, outcomes, residents, .. } = history;
+    let other = || outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, residents));
+    let posted = posted.find(txn, |position, row| row.is_record(position, residents));
+    posted.map(Record::Posted).or_else(|| other().map(|(_, row)| Record::Row(row)))
+}
+
+/// Asserts that an id has no outcome. No result depends on that, so it needs no prefetch, and passes at a hole.
+pub(crate) fn assert_open(history: &History, txn: TxnId) {
+    assert!(readable(|| find(history, txn).is_none()) != Ok(false), "an outcome is final");
 }
 
 fn compare(history: &History, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest: impl Fn() -> ContentDigest) -> Known {

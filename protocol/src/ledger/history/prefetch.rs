@@ -1,49 +1,64 @@
 //! Prefetches history pages in the background before an entry needs them, so that the thread that applies entries
-//! never waits for a disk.
+//! never waits for a disk, and never meets a hole amid an operation (hazard D2).
 //!
 //! Memory usually suffices to find that an id is new, and most of the required pages are in the page cache. The other
 //! pages are collected, and the entry continues when all of them are read. They may lead to further pages: from an id
-//! to its row.
+//! to its row. All of them stay pinned until the operations have run. If files change meanwhile, the lookups are prepared again.
+//! If a page is a hole, the entry waits for its repair.
 
 use std::sync::Arc;
 
 use super::History;
 use crate::ids::TxnId;
-use crate::lsm::{Job, PageRef, Reading, StorageTask};
+use crate::lsm::{Job, PageRef, Pins, Reading, StorageTask};
+use crate::planted::{Bug, planted};
 
 /// Maximum number of pages read together.
 const AT_ONCE: usize = 64;
 
 /// What an entry is about to look up.
-#[derive(Clone, Copy, PartialEq)]
-enum Lookup {
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Lookup {
     Outcome(TxnId),
     /// The end of a pending transfer.
     End(TxnId),
+    /// The same for one that was open. If it ends before the lookup, its row is the newest one, and in memory until files change.
+    Open(TxnId),
 }
 
-/// The pages that an entry waits for.
+/// The lookups of the next operations, and their pages.
 #[derive(Clone, Default)]
 pub(super) struct Prefetch {
+    lookups: Vec<Lookup>,
+    pins: Pins,
     /// Lookups, each with a page that it requires.
     wanted: Vec<(Lookup, PageRef)>,
     /// The pages being read, and the lookups that require them.
     reading: Option<(Arc<Job<Reading>>, Vec<Lookup>)>,
     /// Whether the task of reading them has not been handed out yet.
     is_new: bool,
-    /// The pages read so far.
-    at_hand: Vec<Arc<Job<Reading>>>,
+    /// The number of a file in which a lookup requires a hole.
+    hole: Option<u64>,
+    /// Whether files have changed since the lookups were prepared.
+    is_stale: bool,
+    /// Whether operations are running.
+    pub(super) is_applying: bool,
 }
 
 impl Prefetch {
-    /// Whether pages are being read.
+    /// Whether pages are being read, or wait for their repair.
     pub(super) fn is_reading(&self) -> bool {
-        self.reading.as_ref().is_some_and(|(job, _)| !job.is_done())
+        self.reading.as_ref().is_some_and(|(job, _)| !job.is_done()) || self.hole().is_some()
+    }
+
+    /// The number of the damaged file that the entry waits for.
+    pub(super) fn hole(&self) -> Option<u64> {
+        self.hole.filter(|_| !self.is_stale)
     }
 
     /// Whether required pages are missing.
     pub(super) fn lacks_pages(&self) -> bool {
-        !self.wanted.is_empty() || self.reading.is_some()
+        !self.wanted.is_empty() || self.reading.is_some() || self.hole.is_some()
     }
 
     /// The task of reading the required pages.
@@ -53,9 +68,26 @@ impl Prefetch {
         Some(StorageTask::read(job))
     }
 
-    /// Releases all pages.
-    pub(super) fn forget(&mut self) {
-        self.at_hand.clear();
+    /// A file has been added or replaced, so the lookups may need other pages.
+    pub(super) fn on_files_changed(&mut self) {
+        self.is_stale = !self.lookups.is_empty();
+    }
+
+    /// Asserts that operations only make lookups that were prepared. Builds for tests do that whether a page is read or not.
+    #[inline]
+    pub(super) fn check(&self, lookup: Lookup) {
+        if cfg!(any(feature = "planted", debug_assertions)) && self.is_applying {
+            let open = if let Lookup::End(txn) = lookup { Lookup::Open(txn) } else { lookup };
+            assert!(self.lookups.iter().any(|it| *it == lookup || *it == open), "{lookup:?} was not prefetched");
+        }
+    }
+
+    fn want(&mut self, lookup: Lookup, page: Option<PageRef>) {
+        let Some(page) = page else { return };
+        match page.hole() {
+            Some(file) => self.hole = planted!(Bug::HoleIsGap => None, else Some(file)),
+            None => self.wanted.push((lookup, page)),
+        }
     }
 }
 
@@ -67,7 +99,7 @@ impl History {
         txns.iter().for_each(|txn| self.prefetch(*txn));
     }
 
-    /// Whether pages are being read.
+    /// Whether pages are being read, or wait for their repair.
     pub(crate) fn is_reading(&self) -> bool {
         self.prefetch.is_reading()
     }
@@ -77,43 +109,77 @@ impl History {
         self.prefetch.lacks_pages()
     }
 
-    /// Releases the pages read for the last entry.
+    /// Releases the pages of the operations that have run.
     pub(crate) fn forget_pages(&mut self) {
-        self.prefetch.forget();
+        release(self, (0, 0));
     }
 
     /// Collects the pages that must be read before looking up an id.
     pub(crate) fn prefetch(&mut self, txn: TxnId) {
-        let wants = [self.posted.prefetch(txn), self.outcomes.prefetch(txn)];
-        self.prefetch.wanted.extend(wants.into_iter().flatten().map(|want| (Lookup::Outcome(txn), want)));
+        self.prefetch.lookups.push(Lookup::Outcome(txn));
+        prepare(self, Lookup::Outcome(txn));
     }
 
-    /// Whether the entry has to wait for collected pages. If so, [`next_task`](History::next_task) reads them.
+    /// Whether the entry has to wait for collected pages, or for a repair. [`next_task`](History::next_task) reads the pages.
+    #[inline]
     pub(crate) fn awaits_pages(&mut self) -> bool {
-        if !self.prefetch.lacks_pages() || self.prefetch.is_reading() {
-            return self.prefetch.is_reading();
-        }
-        if let Some((job, ids)) = self.prefetch.reading.take() {
-            self.prefetch.at_hand.push(job);
-            ids.into_iter().for_each(|lookup| match lookup {
-                Lookup::Outcome(txn) => self.prefetch(txn),
-                Lookup::End(txn) => end(self, txn),
-            });
-        }
-        if self.prefetch.wanted.is_empty() {
-            return false;
-        }
-        // Read the others later, so that a waiting replica sees progress.
-        let first = self.prefetch.wanted.len().min(AT_ONCE);
-        let (mut ids, pages): (Vec<Lookup>, _) = self.prefetch.wanted.drain(..first).unzip();
-        ids.dedup(); // Both logs may require a page for the same id.
-        self.prefetch.reading = Some((Job::new(Reading::new(pages)), ids));
-        self.prefetch.is_new = true;
-        true
+        (self.prefetch.lacks_pages() || self.prefetch.is_stale) && (self.prefetch.is_reading() || go_on(self))
     }
 }
 
-/// Collects the pages that must be read before looking up how a pending transfer has ended.
-pub(crate) fn end(history: &mut History, txn: TxnId) {
-    history.prefetch.wanted.extend(history.transitions.prefetch(txn).map(|want| (Lookup::End(txn), want)));
+#[inline]
+fn prepare(history: &mut History, lookup: Lookup) {
+    let History { posted, outcomes, transitions, prefetch, .. } = history;
+    let pages = match lookup {
+        Lookup::Outcome(txn) => [posted.prefetch(txn, &mut prefetch.pins), outcomes.prefetch(txn, &mut prefetch.pins)],
+        Lookup::End(txn) | Lookup::Open(txn) => [transitions.prefetch(txn, &mut prefetch.pins), None],
+    };
+    pages.into_iter().for_each(|page| prefetch.want(lookup, page));
+}
+
+/// Continues after pages were read, or files have changed. Returns whether the entry has to wait again.
+fn go_on(history: &mut History) -> bool {
+    let prefetch = &mut history.prefetch;
+    // The job and the old pins keep their pages in memory until the lookups have pinned them again.
+    let (_job, mut lookups) = prefetch.reading.take().map_or((None, Vec::new()), |(job, lookups)| (Some(job), lookups));
+    let mut _pins = None;
+    if std::mem::take(&mut prefetch.is_stale) {
+        (_pins, lookups, prefetch.hole) = (Some(std::mem::take(&mut prefetch.pins)), prefetch.lookups.clone(), None);
+        prefetch.wanted.clear();
+    }
+    lookups.into_iter().for_each(|lookup| prepare(history, lookup));
+    let prefetch = &mut history.prefetch;
+    if prefetch.hole.is_none() && !prefetch.wanted.is_empty() {
+        // Read the others later, so that a waiting replica sees progress.
+        let first = prefetch.wanted.len().min(AT_ONCE);
+        let (mut lookups, pages): (Vec<Lookup>, _) = prefetch.wanted.drain(..first).unzip();
+        lookups.dedup(); // Both logs may require a page for the same id.
+        (prefetch.reading, prefetch.is_new) = (Some((Job::new(Reading::new(pages)), lookups)), true);
+    }
+    prefetch.lacks_pages()
+}
+
+/// Collects the pages that must be read before looking up how a pending transfer has ended. One that `is_open` needs none yet.
+pub(crate) fn end(history: &mut History, txn: TxnId, is_open: bool) {
+    history.prefetch.lookups.push(if is_open { Lookup::Open(txn) } else { Lookup::End(txn) });
+    if !is_open {
+        prepare(history, Lookup::End(txn));
+    }
+}
+
+/// The number of lookups and pinned pages so far.
+pub(crate) fn mark(history: &History) -> (usize, usize) {
+    (history.prefetch.lookups.len(), history.prefetch.pins.len())
+}
+
+/// Releases those since a [`mark`].
+#[inline]
+pub(crate) fn release(history: &mut History, (lookups, pins): (usize, usize)) {
+    history.prefetch.lookups.truncate(lookups);
+    history.prefetch.pins.truncate(pins);
+}
+
+/// Says whether operations are running, as opposed to queries.
+pub(crate) fn set_applying(history: &mut History, is_applying: bool) {
+    history.prefetch.is_applying = is_applying;
 }

@@ -12,6 +12,7 @@ use super::posted::PostedRow;
 use super::records::Fragment;
 use super::residents::Residents;
 use super::transitions::TransitionRow;
+use crate::ids::Slot;
 use crate::lsm::sweep::{Fate, SweepStep};
 use crate::message::moves::HistoryCursor;
 use crate::model::Sides;
@@ -72,7 +73,19 @@ pub(crate) fn begin(history: &mut History, end: HistoryCursor) {
 
 /// Continues the sweep, one log after the other; returns `None` if none is in progress. No file of more than `room` bytes is
 /// written.
-pub(crate) fn step(history: &mut History, room: u64) -> Option<SweepStep> {
+pub(crate) fn step(history: &mut History, applied: Slot, room: u64) -> Option<SweepStep> {
+    // Other replicas take gaps once they have applied the entry that allows them, so it must be complete here (hazard D3).
+    if history.residents_since > applied && is_sweeping(history) {
+        return Some(SweepStep::Wait);
+    }
+    let step = step_of_any(history, room);
+    if matches!(step, Some(SweepStep::Ended(_))) {
+        history.prefetch.on_files_changed();
+    }
+    step
+}
+
+fn step_of_any(history: &mut History, room: u64) -> Option<SweepStep> {
     let [one, two, three, four, five] = [(); 5].map(|()| history.residents.clone());
     (history.posted.sweep(room, move |position, row| of_posted(&one, position, row)))
         .or_else(|| history.outcomes.sweep(room, move |position, row| of_outcome(&two, position, row)))

@@ -8,6 +8,7 @@
 
 use super::attribute::Attribute;
 use super::linked::Log;
+use super::prefetch::Lookup;
 use super::residents::{Origin, Residents};
 use super::{History, shard_for};
 use crate::ids::{AccountId, Slot, TransferId, TxnId};
@@ -99,6 +100,7 @@ impl History {
 
 /// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that count.
 pub(crate) fn ended(history: &History, txn: TxnId, is_wanted: impl Fn(AccountId) -> bool) -> Option<PendingTransfer> {
+    history.prefetch.check(Lookup::End(txn));
     history.transitions.find_map(txn, |position, row| match row.counted(position, &history.residents)? {
         Transition::Hold(hold) => hold.sides.among(&hold.transfer, &is_wanted).map(|_| hold),
         _ => None,

@@ -8,10 +8,12 @@
 //!   for an export whose backlog is full, or the moves would drift apart. After [`PATIENCE`] it goes on without it: a slow or paused
 //!   move falls out, and gets a later pass.
 //! - **Near the end**, the thread that applies entries reads them from memory, so that the last round waits for no other thread.
+//!
+//! A slice with a hole is dealt to no export, and read again until the hole is repaired.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -28,8 +30,8 @@ use crate::ledger::moves::ShardRow;
 
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::lsm::StorageTask;
 use crate::lsm::row_log::{Scan, StoredRows};
+use crate::lsm::{Priority, Scanned, StorageTask, readable};
 use crate::message::moves::{HistoryCursor, StreamId};
 use crate::model::OPERATIONS_LIMIT;
 use crate::planted::{Bug, planted};
@@ -50,6 +52,8 @@ const TURN_ROWS: u64 = 1024;
 const BACKLOG_BYTES: usize = 256 * 1024;
 /// How long the pass waits for a full backlog, in addition to twice the time that the group's rate needs for all backlogs.
 const PATIENCE: Span = Span::from_millis(2_000);
+/// The pause after a slice with a hole.
+const HOLE_PAUSE: Span = Span::from_millis(100);
 
 /// The rows that belong to a move.
 #[derive(Clone)]
@@ -98,6 +102,8 @@ pub(crate) struct Backlog {
     is_full: bool,
     /// When the pass has first seen it full.
     full_since: Option<Time>,
+    /// Whether its next rows have a hole.
+    is_stalled: bool,
 }
 
 impl Backlog {
@@ -113,6 +119,7 @@ impl Backlog {
             limits: (BACKLOG_BYTES * parts / PARTS, piece_bytes / 8),
             is_full: false,
             full_since: None,
+            is_stalled: false,
         }
     }
 
@@ -152,6 +159,7 @@ impl Backlog {
         let [posted, outcomes, balances, transitions, _] = history.stored().map(StoredRows::in_memory);
         self.read.rows_until(HistoryCursor { posted, outcomes, balances, transitions }) == 0
             && self.read.rows_until(history.end()) <= NEAR
+            && !self.is_stalled
     }
 
     fn share(&self) -> Share {
@@ -162,6 +170,7 @@ impl Backlog {
     /// Adds its share of a slice, if there is one that continues its rows.
     fn take(&mut self, shares: &[Share]) {
         let Some(share) = shares.iter().find(|it| (it.stream, it.from) == (self.stream, self.read)) else { return };
+        self.is_stalled = false;
         for segment in &share.segments {
             self.read = segment.end;
             let is_empty = planted!(Bug::PassSkipsSlowExport => self.is_full, else false) || segment.rows.is_empty();
@@ -397,7 +406,7 @@ fn next_shares(backlogs: &[&mut Backlog]) -> Option<(Vec<Share>, u64)> {
 #[derive(Clone, Default)]
 pub(crate) struct Pass {
     /// The task in progress, and when it was started.
-    running: Option<(Arc<OnceLock<Dealt>>, Time)>,
+    running: Option<(Scanned<Dealt>, Time)>,
     /// The earliest time for the next task.
     next: Time,
     /// The rows that the history has got since the last task ended.
@@ -424,9 +433,11 @@ impl Pass {
     ) {
         self.grown += grown;
         let (history, mut backlogs) = (&state.history, backlogs.collect::<Vec<_>>());
-        if let Some((result, started)) = self.running.take_if(|(result, _)| result.get().is_some())
-            && let Some(dealt) = result.get()
-        {
+        if let Some((result, started)) = self.running.take_if(|(result, _)| result.get().is_some()) {
+            let Some(Ok(dealt)) = result.get() else {
+                self.next = started + HOLE_PAUSE;
+                return;
+            };
             backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
             let free = 2 * std::mem::take(&mut self.grown);
             let bytes = dealt.bytes * dealt.rows.saturating_sub(free) / dealt.rows.max(1);
@@ -435,7 +446,10 @@ impl Pass {
         }
         backlogs.retain(|backlog| backlog.is_near(state));
         let Some((shares, _)) = next_shares(&backlogs) else { return };
-        let dealt = deal(history.stored(), history.residents(), shares, TURN_ROWS + 2 * grown);
+        // The records of these rows may be in files.
+        let Ok(dealt) = readable(|| deal(history.stored(), history.residents(), shares, TURN_ROWS + 2 * grown)) else {
+            return backlogs.iter_mut().for_each(|backlog| backlog.is_stalled = true);
+        };
         backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
         self.rows_read += dealt.rows;
     }
@@ -469,7 +483,8 @@ impl Pass {
             return Err(at);
         }
         let (logs, residents) = (history.stored().map(StoredRows::clone), history.residents().clone());
-        let (task, result) = StorageTask::scan(move || deal(logs.each_ref(), &residents, shares.clone(), rows));
+        let (task, result) =
+            StorageTask::scan(Priority::Scan, move || deal(logs.each_ref(), &residents, shares.clone(), rows));
         self.running = Some((result, now));
         Ok(Some(task))
     }

@@ -19,8 +19,7 @@ use crate::ledger::shards::reserve::is_pending_what_is_held;
 use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, own, reserve, tenants};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
-use crate::lsm::file::other_version;
-use crate::lsm::row_log::Lost;
+use crate::lsm::row_log::OtherVersion;
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
 use crate::message::txn::BundleVote;
@@ -75,9 +74,6 @@ pub enum SnapshotDecodeError {
         /// The digest of the loaded rows.
         found: u128,
     },
-    /// A file of the history is missing or damaged.
-    #[error("file {0:016x} of the history is missing or damaged")]
-    History(u64),
     /// A file of the history is intact, but of another version of the format.
     #[error("file {file:016x} of the history has the format {found}, which this build cannot read")]
     HistoryVersion {
@@ -150,15 +146,12 @@ impl LinkedRows {
         Log::ALL.into_iter().flat_map(|log| self.0.of(log).numbers())
     }
 
-    /// Some rows from a position on; none after the last. `open` finds a file by its number.
-    ///
-    /// # Errors
-    /// The number of a missing or damaged file.
-    pub fn read(&self, at: RowAt, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> Result<Vec<u8>, u64> {
+    /// Some rows from a position on; none after the last, or in a hole. `open` finds a file by its number.
+    pub fn read(&self, at: RowAt, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> Vec<u8> {
         let links = self.0.of(at.log);
         let mut rows = Vec::with_capacity(CHUNK_BYTES + 4096);
-        links.read(at.position, CHUNK_BYTES - 4096, open, &mut rows).map_err(|Lost(number)| number)?;
-        Ok(rows)
+        links.read(at.position, CHUNK_BYTES - 4096, open, &mut rows);
+        rows
     }
 }
 
@@ -311,10 +304,10 @@ impl SnapshotDecoder {
         Ok(())
     }
 
-    /// Opens the files that the snapshot links, instead of loading their rows.
+    /// Opens the files that the snapshot links, instead of loading their rows. Missing and damaged ones become holes.
     ///
     /// # Errors
-    /// If one is missing or damaged, or they do not fit the parameters of the tables.
+    /// If one is of another version, or they do not fit the parameters of the tables.
     pub fn open_linked(
         &mut self,
         open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>,
@@ -326,10 +319,8 @@ impl SnapshotDecoder {
         if !linked.fits(&ledger.history) {
             return Err(SnapshotDecodeError::Shape("tables"));
         }
-        let Err(Lost(file)) = linked.open(&mut ledger.history, self.tables.parts, open) else { return Ok(()) };
-        let version = open(file).and_then(|file| other_version(&*file));
-        Err(version
-            .map_or(SnapshotDecodeError::History(file), |found| SnapshotDecodeError::HistoryVersion { file, found }))
+        let opened = linked.open(&mut ledger.history, self.tables.parts, open);
+        opened.map_err(|OtherVersion(file, found)| SnapshotDecodeError::HistoryVersion { file, found })
     }
 
     /// Returns the ledger, after the last chunk. Does not scan the large tables again.
@@ -500,7 +491,7 @@ impl SnapshotDecoder {
 /// Tells the history which of the loaded rows count, and whether a sweep is due.
 fn update_history(state: &mut LedgerState, linked: Option<&Linked>) {
     linked.into_iter().for_each(|linked| linked.restore_notes(&mut state.history));
-    state.history.set_residents(state.moves.residents(&state.shards));
+    state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied);
 }
 
 /// The log that a section belongs to.

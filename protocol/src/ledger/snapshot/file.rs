@@ -38,7 +38,7 @@ use crate::ledger::snapshot::{
     CHUNK_LIMIT, KnownRows, LinkedRows, Log, RowAt, Snapshot, SnapshotDecodeError, SnapshotDecoder, SnapshotEncoder,
 };
 use crate::ledger::{Genesis, Ledger};
-use crate::lsm::{RowDevice, RowFile, StorageTask};
+use crate::lsm::{RowDevice, RowFile, StorageTask, readable};
 use crate::wire;
 
 /// Storage for snapshots, used at another pace than the log. Errors are final, as for
@@ -67,10 +67,6 @@ pub trait SnapshotDevice {
     /// If it cannot be read.
     fn open_linked(&mut self, group: GroupId, slot: Slot, number: u64)
     -> Result<Option<Arc<dyn RowFile>>, Self::Error>;
-
-    /// Reports a damaged linked file. Prevents the file, which is also part of the node's own history, from ever being
-    /// opened again, and returns the error with which the node stops.
-    fn refuse_linked(&mut self, number: u64) -> Self::Error;
 
     /// Appends to the unfinished snapshot.
     ///
@@ -116,7 +112,8 @@ fn offset_of(RowAt { log, position }: RowAt) -> u64 {
     ROWS | (log as u64) << LOG | position
 }
 
-fn row_at(offset: u64) -> Option<RowAt> {
+/// The row of the history that an offset refers to, if any.
+pub(crate) fn row_at(offset: u64) -> Option<RowAt> {
     let log = Log::ALL.get(((offset & !ROWS) >> LOG) as usize).copied().unwrap_or(Log::Records);
     (offset >= ROWS).then_some(RowAt { log, position: offset & ((1 << LOG) - 1) })
 }
@@ -162,6 +159,7 @@ pub struct SnapshotWriter {
     offset: u64,
     count: u32,
     stamp: Option<u32>,
+    is_abandoned: bool,
 }
 
 impl SnapshotWriter {
@@ -201,12 +199,18 @@ impl SnapshotWriter {
             snapshot: Some(snapshot.encoder()),
             offset: HEADER,
             count: 0,
+            is_abandoned: false,
         }
     }
 
     /// The next file to link. All of them must be linked before the snapshot is completed.
     pub fn next_file(&mut self) -> Option<Arc<dyn RowFile>> {
         self.files.next()
+    }
+
+    /// Whether the pieces have ended early, because rows that the snapshot contains are in a hole. It must not be completed then.
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned
     }
 
     /// The next piece to append; `None` after the last.
@@ -216,7 +220,11 @@ impl SnapshotWriter {
         }
         let encoder = self.snapshot.as_mut()?;
         let mark = self.stamp.unwrap_or(self.count);
-        let piece = match encoder.next_chunk() {
+        let Ok(chunk) = readable(|| encoder.next_chunk()) else {
+            (self.snapshot, self.is_abandoned) = (None, true);
+            return None;
+        };
+        let piece = match chunk {
             Some(chunk) => chunk_of(self.offset, mark, &lz4_flex::block::compress(&chunk), chunk.len()),
             None => {
                 self.snapshot = None;
@@ -229,7 +237,8 @@ impl SnapshotWriter {
     }
 }
 
-/// Writes a whole snapshot, and returns its size in bytes, with that of its twin.
+/// Writes a whole snapshot, and returns its size in bytes, with that of its twin; `None` if it is
+/// [abandoned](SnapshotWriter::is_abandoned).
 ///
 /// # Errors
 /// If the device fails.
@@ -238,7 +247,7 @@ pub fn write<D: SnapshotDevice>(
     cluster: ClusterId,
     group: GroupId,
     snapshot: Snapshot,
-) -> Result<u64, D::Error> {
+) -> Result<Option<u64>, D::Error> {
     let slot = snapshot.slot();
     let mut bytes = 0;
     let mut writer = SnapshotWriter::begin(device, (cluster, group), snapshot)?;
@@ -249,8 +258,11 @@ pub fn write<D: SnapshotDevice>(
         device.append_snapshot(group, &piece)?;
         bytes += writer.copies() * piece.len() as u64;
     }
+    if writer.is_abandoned() {
+        return Ok(None);
+    }
     device.finish_snapshot(group, slot)?;
-    Ok(bytes)
+    Ok(Some(bytes))
 }
 
 fn chunk_of(offset: u64, mark: u32, compressed: &[u8], length: usize) -> Vec<u8> {
@@ -312,7 +324,7 @@ pub fn decode(offset: u64, bytes: &[u8]) -> Result<Chunk, SnapshotError> {
 /// Reads the chunk at `offset` of a complete snapshot, including its head; `None` if there is none or it is damaged.
 ///
 /// # Errors
-/// If the device fails, or a file of the history is damaged, which is then also damaged for the node itself.
+/// If the device fails.
 pub fn read<D: SnapshotDevice>(
     device: &mut D,
     group: GroupId,
@@ -342,32 +354,21 @@ fn read_rows<D: SnapshotDevice>(
         offset += bytes.len() as u64;
     }
     let Ok(linked) = LinkedRows::new(&told) else { return Ok(None) };
-    let mut opened = Ok(true);
+    let mut opened = Ok(());
     let rows = linked.read(at, &mut |number| open_linked(device, group, slot, number, &mut opened));
-    match (opened?, rows) {
-        (true, Ok(rows)) if !rows.is_empty() => {
-            Ok(Some(chunk_of(offset_of(at), 0, &lz4_flex::block::compress(&rows), rows.len()).into()))
-        }
-        (true, Err(number)) => Err(device.refuse_linked(number)),
-        _ => Ok(None),
-    }
+    opened?;
+    Ok((!rows.is_empty()).then(|| chunk_of(offset_of(at), 0, &lz4_flex::block::compress(&rows), rows.len()).into()))
 }
 
-/// Opens a file. Sets `opened` to false if it is missing, or to the device's error.
+/// Opens a file, unless it is missing. Sets `opened` if the device fails.
 fn open_linked<D: SnapshotDevice>(
     device: &mut D,
     group: GroupId,
     slot: Slot,
     number: u64,
-    opened: &mut Result<bool, D::Error>,
+    opened: &mut Result<(), D::Error>,
 ) -> Option<Arc<dyn RowFile>> {
-    match device.open_linked(group, slot, number) {
-        Ok(Some(file)) => Some(file),
-        other => {
-            *opened = other.map(|_| false);
-            None
-        }
-    }
+    device.open_linked(group, slot, number).map_err(|error| *opened = Err(error)).ok().flatten()
 }
 
 fn read_chunk<D: SnapshotDevice>(
@@ -442,7 +443,7 @@ fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
         if let Some(ledger) = loader.push(&chunk)? {
             return Ok(*ledger);
         }
-        let mut opened = Ok(true);
+        let mut opened = Ok(());
         let linked = loader.open_linked(&mut |number| open_linked(device, name.group, name.slot, number, &mut opened));
         opened.map_err(LoadError::Device)?;
         linked?;
@@ -503,7 +504,7 @@ impl SnapshotReader {
     /// Opens the files that the snapshot links, if they are available locally, instead of loading their rows.
     ///
     /// # Errors
-    /// If one is missing or damaged.
+    /// If one is of another version.
     pub fn open_linked(&mut self, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> Result<(), SnapshotError> {
         Ok(self.loader.iter_mut().try_for_each(|loader| loader.open_linked(open))?)
     }

@@ -179,16 +179,11 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
             LinkedRows::gather(chunk, &mut told);
             loader.push(chunk).unwrap();
             if !by_rows {
-                let mut one_is_missing = loader.clone();
-                let missing =
-                    one_is_missing.open_linked(&mut |number| files.get(&number).filter(|_| number != 3).cloned());
-                let expected = if loader.lacks().is_some() { Err(SnapshotDecodeError::History(3)) } else { Ok(()) };
-                assert_eq!(missing, expected);
                 loader.open_linked(&mut |number| files.get(&number).cloned()).unwrap();
             }
             while let Some(at) = loader.lacks() {
                 assert!(by_rows && loader.clone().push(&chunks[2]).is_err(), "the next chunk has to wait");
-                let rows = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned()).unwrap();
+                let rows = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned());
                 loader.push_rows(&rows).unwrap();
             }
         }
@@ -292,7 +287,7 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
             LinkedRows::gather(chunk, &mut told);
             loader.push(chunk).unwrap();
             while let Some(at) = loader.lacks() {
-                let more = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned()).unwrap();
+                let more = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned());
                 loader.push_rows(&more).unwrap();
                 rows += more.len();
             }

@@ -99,7 +99,7 @@ fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
         decoder.push(&chunk).unwrap();
         while let Some(at) = decoder.lacks() {
             let mut open = |number| snapshot.files().find(|file| file.number() == number).cloned();
-            decoder.push_rows(&LinkedRows::new(&linked).unwrap().read(at, &mut open).unwrap()).unwrap();
+            decoder.push_rows(&LinkedRows::new(&linked).unwrap().read(at, &mut open)).unwrap();
         }
     }
     decoder.finish().unwrap()

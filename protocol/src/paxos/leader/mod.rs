@@ -494,6 +494,8 @@ impl Role for Leader {
             | Input::Fetched { .. }
             | Input::Snapshotted { .. }
             | Input::SnapshotRead { .. }
+            | Input::SnapshotAbandoned
+            | Input::HistoryDamaged { .. }
             | Input::SnapshotDamaged(_)
             | Input::TaskDone
             | Input::Clock(_)

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use super::common::Context;
 use super::pace::Pace;
+use super::reads::or_lagging;
 use crate::ids::Origin;
 use crate::ledger::{Checking, Ledger, Summing, since_bookmark};
 use crate::message::LocalMessage;
@@ -171,10 +172,10 @@ impl Cuts {
         }
         let Some((waiting, running)) = self.running.front_mut() else { return };
         self.pace.charge(&waiting.ticket.by, cx.common.config.parts, cx.common.now);
-        let result = match running {
+        let result = or_lagging(|| match running {
             Running::Sums(it) => it.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums)),
             Running::Check(it) => it.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check)),
-        };
+        });
         if let Some(result) = result.transpose() {
             reply(waiting.ticket.origin, result, cx);
             self.running.pop_front();

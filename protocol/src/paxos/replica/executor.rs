@@ -81,7 +81,8 @@ impl Executor {
 
     /// Counts a finished storage task.
     pub(super) fn on_task_done(&mut self) {
-        self.settled += 1;
+        // Tasks that repair a hole are no progress of the entry: a leader that waits too long must step down.
+        self.settled += u64::from(self.ledger.files().awaited().is_none());
         self.ledger.collect_finished();
     }
 
@@ -295,6 +296,8 @@ impl Replica {
         self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
         // After the outputs, so that the mover knows of a freeze before it gets the seal.
         self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));
+        // After all readers, which may have met holes.
+        super::row_repair::go_on(self, effects);
         // Applied entries are no longer needed in memory.
         self.acceptor.trim();
         // Report the progress last, so that it includes everything above.

@@ -20,6 +20,7 @@ use crate::wal::lineage::{LogMark, LogStart};
 use super::Replica;
 use super::acceptor::{are_well_formed, follow};
 use super::common::Context;
+use super::row_repair::RowRepair;
 
 /// Time after which a request for entries is repeated.
 const RETRY: Span = Span::from_millis(100);
@@ -31,6 +32,7 @@ const SHOW_LIMIT: usize = 16;
 pub(super) struct Learner {
     catch_up: Option<CatchUp>,
     fetches: VecDeque<Fetch>,
+    pub(super) rows: RowRepair,
 }
 
 /// A catch-up in progress.
@@ -69,6 +71,11 @@ impl Learner {
         cx.effects.trace(Event::CatchUp, || format!("from {from} to {target}"));
         self.catch_up = Some(CatchUp { from, target, retry: cx.common.now });
         self.request(cx.common.fetch(lacks), cx);
+    }
+
+    /// Takes a replica as the source of a snapshot, although no entries are missing, unless there is a source.
+    pub(super) fn follow(&mut self, from: NodeId, now: Time) {
+        self.catch_up.get_or_insert(CatchUp { from, target: Slot(0), retry: now + RETRY });
     }
 
     /// Sends a request to the replica from which this one catches up.
@@ -170,7 +177,7 @@ pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
 
 /// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
 /// back after a start, it may not know yet.
-fn continues(replica: &Replica, mark: LogMark) -> bool {
+pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
     let (own, ledger) = (replica.common.mark, &replica.executor.ledger);
     let will_apply = !replica.common.is_witness() && !replica.is_restoring() && replica.executor.quarantine.is_none();
     let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);

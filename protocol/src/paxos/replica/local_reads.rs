@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::collections::turns::Turns;
 use crate::ids::{Origin, Slot};
 use crate::ledger::{Ledger, QueryState};
+use crate::lsm::readable;
 use crate::message::PaxosMessage;
 use crate::message::client::{Refused, Response, Why, only_reads};
 use crate::message::level::{ReplicaReadCall, ReplicaReadDone};
@@ -190,7 +191,7 @@ impl LocalReads {
         let over = now >= waiting.until;
         let age = state.fresh.map(|fresh| now.since(fresh));
         let is_behind = planted!(Bug::SessionBelowToken => false, else ledger.applied() < waiting.after);
-        let result = match (is_behind || state.is_restoring, waiting.settled) {
+        let read = || match (is_behind || state.is_restoring, waiting.settled) {
             (true, _) => None,
             (false, true) => match ledger.query(&waiting.operations, &waiting.by) {
                 QueryState::InDoubt => None,
@@ -199,6 +200,9 @@ impl LocalReads {
             // The state may be younger than known, so wait for the leader's response.
             (false, false) if !over && age.is_none_or(|age| age >= YOUNG) => None,
             (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
+        };
+        let Ok(result) = readable(read) else {
+            return respond(waiting.origin, Response::refused(Why::Lagging), cx.effects);
         };
         let done = |found| Response::ReplicaRead(ReplicaReadDone { slot: ledger.applied(), age, found });
         let response = match result {

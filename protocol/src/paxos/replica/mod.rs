@@ -4,7 +4,7 @@
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed, [`cuts`] those that wait for its mark,
 //! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, and [`operator`] the command line. [`scans`] computes totals.
-//! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
+//! [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
 //! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
 //! the other groups. A [`witness`] only has the parts that concern the log.
 
@@ -26,6 +26,7 @@ mod planted;
 mod reads;
 mod report;
 mod restore;
+mod row_repair;
 mod scans;
 mod snapshot_transfer;
 mod snapshots;
@@ -195,6 +196,8 @@ impl Replica {
             PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
+            PaxosMessage::FetchRows(fetch) if !is_witness => row_repair::on_fetch(self, node, &fetch, effects),
+            PaxosMessage::HistoryRows(rows) => self.learner.rows.on_rows(node, &rows, &self.executor.ledger, effects),
             PaxosMessage::LogStart(other) => witness::on_log_start(self, node, other, effects),
             other => effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned()),
         }
@@ -229,7 +232,7 @@ impl Replica {
             // Empty logs would found the group again. That needs every founder, so one that knows better prevents it (hazard G35).
             return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
         }
-        if node == self.common.config.node && self.is_restoring() {
+        if node == self.common.config.node && (self.is_restoring() || self.ledger().files().awaited().is_some()) {
             return; // The candidate could not lead, and the others would wait for it.
         }
         let led = self.executor.ledger.view().leader();
@@ -343,8 +346,7 @@ impl Replica {
             Call::Operator(call) => self.on_operator(origin, call, effects),
             // The outcome of an id, if it is already known.
             Call::Lookup(CancelCall { txn, name, .. }) if serves => {
-                let found = ledger
-                    .outcome_for(txn, name.as_ref(), &by)
+                let found = reads::or_lagging(|| ledger.outcome_for(txn, name.as_ref(), &by))
                     .map(|outcome| Response::Outcome(OutcomeDone { outcome }));
                 effects.reply(origin, found.unwrap_or_else(Response::refused));
             }
@@ -396,18 +398,22 @@ impl Role for Replica {
                 self.transfer.on_task_done(&mut self.learner, &mut self.common.with(effects));
             }
             Input::SnapshotDamaged(slot) => self.snapshots.on_damaged(slot, &mut self.common.with(effects)),
+            Input::SnapshotAbandoned => snapshots::on_abandoned(self, effects),
+            Input::HistoryDamaged { file } => row_repair::on_damaged(self, file, effects),
             Input::SnapshotDue => self.snapshots.on_due(effects),
             Input::SnapshotRead { slot, offset, piece } => {
-                self.snapshots.on_read(slot, offset, piece, &mut self.common.with(effects));
+                self.snapshots.on_read((slot, offset), piece, &self.executor.ledger, &mut self.common.with(effects));
             }
             Input::Link { node, up } => {
                 if up {
+                    self.learner.rows.hurry();
                     self.memory.neighbours.hurry();
                 } else if self.learner.on_link_lost(node, now) {
                     self.retry_catch_up(effects);
                 }
             }
             Input::Groups(groups) => {
+                self.learner.rows.on_groups(&groups, self.common.config.group);
                 self.report.on_groups(&groups, self.common.config.group);
                 self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
             }
@@ -423,6 +429,7 @@ impl Role for Replica {
                 self.reads.on_timer(cx);
                 self.local_reads.streams.on_timer(now);
                 self.exports.on_timer(cx);
+                self.learner.rows.on_timer(cx);
                 self.snapshots.cleaner.on_timer(cx);
             }
             Input::Turn => self.on_turn(effects),
@@ -435,7 +442,7 @@ impl Role for Replica {
         // These are served between two entries, unless the current entry waits for the disk.
         let halfway = ledger.is_busy() && !ledger.view().awaits_disk();
         let local_reads = if halfway { None } else { self.local_reads.deadline() };
-        let storage = [self.exports.deadline(), self.snapshots.cleaner.deadline()];
+        let storage = [self.exports.deadline(), self.snapshots.cleaner.deadline(), self.learner.rows.deadline()];
         [self.learner.deadline(), self.reads.deadline(), local_reads].into_iter().chain(storage).flatten().min()
     }
 

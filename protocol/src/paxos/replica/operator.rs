@@ -2,6 +2,7 @@
 
 use crate::format::FIRST;
 use crate::ids::Origin;
+use crate::lsm::readable;
 use crate::message::client::{Response, Why};
 use crate::message::damage::DamageStatus;
 use crate::message::load::Measurement;
@@ -12,6 +13,10 @@ use crate::role::Effects;
 use crate::time::Time;
 
 use super::Replica;
+
+fn read_history(origin: Origin, read: impl FnOnce() -> OperatorAnswer, effects: &mut Effects) {
+    effects.reply(origin, readable(read).map_or(Response::refused(Why::Lagging), Response::Operator));
+}
 
 impl Replica {
     pub(super) fn on_operator(&mut self, origin: Origin, call: OperatorCall, effects: &mut Effects) {
@@ -34,8 +39,16 @@ impl Replica {
             },
             OperatorCall::Accounts(call) => OperatorAnswer::Accounts(ledger.view().accounts_page(&call)),
             OperatorCall::Keys(call) => OperatorAnswer::Keys(ledger.view().keys_page(&call)),
-            OperatorCall::Posted(call) => OperatorAnswer::Posted(ledger.view().posted_page(&call)),
-            OperatorCall::PostedDigest(call) => OperatorAnswer::PostedDigest(ledger.view().posted_digest(&call)),
+            OperatorCall::Posted(call) => {
+                return read_history(origin, || OperatorAnswer::Posted(ledger.view().posted_page(&call)), effects);
+            }
+            OperatorCall::PostedDigest(call) => {
+                return read_history(
+                    origin,
+                    || OperatorAnswer::PostedDigest(ledger.view().posted_digest(&call)),
+                    effects,
+                );
+            }
             OperatorCall::Shards(_) => OperatorAnswer::Shards(ledger.view().shards_page()),
             OperatorCall::Guests(call) => OperatorAnswer::Guests(ledger.tenancy().guests_page(call)),
             OperatorCall::AccountOrder(call) => OperatorAnswer::AccountOrder(ledger.tenancy().account_order(call)),
@@ -48,7 +61,11 @@ impl Replica {
                 return self.scans.on_totals(origin, ledger, parts, effects);
             }
             OperatorCall::Outcomes(call) if call.ids.len() <= BATCH_LIMIT => {
-                OperatorAnswer::Outcomes(ledger.view().outcomes_page(&call.ids))
+                return read_history(
+                    origin,
+                    || OperatorAnswer::Outcomes(ledger.view().outcomes_page(&call.ids)),
+                    effects,
+                );
             }
             _ => return effects.reply(origin, Response::refused(Why::Malformed)),
         };
@@ -62,7 +79,9 @@ impl Replica {
 
     /// The damage of the history, the snapshot and the log.
     pub fn damage(&self) -> DamageStatus {
-        self.snapshots.damage(self.executor.ledger.applied())
+        let mut status = self.snapshots.damage(self.executor.ledger.applied());
+        status.merge(self.learner.rows.status(&self.executor.ledger));
+        status
     }
 
     /// Whether it has a hole that only a peer can fill.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::collections::turns::Turns;
 use crate::ids::{AccountId, Origin, Slot};
 use crate::ledger::{Ledger, QueryState, ReadState};
+use crate::lsm::readable;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::client::{QueryCall, QueryDone, ReadDone, Refused, Response, Why};
@@ -215,17 +216,19 @@ impl Reads {
         let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
         let free = LISTS - self.lists.len();
         let has_room = free > 0 && is_within_share(ticket.by.user().is_some(), own, free);
-        if cx.common.now < end && has_room && ledger.view().lacks(&ticket.operations, &ticket.by, asked) {
+        let lacks = || readable(|| ledger.view().lacks(&ticket.operations, &ticket.by, asked)) == Ok(true);
+        if cx.common.now < end && has_room && lacks() {
             self.lists.push((ticket, asked, end));
             return 0;
         }
         let done = |found| Response::Queried(QueryDone { slot: ledger.applied(), found });
-        let response = match ledger.query_as_of(&ticket.operations, &ticket.by, asked) {
-            QueryState::Ready(found) => done(Some(found)),
-            QueryState::InDoubt => done(None),
-            QueryState::Denied => Response::refused(Why::Denied),
-            QueryState::Moved => Response::refused(Why::Moved),
-            QueryState::BadCursor => Response::refused(Why::Malformed),
+        let response = match readable(|| ledger.query_as_of(&ticket.operations, &ticket.by, asked)) {
+            Ok(QueryState::Ready(found)) => done(Some(found)),
+            Ok(QueryState::InDoubt) => done(None),
+            Ok(QueryState::Denied) => Response::refused(Why::Denied),
+            Ok(QueryState::Moved) => Response::refused(Why::Moved),
+            Ok(QueryState::BadCursor) => Response::refused(Why::Malformed),
+            Err(_) => Response::refused(Why::Lagging),
         };
         respond(ticket.origin, response, cx.effects)
     }
@@ -297,6 +300,11 @@ impl Reads {
         let origins = queued.chain(parked).chain(lists).chain(reads.cuts.origins());
         cx.common.answers.tell(origins.map(|origin| (origin, refusal.clone())), cx.effects);
     }
+}
+
+/// Reads the history for a client. At a hole, the client has to try again, here or at another replica.
+pub(super) fn or_lagging<T>(read: impl FnOnce() -> Result<T, Why>) -> Result<T, Why> {
+    readable(read).unwrap_or(Err(Why::Lagging))
 }
 
 fn expire(origin: Origin, effects: &mut Effects) {

@@ -101,6 +101,15 @@ impl InTransit {
         !self.is_idle()
     }
 
+    /// Handles a snapshot that could not be written. Returns whether it was one of the own state.
+    pub(super) fn on_abandoned(&mut self) -> bool {
+        match std::mem::take(&mut self.state) {
+            SnapshotTransfer::Writing(_) => true,
+            SnapshotTransfer::Persisting(_) => false,
+            _ => panic!("the shell abandoned a snapshot that was not requested"),
+        }
+    }
+
     /// Abandons the snapshot that is being fetched, but keeps its rows for the next one.
     pub(super) fn give_up_fetching(&mut self) {
         match std::mem::take(&mut self.state) {
@@ -276,6 +285,7 @@ impl Replica {
         effects.push(Effect::RunTask(StorageTask::free(old))); // Freed in the background, because it takes a while.
         self.executor.backlog.clear();
         self.snapshots.on_installed();
+        self.learner.rows.on_installed();
         self.on_state(effects);
         self.scans.begin(&mut self.executor.ledger);
         self.go_on_catching_up(effects);
@@ -283,12 +293,13 @@ impl Replica {
 
     /// Handles a piece of a snapshot, or an offer of one, which has no content.
     pub(super) fn on_snapshot_piece(&mut self, node: NodeId, message: &SnapshotPiece, effects: &mut Effects) {
+        let skips = super::row_repair::skips_with(self, node, message);
         if message.piece.is_empty() && self.learner.source().is_none() && self.common.me.is_none() {
             return self.on_chosen_hint(node, message.slot, effects); // It has asked around, and lacks more than entries.
         }
         let is_wanted = self.learner.source() == Some(node);
         let is_newer = message.slot > self.executor.ledger.applied() && message.slot > self.lacks_from();
-        if !is_wanted || !is_newer {
+        if !is_wanted || !is_newer && !skips {
             return;
         }
         let cx = &mut self.common.with(effects);

@@ -62,7 +62,7 @@ pub(super) struct OwnSnapshots {
     sending: Sending,
     // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
     rewrites: (u64, bool),
-    // Whether it has files that a sweep has replaced. The next one is then due, even at the same slot.
+    // Whether it has files that a sweep or a repair has replaced. The next one is then due, even at the same slot.
     is_swept: bool,
     // Whether one is due or being written that frees disk space after a move.
     is_freeing: bool,
@@ -174,6 +174,12 @@ impl OwnSnapshots {
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
     }
 
+    /// The snapshot links damaged files that the history no longer uses.
+    pub(super) fn on_files_replaced(&mut self, effects: &mut Effects) {
+        self.is_swept |= self.start > Slot(0) || self.covered > 0;
+        effects.push(Effect::Continue);
+    }
+
     /// A move has ended. The log and the last snapshot keep the disk space of its rows until the next snapshot.
     pub(super) fn on_move_ended(&mut self, common: &Common) {
         self.due |= self.applied.saturating_add(self.size) >= WORTH_FREEING.min(common.config.snapshot_every);
@@ -266,7 +272,13 @@ impl OwnSnapshots {
     }
 
     /// Sends a piece that was read from the disk to the replica that requested it.
-    pub(super) fn on_read(&mut self, slot: Slot, offset: u64, piece: Option<Bytes>, cx: &mut Context<'_>) {
+    pub(super) fn on_read(
+        &mut self,
+        (slot, offset): (Slot, u64),
+        piece: Option<Bytes>,
+        ledger: &Ledger,
+        cx: &mut Context<'_>,
+    ) {
         let (node, version) = self.sending.readers.pop_front().expect("the shell only returns requested pieces");
         if let Some(piece) = piece {
             return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version }));
@@ -274,6 +286,12 @@ impl OwnSnapshots {
         cx.effects.note(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
         if file::is_in_file(offset) {
             self.on_damaged(slot, cx);
+        }
+        // A new snapshot would link the same file, if the history's own is damaged. One follows its repair.
+        match file::row_at(offset).map(|at| ledger.files().probe(at)) {
+            Some(None) => return,
+            Some(Some(task)) => cx.effects.push(Effect::RunTask(task)),
+            None => {}
         }
         self.damage.is_urgent |= slot == self.start;
         cx.effects.push(Effect::Continue);
@@ -289,6 +307,10 @@ impl Replica {
         // A snapshot follows each raise, so that a later build need not read entries and snapshots of the level before.
         let is_raised = level > self.transfer.stored_level(&self.common);
         if is_busy || !is_raised && !self.snapshots.is_due(slot, &self.common) {
+            return;
+        }
+        let files = self.executor.ledger.files();
+        if planted!(Bug::HoleStopsSnapshots => !files.holes().is_empty(), else files.has_unlinked_holes()) {
             return;
         }
         (self.snapshots.damage.is_urgent, self.snapshots.due, self.snapshots.is_swept) = (false, false, false);
@@ -320,6 +342,16 @@ impl Replica {
         }
         effects.push(Effect::Continue);
     }
+}
+
+/// Handles a snapshot that has met a hole. One of the own state is taken again after the repair; a fetched one is fetched again.
+pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
+    let snapshots = &mut replica.snapshots;
+    if replica.transfer.on_abandoned() {
+        snapshots.applied += std::mem::take(&mut snapshots.covered);
+        (snapshots.is_swept, snapshots.rewrites.1) = (true, false);
+    }
+    effects.push(Effect::Continue);
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use super::common::Context;
 use super::pace::Pace;
+use super::reads::or_lagging;
 use crate::collections::turns::Turns;
 use crate::ids::Origin;
 use crate::ledger::Ledger;
@@ -62,7 +63,7 @@ impl Streams {
         let (rows, mut withheld) = ((config.parts * ROWS_PER_PART).max(LEAST_ROWS), 0);
         let answer = match ledger.is_busy() {
             true => Err(Why::Lagging), // The disk may take long.
-            false => ledger.changes_withholding(&call, &by, &config.genesis, (rows, &mut withheld)),
+            false => or_lagging(|| ledger.changes_withholding(&call, &by, &config.genesis, (rows, &mut withheld))),
         };
         self.pace.charge(&by, withheld, now);
         cx.effects.reply(origin, answer.map_or_else(Response::refused, Response::Changes));

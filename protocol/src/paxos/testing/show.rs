@@ -55,6 +55,8 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::LogStart(m) => format!("{}, applied {} after {}", m.start, m.applied, m.leader),
         PaxosMessage::FetchChosen(m) => format!("from {}", m.from),
         PaxosMessage::ChosenEntries(m) => format!("from {} {} of {}", m.start, m.entries.len(), m.chosen),
+        PaxosMessage::FetchRows(m) => format!("log {} from {}", m.log, m.first),
+        PaxosMessage::HistoryRows(m) => format!("log {} from {} {}", m.log, m.first, m.pages.len()),
         PaxosMessage::FetchSnapshot(m) => format!("{} at {}", m.slot, m.offset),
         PaxosMessage::SnapshotPiece(m) if m.piece.is_empty() => format!("{} is there", m.slot),
         PaxosMessage::SnapshotPiece(m) => format!("{} at {}", m.slot, m.offset),

@@ -373,7 +373,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
 }
 
 fn catching_up() -> impl Strategy<Value = PaxosMessage> {
-    use paxos::{ChosenEntries, FetchChosen, FetchSnapshot, Missing, Refused, SnapshotPiece};
+    use paxos::{ChosenEntries, FetchChosen, FetchRows, FetchSnapshot, HistoryRows, Missing, Refused, SnapshotPiece};
     prop_oneof![
         (ballot(), ballot(), incarnation(), ballot(), option::of(slot())).prop_map(
             |(ballot, promised, incarnation, accepted, reached)| {
@@ -387,6 +387,10 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
         (slot(), entries(), slot()).prop_map(|(start, entries, chosen)| {
             PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen })
         }),
+        (0..5u8, u64s(), option::of(mark()), option::of(slot()))
+            .prop_map(|(log, first, mark, snapshot)| PaxosMessage::FetchRows(FetchRows { log, first, mark, snapshot })),
+        (0..5u8, u64s(), entries(), slot())
+            .prop_map(|(log, first, pages, swept)| PaxosMessage::HistoryRows(HistoryRows { log, first, pages, swept })),
         (slot(), u64s()).prop_map(|(slot, offset)| PaxosMessage::FetchSnapshot(FetchSnapshot {
             slot,
             offset,

@@ -61,8 +61,6 @@ pub enum DeviceError {
     Sync,
     /// The file does not exist.
     Missing(File),
-    /// A history file is damaged.
-    Damaged(u64),
 }
 
 impl fmt::Display for DeviceError {
@@ -71,7 +69,6 @@ impl fmt::Display for DeviceError {
             DeviceError::Full => write!(f, "no space left on the device"),
             DeviceError::Sync => write!(f, "a sync has failed"),
             DeviceError::Missing(file) => write!(f, "{file:?} is missing"),
-            DeviceError::Damaged(number) => write!(f, "file {number} of the history is damaged"),
         }
     }
 }
@@ -612,10 +609,6 @@ impl SnapshotDevice for Device {
     ) -> Result<Option<Arc<dyn RowFile>>, DeviceError> {
         let linked = self.seen(File::Linked(group, slot, number)).ok().and_then(|content| content.linked.clone());
         Ok(linked.filter(|file| file.content().wounds.look_up()).map(|file| Arc::new(file) as Arc<dyn RowFile>))
-    }
-
-    fn refuse_linked(&mut self, number: u64) -> DeviceError {
-        self.fail(DeviceError::Damaged(number))
     }
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), DeviceError> {

@@ -247,15 +247,15 @@ impl Disk {
     }
 
     /// Starts writing a snapshot, which is durable after [`finish_snapshot`](Self::finish_snapshot). Returns its size
-    /// in bytes.
+    /// in bytes; `None` if it has met a hole.
     ///
     /// # Errors
     /// If the device fails: the node stops at once.
-    pub fn start_snapshot(&mut self, group: GroupId, image: ledger::Snapshot) -> Result<u64, Refusal> {
+    pub fn start_snapshot(&mut self, group: GroupId, image: ledger::Snapshot) -> Result<Option<u64>, Refusal> {
         let cluster = self.owner.cluster;
         let written = file::write(self.device_mut(), cluster, group, image);
         let bytes = written.map_err(|error| Refusal::Failed(error.to_string()))?;
-        self.sizes.insert(group, bytes);
+        self.sizes.extend(bytes.map(|bytes| (group, bytes)));
         Ok(bytes)
     }
 

@@ -52,6 +52,10 @@ impl RowFile for File {
     fn number(&self) -> u64 {
         self.number
     }
+
+    fn overwrite(&self, bytes: &[u8]) {
+        *self.content() = Content { bytes: bytes.to_vec(), ..Content::default() };
+    }
 }
 
 /// Creates the files of a disk, and finds those that are still in use. A clone is the same device.

@@ -236,7 +236,8 @@ impl World<'_> {
             TraceEvent::Node(from.node, "writes a snapshot", format!("of {} at slot {slot}", from.group))
         });
         let bytes = match self.nodes[node].disk.start_snapshot(from.group, snapshot) {
-            Ok(bytes) => bytes,
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return self.nodes[node].role_slots[role_slot].mailbox.push_back(Input::SnapshotAbandoned),
             Err(refusal) => return self.disk_failed(node, &refusal),
         };
         let longest = if !self.healed && self.rng.chance(30) { LONGEST_SNAPSHOT } else { LONGEST_SNAPSHOT / 50 };

@@ -1,0 +1,113 @@
+//! The damaged files of all logs, and the steps of their repair.
+
+use bytes::Bytes;
+
+use super::History;
+use super::linked::{Loaded, Log, RowAt};
+use crate::ids::Slot;
+use crate::lsm::repair::{Patch, Patching};
+use crate::lsm::row_log::{RowLog, Stored, Sums};
+use crate::lsm::{FileLayout, Finding, Part, Scanned, StorageTask};
+
+/// Read access to the files of a history.
+#[derive(Clone, Copy)]
+pub struct Files<'a>(pub(crate) &'a History);
+
+impl Files<'_> {
+    /// The known damage: what reads have met, and what was [reported](Repairs::note_damage).
+    pub fn holes(self) -> Vec<(Log, Finding)> {
+        let of = |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |it| (log, it));
+        Log::ALL.into_iter().flat_map(of).collect()
+    }
+
+    /// All files, with their pages.
+    pub fn layout(self) -> Vec<(Log, FileLayout)> {
+        let of = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |it| (log, it));
+        Log::ALL.into_iter().flat_map(of).collect()
+    }
+
+    /// The number of the damaged file that the current entry waits for.
+    pub fn awaited(self) -> Option<u64> {
+        self.0.prefetch.hole()
+    }
+
+    /// Reads all rows, and returns whether they add up to the sums that the state's digest covers.
+    pub fn add_up(self) -> bool {
+        Log::ALL.into_iter().all(|log| in_log!(self.0, log, rows => adds_up(rows)))
+    }
+
+    /// Whether a snapshot would have to read a hole.
+    pub(crate) fn has_unlinked_holes(self) -> bool {
+        Log::ALL.into_iter().any(|log| in_log!(self.0, log, rows => rows.has_unlinked_holes()))
+    }
+
+    /// The number of a part's file, and whether a repair has written it.
+    pub(crate) fn origin_of(self, log: Log, part: Part) -> Option<(u64, bool)> {
+        in_log!(self.0, log, rows => rows.origin_of(part))
+    }
+
+    /// An applied length at which the rows of all gaps no longer counted.
+    pub(crate) fn swept(self, applied: Slot) -> Slot {
+        self.0.residents_since.min(applied)
+    }
+
+    /// A task that reads the chunk at a position for another replica.
+    pub(crate) fn lend(self, at: RowAt) -> (StorageTask, Scanned<Vec<Bytes>>) {
+        self.0.stored()[at.log as usize].lend(at.position)
+    }
+
+    /// A task that finds out whether a row is in a hole; `None` if its file is known to be damaged.
+    pub(crate) fn probe(self, at: RowAt) -> Option<StorageTask> {
+        self.0.stored()[at.log as usize].probe(at.position)
+    }
+
+    /// A task that reads what is left of a batch's rows.
+    pub(crate) fn begin_repair(self, log: Log, batch: usize) -> (StorageTask, Scanned<Patch>) {
+        in_log!(self.0, log, rows => rows.begin_repair(batch))
+    }
+}
+
+fn adds_up<T: Loaded>(log: &RowLog<T>) -> bool {
+    let mut all = Sums::default();
+    for position in 0..log.len() {
+        all.add(match log.stored_at(position) {
+            Some(Stored::Row(row)) => {
+                Sums { digest: row.checked(position).unwrap_or_default(), named: row.id().is_some().into() }
+            }
+            Some(Stored::Gap(sums)) => sums.unwrap_or_default(),
+            None => return false,
+        });
+    }
+    all == log.sums()
+}
+
+/// Changes the files of a history.
+pub struct Repairs<'a>(pub(crate) &'a mut History);
+
+impl Repairs<'_> {
+    /// Has the file with this number replaced. Returns false if the history has none.
+    pub fn note_damage(self, number: u64) -> bool {
+        Log::ALL.into_iter().any(|log| in_log!(&*self.0, log, rows => rows.note_damage(number)))
+    }
+
+    /// The damaged files, in ascending order. Cheap if there are none.
+    pub(crate) fn damaged(self) -> Vec<(Log, Part)> {
+        let mut all = Vec::new();
+        for log in Log::ALL {
+            all.extend(in_log!(&mut *self.0, log, rows => rows.damaged()).iter().map(|part| (log, *part)));
+        }
+        all.sort_unstable();
+        all
+    }
+
+    /// The next task that writes a damaged index again.
+    pub(crate) fn next_rebuild(self) -> Option<StorageTask> {
+        Log::ALL.into_iter().find_map(|log| in_log!(&mut *self.0, log, rows => rows.next_rebuild()))
+    }
+
+    /// Uses a repaired file of rows.
+    pub(crate) fn end_repair(self, log: Log, patching: Patching) {
+        in_log!(&mut *self.0, log, rows => rows.end_repair(patching));
+        self.0.prefetch.on_files_changed();
+    }
+}

@@ -1,0 +1,253 @@
+//! Fills the holes in a file of rows with the pages of other replicas.
+//!
+//! Position p has the same row on every replica, or a gap that a [sweep](super::sweep) has left. One gap of a chunk carries the sums
+//! of all its removed rows, so the pages of different replicas only fit together if none of them has a gap. Otherwise the chunk must
+//! come whole from one replica (hazard D5).
+//!
+//! A repair writes a new file, because the last snapshot shares the old one. After a crash the replica applies entries again that may
+//! need rows which are gaps now (hazard D4).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::attribute_index::Indexed;
+use super::file::{PageWriter, Pages, RowDevice};
+use super::row_log::{NIL, PAGE, RowLog, Stored, StoredRows, encode_page, row_of_page};
+use super::{CHUNKS, Job, Priority, Runnable, Scanned, StorageTask, Work};
+use crate::planted::{Bug, planted};
+use crate::wire::codec::{Decode, Encode, from_slice};
+
+/// The bytes of a page before its rows: the end of each.
+const ENDS: usize = PAGE * size_of::<u16>();
+
+/// The number of pages that are requested together: those of a chunk, or one page with several chunks.
+fn pages_per_chunk(rows: &StoredRows) -> usize {
+    rows.chunk.div_ceil(PAGE)
+}
+
+fn rows_of(page: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..PAGE).map(|row| row_of_page(page, PAGE, row))
+}
+
+fn has_gaps(page: &[u8]) -> bool {
+    rows_of(page).any(|row| row[0] == NIL)
+}
+
+/// Whether bytes from another node are a page, with rows that satisfy `is_row`.
+fn is_page(page: &[u8], is_row: fn(&[u8]) -> bool) -> bool {
+    let Some((ends, bytes)) = page.split_at_checked(ENDS) else { return false };
+    let ends = ends.as_chunks().0.iter().map(|end| usize::from(u16::from_be_bytes(*end)));
+    ends.clone().is_sorted() && ends.clone().next_back() == Some(bytes.len()) && rows_of(page).all(is_row)
+}
+
+/// Whether two copies of a page have the same rows, where both have one.
+fn agree(one: &[u8], other: &[u8]) -> bool {
+    rows_of(one).zip(rows_of(other)).all(|(one, other)| one[0] == NIL || other[0] == NIL || one == other)
+}
+
+impl StoredRows {
+    /// A task that reads the pages of the chunk at `first`, for another replica. A hole is an empty page. The pages end early if the
+    /// rows do.
+    pub(crate) fn lend(&self, first: u64) -> (StorageTask, Scanned<Vec<Bytes>>) {
+        let (rows, pages) = (self.clone(), pages_per_chunk(self));
+        let first = usize::try_from(first).ok().filter(|first| first.is_multiple_of(pages * PAGE));
+        let numbers = first.map_or(0..0, |first| first / PAGE..(first / PAGE + pages).min(self.len() / PAGE));
+        StorageTask::scan(Priority::Urgent, move || numbers.clone().map(|number| rows.copy_page(number)).collect())
+    }
+
+    /// A task that finds out whether the page of a row is a hole; `None` if its file is known to be damaged.
+    pub(crate) fn probe(&self, position: u64) -> Option<StorageTask> {
+        let (position, batch) = (usize::try_from(position).unwrap_or(usize::MAX), self.chunk * CHUNKS);
+        let file = self.flushed.get(position / batch).cloned();
+        let is_known = file.as_ref().is_some_and(|pages| pages.is_damaged());
+        let read = move || file.as_ref().is_some_and(|pages| pages.read(position % batch / PAGE).is_some());
+        (!is_known).then(|| StorageTask::scan(Priority::Normal, read).0)
+    }
+
+    fn copy_page(&self, number: usize) -> Bytes {
+        let per_batch = self.chunk * CHUNKS / PAGE;
+        if let Some(pages) = self.flushed.get(number / per_batch) {
+            return pages.read(number % per_batch).map(|page| Bytes::copy_from_slice(&page)).unwrap_or_default();
+        }
+        let rows = (number * PAGE..(number + 1) * PAGE).filter_map(|position| self.read(position, <[u8]>::to_vec));
+        let (rows, mut page) = (rows.collect::<Vec<_>>(), Vec::new());
+        encode_page(rows.iter().map(Vec::as_slice), &mut page);
+        page.into()
+    }
+}
+
+/// What another replica's copy of a chunk was good for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Use {
+    /// The chunk has no holes any more.
+    Filled,
+    /// It would fill them, but it has gaps that this replica may not have yet.
+    Early,
+    /// The copy has holes, too.
+    Damaged,
+    /// The other replica does not have all of these rows.
+    Short,
+    /// It is malformed, or contradicts the rows here.
+    Invalid,
+}
+
+/// The pages of a damaged file in memory, and those that other replicas have given.
+#[derive(Clone)]
+pub(crate) struct Patch {
+    batch: usize,
+    /// The position of its first row.
+    first: u64,
+    file: Arc<Pages>,
+    /// `None` for a hole.
+    pages: Vec<Option<Bytes>>,
+    /// For each page, a copy without gaps.
+    plain: Vec<Option<Bytes>>,
+    per_chunk: usize,
+    /// Whether a new file would be better than the old one.
+    is_better: bool,
+    is_row: fn(&[u8]) -> bool,
+}
+
+impl Patch {
+    fn chunks(&self) -> impl Iterator<Item = Range<usize>> + use<> {
+        let per_chunk = self.per_chunk;
+        (0..self.pages.len()).step_by(per_chunk).map(move |first| first..first + per_chunk)
+    }
+
+    fn position(&self, page: usize) -> u64 {
+        self.first + (page * PAGE) as u64
+    }
+
+    /// The first position of each chunk that has holes.
+    pub(crate) fn open_chunks(&self) -> Vec<u64> {
+        let open = self.chunks().filter(|pages| self.pages[pages.clone()].contains(&None));
+        open.map(|pages| self.position(pages.start)).collect()
+    }
+
+    /// Uses another replica's copy of the chunk at `first`. `takes_gaps`: this replica has applied the entries after which the rows
+    /// in its gaps stopped counting (hazard D3). Returns `None` if this file has no such chunk.
+    pub(crate) fn offer(&mut self, first: u64, copy: &[Bytes], takes_gaps: bool) -> Option<Use> {
+        let pages = self.chunks().find(|pages| self.position(pages.start) == first)?;
+        let (own, plain) = (&mut self.pages[pages.clone()], &mut self.plain[pages]);
+        if !own.contains(&None) {
+            return Some(Use::Filled);
+        }
+        let is_valid = |(page, (own, plain)): (&Bytes, (&Option<Bytes>, &Option<Bytes>))| {
+            page.is_empty() || is_page(page, self.is_row) && own.iter().chain(plain).all(|known| agree(known, page))
+        };
+        if copy.len() > own.len() || !copy.iter().zip(own.iter().zip(&*plain)).all(is_valid) {
+            return Some(Use::Invalid);
+        }
+        for (page, plain) in copy.iter().zip(&mut *plain).filter(|(page, _)| !page.is_empty() && !has_gaps(page)) {
+            *plain = Some(page.clone());
+        }
+        let whole = match (plain.contains(&None), copy.len() < own.len(), copy.iter().any(Bytes::is_empty)) {
+            (false, ..) => plain.to_vec(),
+            (_, true, _) => return Some(Use::Short),
+            (.., true) => return Some(Use::Damaged),
+            _ if planted!(Bug::GapsTooEarly => false, else !takes_gaps) => return Some(Use::Early),
+            _ => copy.iter().cloned().map(Some).collect(),
+        };
+        for (own, page) in own.iter_mut().zip(whole) {
+            *own = planted!(Bug::ChunksMixed => own.take().or(page), else page);
+        }
+        self.is_better = true;
+        Some(Use::Filled)
+    }
+
+    /// Ends the collection of copies. No replica can fill the chunks at the `lost` positions. Returns the task of writing the new
+    /// file, unless it would have the same holes.
+    pub(crate) fn finish(mut self, lost: &BTreeSet<u64>) -> Option<(StorageTask, Patching)> {
+        let mut lost_pages = BTreeSet::new();
+        for pages in self.chunks() {
+            // Single pages may fill a chunk that keeps a hole. It is then replaced as a whole later, so its sums cannot go wrong.
+            if pages.clone().any(|page| self.pages[page].is_none() && self.plain[page].is_none()) {
+                for (own, plain) in self.pages[pages.clone()].iter_mut().zip(&self.plain[pages.clone()]) {
+                    self.is_better |= own.is_none() && plain.is_some();
+                    *own = own.take().or_else(|| plain.clone());
+                }
+            }
+            if lost.contains(&self.position(pages.start)) {
+                lost_pages.extend(pages.filter(|page| self.pages[*page].is_none()));
+            }
+        }
+        self.file.set_lost(lost_pages.clone());
+        let job = self.is_better.then(|| Job::new(self))?;
+        Some((StorageTask(Work::Patch(job.clone())), Patching(job, lost_pages)))
+    }
+
+    fn write<D: RowDevice>(&self, device: &mut D) -> Result<Pages, D::Error> {
+        let is_packed = self.file.is_packed() || self.pages.iter().flatten().any(|page| has_gaps(page));
+        let mut writer = PageWriter::for_repair(device, is_packed)?;
+        for page in &self.pages {
+            match page {
+                Some(page) => writer.push(page)?,
+                None => writer.push_hole(),
+            }
+        }
+        writer.finish(&self.first)
+    }
+}
+
+impl Runnable for Patch {
+    type Output = Arc<Pages>;
+
+    fn run<D: RowDevice>(&self, device: &mut D) -> Result<Arc<Pages>, D::Error> {
+        let pages = match planted!(Bug::RepairInPlace => in_place(self), else None) {
+            Some(pages) => pages,
+            None => self.write(device)?,
+        };
+        (0..self.pages.len()).filter(|page| self.pages[*page].is_none()).for_each(|page| pages.note_hole(page));
+        Ok(Arc::new(pages))
+    }
+}
+
+/// The planted bug: writes the new pages over the old file.
+#[cfg(any(feature = "planted", debug_assertions))]
+fn in_place(patch: &Patch) -> Option<Pages> {
+    let file = patch.file.file();
+    let Ok(new) = patch.write(&mut super::MemoryDevice::after(file.number().wrapping_sub(1)));
+    let mut bytes = vec![0; new.bytes() as usize];
+    new.file().read(0, &mut bytes);
+    file.overwrite(&bytes);
+    Some(Pages::open::<u64>(file.clone())?.0)
+}
+
+/// A new file that is being written, and its pages that no replica has.
+#[derive(Clone)]
+pub(crate) struct Patching(Arc<Job<Patch>>, BTreeSet<usize>);
+
+impl Patching {
+    pub(crate) fn is_done(&self) -> bool {
+        self.0.is_done()
+    }
+}
+
+impl<T: Encode + Decode + Indexed> RowLog<T> {
+    /// A task that reads what is left of a batch's file. It tries known holes again, because a disk error may pass.
+    pub(crate) fn begin_repair(&self, batch: usize) -> (StorageTask, Scanned<Patch>) {
+        let (file, rows) = (self.kept.flushed[batch].clone(), self.kept.chunk * CHUNKS);
+        let (first, per_chunk) = ((batch * rows) as u64, pages_per_chunk(&self.kept));
+        let is_row: fn(&[u8]) -> bool = |row| from_slice::<Stored<T>>(row).is_ok();
+        StorageTask::scan(Priority::Normal, move || {
+            let copy = |number| file.read(number).map(|page| Bytes::copy_from_slice(&page));
+            let pages: Vec<Option<Bytes>> = (0..rows / PAGE).map(copy).collect();
+            let plain = pages.iter().map(|page| page.clone().filter(|page| !has_gaps(page))).collect();
+            let holes = pages.iter().filter(|page| page.is_none()).count();
+            let is_better = holes == 0 || holes < file.holes(pages.len()).len();
+            Patch { batch, first, file: file.clone(), pages, plain, per_chunk, is_better, is_row }
+        })
+    }
+
+    /// Uses the new file, unless the old one has been replaced meanwhile.
+    pub(crate) fn end_repair(&mut self, Patching(job, lost): Patching) {
+        let old = self.kept.flushed.get_mut(job.what.batch).filter(|old| Arc::ptr_eq(old, &job.what.file));
+        if let (Some(old), Some(Ok(new))) = (old, job.result()) {
+            new.set_lost(lost);
+            *old = new.clone();
+        }
+    }
+}
