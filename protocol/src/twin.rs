@@ -37,6 +37,9 @@ pub struct Format {
     pub single_version: Option<u16>,
 }
 
+/// The format of the file with a node's cluster map.
+pub const MAP: Format = Format { title: b"Drachma cluster map\n", version: 2, single_version: Some(1) };
+
 /// The reason why a copy is unusable.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Flaw {

@@ -7,15 +7,13 @@ use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::twin::Format;
+use drachma_protocol::twin::MAP;
 use drachma_protocol::wal::segment::Owner;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::StorageError;
 use super::files::{self, Layout};
 use super::twins::TwinFile;
-
-const FORMAT: Format = Format { title: b"Drachma cluster map\n", version: 2, single_version: Some(1) };
 
 /// The cluster and node to which the file belongs, and the map.
 pub(super) type Contents = (ClusterId, NodeId, ClusterMap);
@@ -57,12 +55,12 @@ pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_twin: b
     let contents = to_vec(&(owner.cluster, owner.node, map.clone()));
     match has_twin {
         true => file(layout).write(&contents),
-        false => files::replace_file(&layout.map(), &FORMAT.encode(0, &contents)),
+        false => files::replace_file(&layout.map(), &MAP.encode(0, &contents)),
     }
 }
 
 pub(super) fn file(layout: &Layout) -> TwinFile {
-    TwinFile::new(&layout.data, "map", FORMAT)
+    TwinFile::new(&layout.data, "map", MAP)
 }
 
 fn found(layout: &Layout, read: Result<super::twins::Contents, &'static str>) -> Result<Found, StorageError> {

@@ -41,6 +41,12 @@ pub enum File {
     Twin(GroupId, Slot),
     /// The twin of a snapshot that is still being written.
     UnfinishedTwin(GroupId),
+    /// The cluster map (0), or its twin (1).
+    Map(u8),
+    /// The identity (0), or its twin (1).
+    Identity(u8),
+    /// A small file that is about to replace another.
+    Replacement,
     /// A history file that a snapshot links to, by its number.
     Linked(GroupId, Slot, u64),
 }
@@ -235,6 +241,20 @@ impl Device {
     /// A start has recovered the log.
     pub fn on_started(&mut self) {
         self.is_torn = false;
+    }
+
+    /// Replaces a small file atomically. That is durable at once.
+    pub(super) fn replace(&mut self, file: File, bytes: Vec<u8>) {
+        let content = Content { durable: bytes.clone(), cache: bytes, made: true, ..Content::default() };
+        self.files.insert(File::Replacement, content);
+        self.carry_out(Op::Rename(File::Replacement, file), None);
+        self.files.entry(file).and_modify(|content| (content.named, content.replaced) = (true, None));
+    }
+
+    /// Reads a small file; `None` if it is missing or unreadable.
+    pub(super) fn read_copy(&mut self, file: File) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.read_file(file, &mut bytes).is_ok_and(|read| !read.has_failed).then_some(bytes)
     }
 
     /// Corrupts bytes of a file, on the disk and in the cache.

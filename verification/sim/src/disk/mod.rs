@@ -9,6 +9,7 @@
 
 pub mod device;
 mod image;
+mod own_files;
 pub mod rows;
 #[cfg(test)]
 mod tests;
@@ -97,8 +98,10 @@ enum State {
 /// The log of one node.
 #[derive(Debug)]
 pub struct Disk {
-    /// The node's cluster map. Its file is replaced atomically, and is never damaged.
+    /// The node's cluster map, as it was last written or read.
     pub map: ClusterMap,
+    /// The counter of its file; 0 before the files of level 2.
+    map_counter: u64,
     /// The highest format level that the process on it knows. Without a node, entries are opaque.
     pub known_level: u8,
     owner: Owner,
@@ -122,6 +125,7 @@ impl Disk {
         let owner = Owner { cluster: ClusterId(1), node, directory };
         let mut disk = Disk {
             map,
+            map_counter: 0,
             known_level: u8::MAX,
             owner,
             hosted: BTreeMap::new(),
@@ -335,6 +339,7 @@ impl Disk {
         if !self.formatted {
             return Err(Refusal::NotFormatted);
         }
+        self.open_own_files()?;
         let device = self.device().clone();
         let (store, _) = match Store::open(device, self.owner, SEGMENT, self.known_level) {
             Ok(opened) => opened,
@@ -448,6 +453,8 @@ impl Disk {
         let mut device = formatted.expect("a new device does not fail");
         device.settle();
         (self.state, self.formatted) = (State::Down(device), true);
+        self.map_counter = 0;
+        self.rewrite_own_files();
     }
 }
 

@@ -205,8 +205,8 @@ impl World<'_> {
         host.outdated.clear();
         if formatted {
             host.directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
-            host.disk.format(host.directory, &[]);
             host.disk.map = map;
+            host.disk.format(host.directory, &[]);
         }
         true
     }

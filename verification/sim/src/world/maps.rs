@@ -65,6 +65,7 @@ impl World<'_> {
         let host = &mut self.nodes[node];
         let (id, boot, has_new_groups) = (host.id, host.boot, host.disk.map.groups != map.groups);
         host.disk.map.clone_from(map);
+        host.disk.save_map();
         self.maps.known.merge(map);
         if let Err(text) = map.check() {
             return self.fail("members", Class::Safety, format!("{id} has saved an invalid map: {text}: {map:?}"));
@@ -74,7 +75,11 @@ impl World<'_> {
             host.tell_groups(0);
             self.trace.event(self.now, b"map", || TraceEvent::Node(id, "saves its map", shown(map)));
         }
-        if self.is_trapped_at(node, Point::After(FaultPoint::SaveMap)) && self.spring() || self.stop_if_removed(node) {
+        if self.is_trapped_at(node, Point::After(FaultPoint::SaveMap)) && self.spring() {
+            return;
+        }
+        self.nodes[node].disk.save_twin_of_map();
+        if self.stop_if_removed(node) {
             return;
         }
         let down = self.unreachable_from(node);

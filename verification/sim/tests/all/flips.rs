@@ -130,6 +130,10 @@ fn places(past: &Past) -> Vec<(File, usize)> {
     let mut places = Vec::new();
     for (file, size) in device.files() {
         let bytes = device.bytes(file);
+        if matches!(file, File::Map(_) | File::Identity(_)) {
+            places.extend([0, size / 2, size - 1].map(|at| (file, at)));
+            continue;
+        }
         if matches!(file, File::Promise(_)) {
             places.extend((0..52).step_by(3).chain([511, 2000]).chain((4096..4148).step_by(3)).map(|at| (file, at)));
             continue;

@@ -1,0 +1,89 @@
+//! The files that only their node has: its cluster map and its identity, from level 2 on with their twins.
+//!
+//! The map has the format of real nodes. The identity has only the directory's id, in the same envelope.
+
+use drachma_protocol::format::SECOND;
+use drachma_protocol::twin::{self, Flaw, Format, needs_new_files};
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+
+use super::device::File;
+use super::{Disk, Refusal};
+
+const IDENTITY: Format = Format { title: b"identity\n", version: 1, single_version: None };
+
+impl Disk {
+    /// Whether the node writes the files of level 2.
+    pub fn has_new_files(&self) -> bool {
+        self.map_counter > 0
+    }
+
+    /// Writes the first copy of [`map`](Disk::map), which may begin the files of level 2. The node acts on it after
+    /// [`save_twin_of_map`](Disk::save_twin_of_map).
+    pub fn save_map(&mut self) {
+        let begins = !self.has_new_files() && needs_new_files(&self.map, self.owner.node, self.known_level);
+        if begins {
+            self.write_own(File::Identity(1));
+        }
+        self.map_counter += u64::from(begins || self.has_new_files());
+        self.write_own(File::Map(0));
+    }
+
+    /// Writes the second copy of the map, if it has one.
+    pub fn save_twin_of_map(&mut self) {
+        if self.has_new_files() {
+            self.write_own(File::Map(1));
+        }
+    }
+
+    /// Writes all copies of both files from memory.
+    pub fn rewrite_own_files(&mut self) {
+        for copy in 0..=u8::from(self.has_new_files()) {
+            self.write_own(File::Identity(copy));
+            self.write_own(File::Map(copy));
+        }
+    }
+
+    /// The copies that differ from what the node has in memory.
+    pub fn damaged_own_files(&mut self) -> Vec<File> {
+        let copies = (0..=u8::from(self.has_new_files())).flat_map(|copy| [File::Identity(copy), File::Map(copy)]);
+        copies.filter(|file| self.device_mut().read_copy(*file) != Some(self.own_bytes(*file))).collect()
+    }
+
+    /// Reads both files at a start, and rewrites their bad copies.
+    pub(super) fn open_own_files(&mut self) -> Result<(), Refusal> {
+        self.read_own(IDENTITY, File::Identity)?;
+        let (counter, contents) = self.read_own(twin::MAP, File::Map)?;
+        if counter > 0 && self.known_level < SECOND {
+            return Err(Refusal::Newer(SECOND));
+        }
+        self.map = from_slice(&contents).map_err(|error| Refusal::Broken(format!("its map is malformed: {error}")))?;
+        self.map_counter = counter;
+        self.damaged_own_files().into_iter().for_each(|file| self.write_own(file));
+        if !self.has_new_files() && needs_new_files(&self.map, self.owner.node, self.known_level) {
+            self.save_map();
+            self.save_twin_of_map();
+        }
+        Ok(())
+    }
+
+    fn read_own(&mut self, format: Format, file: fn(u8) -> File) -> Result<(u64, Vec<u8>), Refusal> {
+        let copies = [0, 1].map(|copy| self.device_mut().read_copy(file(copy)));
+        match format.newest(copies.each_ref().map(Option::as_deref), |_| Ok(())) {
+            Ok(newest) => Ok((newest.counter, newest.contents.to_vec())),
+            Err(Flaw::Damaged(what)) => Err(Refusal::Unusable(format!("{:?}: {what}", file(0)))),
+            Err(Flaw::Version(found)) => Err(Refusal::Broken(format!("{:?} has the format {found}", file(0)))),
+        }
+    }
+
+    fn own_bytes(&self, file: File) -> Vec<u8> {
+        match file {
+            File::Map(_) => twin::MAP.encode(self.map_counter, &to_vec(&self.map)),
+            _ => IDENTITY.encode(1, &self.owner.directory.0.to_be_bytes()),
+        }
+    }
+
+    fn write_own(&mut self, file: File) {
+        let bytes = self.own_bytes(file);
+        self.device_mut().replace(file, bytes);
+    }
+}
