@@ -442,6 +442,7 @@ fn sink(registry: MailboxRegistry) -> Sink {
             LogEvent::SnapshotDamaged(group, slot) => (group, Input::SnapshotDamaged(slot)),
             LogEvent::SnapshotAbandoned(group) => (group, Input::SnapshotAbandoned),
             LogEvent::SnapshotDue(group) => (group, Input::SnapshotDue),
+            LogEvent::LogDamaged(group, damage) => (group, Input::LogDamaged(damage)),
             LogEvent::TaskDone(group) => (group, Input::TaskDone),
             LogEvent::SnapshotRead { group, slot, offset, piece } => {
                 (group, Input::SnapshotRead { slot, offset, piece })

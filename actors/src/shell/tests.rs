@@ -13,7 +13,7 @@ use drachma_protocol::message::paxos::{Accept, Commit};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Effect;
-use drachma_protocol::wire::codec::Nothing;
+use drachma_protocol::wal::record::DoubtRecord;
 
 use crate::mailbox::{GatewayMailbox, Gauge, Inbound, Mailbox, Replies};
 use crate::testing::{TestLog, acts, sized};
@@ -87,7 +87,7 @@ fn propose(count: usize) -> LocalMessage {
 }
 
 fn record() -> Vec<Record> {
-    vec![Record::Doubt(Nothing {})]
+    vec![Record::Doubt(DoubtRecord::default())]
 }
 
 fn origin(correlation: u64) -> Origin {

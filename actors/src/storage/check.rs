@@ -9,7 +9,7 @@ use drachma_protocol::ledger::snapshot::twins::Side;
 use drachma_protocol::scrub::{self, DataFile, Flaw, Inventory};
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::segment::Owner;
-use drachma_protocol::wal::store::ReadOnly;
+use drachma_protocol::wal::store::{Outline, ReadOnly};
 use rustix::fs::{FlockOperation, flock};
 
 use super::device::Files;
@@ -47,7 +47,10 @@ pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
     super::damaged_own_files(data, |path| std::fs::read(path).ok())?;
     let log = ReadOnly::open(Files::new(layout.clone()), owner, None, known_level);
     let inventory = match log.map_err(|error| open::refusal(&layout, error)) {
-        Ok(log) => Inventory::of_stopped(&log, owner),
+        Ok(log) => {
+            checked.damaged = open::damaged_files(&layout, log.found());
+            Inventory::of_stopped(&log, owner)
+        }
         Err(StorageError::Damaged { path, offset, what }) => {
             checked.damaged.insert(path, format!("offset {offset}: {what}"));
             listed(&layout, owner)?
@@ -82,7 +85,8 @@ fn listed(layout: &Layout, owner: Owner) -> Result<Inventory, StorageError> {
     snapshots.sort_unstable();
     let [first_segment, segment] = [segments.first(), segments.last()].map(|number| number.copied().unwrap_or(1));
     let replicas = snapshots.into_iter().map(|(group, slot, _)| (group, (UNKNOWN, slot))).collect();
-    Ok(Inventory { owner, small_files: Vec::new(), first_segment, end: Position { segment, offset: 0 }, replicas })
+    let (end, outline) = (Position { segment, offset: 0 }, Outline::default());
+    Ok(Inventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas })
 }
 
 /// Keeps nodes out of a directory. Unlike [`open::lock`] it writes nothing, so the disk may be mounted read-only.

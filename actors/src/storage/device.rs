@@ -1,24 +1,28 @@
 //! The file-backed log device.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::Read;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Instant;
 
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::wal::device::Device;
+use drachma_protocol::wal::device::{Device, fill_unreadable};
 use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::state::GroupLog;
+use drachma_protocol::wal::summary::Summary;
 
 use super::files::{self, Layout};
 use super::prepare::Preparer;
 use super::shared::{Shared, count};
-use super::{StorageError, private};
+use super::{StorageError, aside, private};
 
 /// Maximum number of segments kept open for reading.
 const OPEN: usize = 8;
+/// The bytes that a read error costs.
+const BLOCK: usize = 4096;
 
 /// The files of a data directory.
 pub(super) struct Files {
@@ -30,6 +34,10 @@ pub(super) struct Files {
     next: Option<(u32, File)>,
     promises: BTreeMap<GroupId, File>,
     reading: BTreeMap<u32, File>,
+    /// The thread that writes a summary, or has written one.
+    summarising: Option<JoinHandle<Result<(), StorageError>>>,
+    /// Whether the last one has failed.
+    is_summary_failing: bool,
     pub(super) shared: Arc<Shared>,
 }
 
@@ -42,6 +50,8 @@ impl Files {
             next: None,
             promises: BTreeMap::new(),
             reading: BTreeMap::new(),
+            summarising: None,
+            is_summary_failing: false,
             shared: Arc::default(),
         }
     }
@@ -51,6 +61,38 @@ impl Files {
         let preparer = Preparer::start(self.layout.clone()).map_err(StorageError::io(&self.layout.log()))?;
         self.preparer = Some(preparer);
         Ok(())
+    }
+
+    /// Whether a summary is being written.
+    pub(super) fn is_summarising(&self) -> bool {
+        self.summarising.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Writes a summary on another thread, after the previous one. A failure leaves an older summary, which is still true. So it is
+    /// only logged, and a full disk does not stop a log that has room in its segment.
+    pub(super) fn summarise(&mut self, summary: Summary) {
+        self.await_summary();
+        let path = self.layout.summary();
+        let write = move || files::replace_file(&path, &summary.to_bytes());
+        match std::thread::Builder::new().name("log-summary".into()).spawn(write) {
+            Ok(thread) => self.summarising = Some(thread),
+            Err(error) => self.note_summary(Err(StorageError::io(&self.layout.summary())(error))),
+        }
+    }
+
+    /// Waits for that thread.
+    pub(super) fn await_summary(&mut self) {
+        // A panic on that thread would have ended the process.
+        if let Some(Ok(written)) = self.summarising.take().map(JoinHandle::join) {
+            self.note_summary(written);
+        }
+    }
+
+    fn note_summary(&mut self, written: Result<(), StorageError>) {
+        let was_failing = std::mem::replace(&mut self.is_summary_failing, written.is_err());
+        if let (Err(error), false) = (written, was_failing) {
+            tracing::warn!(%error, "cannot write the summary of the log: damage to newer records would cost their replicas' votes");
+        }
     }
 
     /// Opens a segment for writing.
@@ -73,6 +115,13 @@ impl Files {
     }
 }
 
+impl Drop for Files {
+    /// The directory must not change after its lock is released.
+    fn drop(&mut self) {
+        self.await_summary();
+    }
+}
+
 impl Device for Files {
     type Error = StorageError;
 
@@ -81,10 +130,7 @@ impl Device for Files {
     }
 
     fn read_segment(&mut self, segment: u32, into: &mut Vec<u8>) -> Result<(), StorageError> {
-        let path = self.layout.segment(segment);
-        into.clear();
-        let read = File::open(&path).and_then(|mut file| file.read_to_end(into));
-        read.map(|_| ()).map_err(StorageError::io(&path))
+        read_whole(&self.layout.segment(segment), into).map(drop)
     }
 
     fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, StorageError> {
@@ -93,10 +139,13 @@ impl Device for Files {
             if self.reading.len() == OPEN {
                 self.reading.pop_first();
             }
-            self.reading.insert(at.segment, File::open(&path).map_err(StorageError::io(&path))?);
+            match File::open(&path) {
+                Err(error) if files::is_damage(&error) => return Ok(0),
+                file => self.reading.insert(at.segment, file.map_err(StorageError::io(&path))?),
+            };
         }
         let file = &self.reading[&at.segment];
-        files::read_at(file, u64::from(at.offset), into).map_err(StorageError::io(&path))
+        read_around(|at, into| files::read_at(file, at, into), at.offset.into(), into).map_err(StorageError::io(&path))
     }
 
     fn write(&mut self, at: Position, bytes: &[u8]) -> Result<(), StorageError> {
@@ -159,11 +208,10 @@ impl Device for Files {
     }
 
     fn read_promise(&mut self, group: GroupId) -> Result<Vec<u8>, StorageError> {
-        let path = self.layout.promise(group);
-        match fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-            read => read.map_err(StorageError::io(&path)),
-        }
+        // The open file may be one that has lost its name.
+        self.promises.remove(&group);
+        let mut bytes = Vec::new();
+        read_whole(&self.layout.promise(group), &mut bytes).map(|_| bytes)
     }
 
     fn write_promise(&mut self, group: GroupId, offset: usize, bytes: &[u8]) -> Result<(), StorageError> {
@@ -180,6 +228,69 @@ impl Device for Files {
         let synced = self.promise(group)?.sync_data();
         synced.map_err(StorageError::io(&self.layout.promise(group)))
     }
+
+    fn read_summary(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
+        let mut bytes = Vec::new();
+        Ok(read_whole(&self.layout.summary(), &mut bytes)?.then_some(bytes))
+    }
+
+    fn write_summary(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.await_summary();
+        files::replace_file(&self.layout.summary(), bytes)
+    }
+
+    fn set_aside(&mut self, group: GroupId, log: &GroupLog, end: Position) -> Result<(), StorageError> {
+        let path = aside::link(&self.layout, (group, log), end, false)?;
+        tracing::error!(
+            %group,
+            path = %path.display(),
+            "a replica may have lost a promise, so it never votes again; its files are kept aside. Run `drachma member replace-disk` \
+             for this node"
+        );
+        Ok(())
+    }
+}
+
+/// Replaces the contents of `into` by a file, and returns whether that exists. One that the disk cannot open is empty.
+fn read_whole(path: &Path, into: &mut Vec<u8>) -> Result<bool, StorageError> {
+    into.clear();
+    let mut read = || {
+        let file = File::open(path)?;
+        into.resize(file.metadata()?.len() as usize, 0);
+        let count = read_around(|at, into| files::read_at(&file, at, into), 0, into)?;
+        into.truncate(count);
+        Ok(())
+    };
+    match read() {
+        Err(error) if files::is_damage(&error) => Ok(error.kind() != std::io::ErrorKind::NotFound),
+        read => read.map(|()| true).map_err(StorageError::io(path)),
+    }
+}
+
+/// As [`files::read_at`], but only the blocks that the disk cannot read are lost. Other errors say nothing about the data, and
+/// remain errors (hazard D10).
+pub(super) fn read_around(
+    read: impl Fn(u64, &mut [u8]) -> std::io::Result<usize>,
+    offset: u64,
+    into: &mut [u8],
+) -> std::io::Result<usize> {
+    match read(offset, into) {
+        Err(error) if files::is_damage(&error) => {}
+        read => return read,
+    }
+    let mut filled = 0;
+    while filled < into.len() {
+        let at = offset + filled as u64;
+        let end = into.len().min(filled + BLOCK - at as usize % BLOCK);
+        match read(at, &mut into[filled..end]) {
+            Ok(count) if filled + count < end => return Ok(filled + count),
+            Ok(_) => {}
+            Err(error) if files::is_damage(&error) => fill_unreadable(&mut into[filled..end]),
+            Err(error) => return Err(error),
+        }
+        filled = end;
+    }
+    Ok(filled)
 }
 
 fn open_file(path: &Path) -> Result<File, StorageError> {

@@ -62,6 +62,10 @@ impl Layout {
         self.log().join(format!("{number:08}.log"))
     }
 
+    pub(super) fn summary(&self) -> PathBuf {
+        self.data.join("summary")
+    }
+
     /// An incomplete segment. It gets its final name when it is complete.
     pub(super) fn unfinished(&self) -> PathBuf {
         self.log().join("unfinished")

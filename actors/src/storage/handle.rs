@@ -17,6 +17,7 @@ use drachma_protocol::role::FreeSpace;
 use drachma_protocol::scrub::{Inventory, ScrubStatus};
 use drachma_protocol::time::Span;
 use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::store::DamagedFile;
 
 use super::StoredAccess;
 use super::fatal::{cannot_start, fail};
@@ -117,7 +118,16 @@ impl LogHandle {
         let Directory { own, lock, .. } = &*self.directory;
         let _lock = lock.upgrade().ok_or(Closed)?;
         *self.shared.placement() = map.placement_group().map(|fact| fact.group);
-        own.save_map(map).map_err(|error| fail(&error))
+        own.save_map(map).unwrap_or_else(|error| fail(&error));
+        // If the log is closed, its next start does the same.
+        let _ = self.queue.send(Work::MapSaved);
+        Ok(())
+    }
+
+    /// Has a damaged file of the log repaired, unless that is known or the file is no longer needed.
+    pub fn report(&self, file: DamagedFile) {
+        // If the log is closed, its next start finds the damage.
+        let _ = self.queue.send(Work::Report(file));
     }
 
     /// The access list and the denials on the disk.

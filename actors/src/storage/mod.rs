@@ -10,6 +10,7 @@
 //! | `lock` | held by the process that uses the directory |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
 //! | `log/00000001.log`, ... | the segments of the log, see [`drachma_protocol::wal`] |
+//! | `summary` | from level 2 on, the state of the log about a second ago, see [`drachma_protocol::wal::summary`] |
 //! | `promises/g1`, ... | the second copy of each group's promise, see [`drachma_protocol::wal::promise`] |
 //! | `snapshots/g1-42.snapshot`, ... | a group's state after 42 entries, see [`drachma_protocol::ledger::snapshot::file`] |
 //! | `snapshots/g1.unfinished`, `log/unfinished` | an incomplete snapshot and segment; useless after a crash |
@@ -69,7 +70,7 @@ use bytes::Bytes;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::{LogDamage, Recovered};
 
 pub use access_file::StoredAccess;
 pub use check::{Checked, check};
@@ -130,7 +131,7 @@ pub struct SnapshotState {
 pub enum LogEvent {
     /// Everything of this group up to the token is as durable as configured.
     Persisted(GroupId, PersistToken),
-    /// The result of a fetch: the position of the first entry, and at least one entry unless none is stored there.
+    /// The result of a fetch: the position of the first entry, and at least one entry unless none is stored there, or a hole.
     Fetched(GroupId, Slot, Vec<Bytes>),
     /// A snapshot is durable.
     Snapshotted {
@@ -147,6 +148,8 @@ pub enum LogEvent {
     SnapshotDamaged(GroupId, Slot),
     /// The snapshot of this group was not written, because some of its rows could not be read.
     SnapshotAbandoned(GroupId),
+    /// The log is damaged where the group needs it.
+    LogDamaged(GroupId, LogDamage),
     /// A task on a group's history is done.
     TaskDone(GroupId),
     /// A piece of a snapshot.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use drachma_config::{Fsync, StorageConfig};
@@ -61,13 +61,27 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     check_boot(&layout)?;
     // Directories of earlier builds do not have it.
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
+    // The summary stands in for whatever these have lost.
+    for path in [layout.log(), layout.promises()].iter().filter(|_| own.has_new_files()) {
+        private::make_directory(path).map_err(StorageError::io(path))?;
+    }
     files::remove_file(&layout.unfinished())?;
     HistoryFiles::new(layout.clone()).clear()?;
     aside::delete_confirmed(&layout)?;
     let segment_bytes = u32::try_from(config.segment_bytes).unwrap_or(MAX_SEGMENT).clamp(LEAST_SEGMENT, MAX_SEGMENT);
     let opened = Store::open(Files::new(layout.clone()), stored.owner, segment_bytes, config.known_level);
-    let (store, found) = opened.map_err(|error| refusal(&layout, error))?;
+    let (mut store, found) = opened.map_err(|error| refusal(&layout, error))?;
     tell(&layout, &found);
+    for (path, what) in damaged_files(&layout, &found) {
+        damage.note_found(&path);
+        tracing::warn!(path = %path.display(), what, "the start has skipped or repaired damage");
+        if !store.damaged_segments().iter().any(|segment| layout.segment(*segment) == path) {
+            damage.note_repaired(&path);
+        }
+    }
+    if own.has_new_files() {
+        store.raise_format()?;
+    }
     note_boot(&layout, config.fsync)?;
     // A crash may have interrupted the deletion of a replica.
     for group in map.groups.iter().map(|fact| fact.group) {
@@ -116,14 +130,22 @@ pub(super) fn refusal(layout: &Layout, error: StoreError<StorageError>) -> Stora
         }
         StoreError::PromisesLost(group) => StorageError::PromisesLost { path: layout.promise(group), group },
         StoreError::PromiseVersion(group, found) => StorageError::OtherFormat { path: layout.promise(group), found },
+        StoreError::SummaryVersion(found) => StorageError::OtherFormat { path: layout.summary(), found },
     }
 }
 
+/// The damaged files of a log, each with what is wrong with it.
+pub(super) fn damaged_files(layout: &Layout, found: &Found) -> BTreeMap<PathBuf, String> {
+    let segments =
+        found.damage.iter().rev().map(|it| (layout.segment(it.segment), format!("offset {}: {}", it.offset, it.flaw)));
+    let promises = found.torn_promises.iter().map(|group| (layout.promise(*group), "damaged or missing".to_owned()));
+    let summary = found.is_summary_damaged.then(|| (layout.summary(), "damaged or missing".to_owned()));
+    let log =
+        found.is_older_than_promises.then(|| (layout.log(), "older than the promises: its end is lost".to_owned()));
+    segments.chain(promises).chain(summary).chain(log).collect()
+}
+
 fn tell(layout: &Layout, found: &Found) {
-    for group in &found.torn_promises {
-        let path = layout.promise(*group);
-        tracing::warn!(path = %path.display(), "repairing an incomplete promise slot");
-    }
     if let Some(end) = found.maybe_truncated {
         tracing::warn!(
             path = %layout.segment(end.segment).display(),

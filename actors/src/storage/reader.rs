@@ -1,7 +1,7 @@
 //! Reads the log in a data directory, or of a replica that was moved aside, without a node and without changing anything.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, Slot};
@@ -23,7 +23,7 @@ impl LogReader {
     /// Reads and checks the whole log. It takes no lock; if a node writes meanwhile, its log may look damaged.
     ///
     /// # Errors
-    /// If the directory is not a node's, or its log is damaged or above `known_level`.
+    /// If the directory is not a node's, or its log is above `known_level`, or damaged before level 2.
     pub fn open(data: &Path, known_level: u8) -> Result<LogReader, StorageError> {
         let layout = Layout::new(data);
         let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
@@ -36,10 +36,15 @@ impl LogReader {
         self.log.groups()
     }
 
-    /// About a megabyte of a group's entries in `[from, until)`; none if the log has none at `from`.
+    /// The damaged files of the log, each with what is wrong with it.
+    pub fn damaged_files(&self) -> BTreeMap<PathBuf, String> {
+        open::damaged_files(&self.layout, self.log.found())
+    }
+
+    /// About a megabyte of a group's entries in `[from, until)`; none if the log has none at `from`, or a hole.
     ///
     /// # Errors
-    /// If a file cannot be read, or has changed.
+    /// If a file cannot be read for another reason than damage.
     pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StorageError> {
         self.log.entries(group, range).map_err(|error| open::refusal(&self.layout, error))
     }

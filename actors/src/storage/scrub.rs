@@ -41,6 +41,7 @@ pub(super) fn path(layout: &Layout, file: DataFile) -> PathBuf {
     match file {
         DataFile::Small(name) => layout.data.join(name),
         DataFile::Promise(group) => layout.promise(group),
+        DataFile::Summary => layout.summary(),
         DataFile::Segment(number) => layout.segment(number),
         DataFile::Snapshot(group, slot, side) => layout.snapshot_side(group, slot, side),
         DataFile::History(group, slot, number) => layout.linked(group, slot).join(files::rows_file(number)),
@@ -183,13 +184,17 @@ impl ScrubHandle {
 }
 
 /// Passes a finding to the owner of its file, which counts and repairs it.
-fn report(Finding { file, flaw }: &Finding, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+fn report(finding: &Finding, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+    let Finding { file, flaw } = finding;
     let path = path(&log.directory.layout, *file);
     tracing::warn!(path = %path.display(), flaw = flaw.to_string(), "the scrubber has found damage");
     match *file {
         // The only error is a closed log.
         DataFile::Small(_) => _ = log.repair_own_file(&path),
         DataFile::Snapshot(group, slot, _) => sink(LogEvent::SnapshotDamaged(group, slot)),
-        DataFile::Promise(_) | DataFile::Segment(_) | DataFile::History(..) => {}
+        DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
+            finding.of_log().into_iter().for_each(|file| log.report(file))
+        }
+        DataFile::History(..) => {}
     }
 }

@@ -9,6 +9,7 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::scrub::Inventory;
 use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::store::DamagedFile;
 
 /// Maximum number of bytes that are queued or being written.
 pub(super) const CREDIT: usize = 16 << 20;
@@ -25,6 +26,10 @@ pub(super) enum Work {
     Leave(GroupId, Sender<()>),
     /// List the files that the log needs.
     Inventory(Sender<Inventory>),
+    /// Repair a file.
+    Report(DamagedFile),
+    /// Check whether the node writes the files of level 2 now.
+    MapSaved,
     Close,
     /// Ends the thread; for the files this is like a crash.
     #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The log thread: collects, writes and syncs records, and reports when they are durable.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -11,6 +11,7 @@ use drachma_config::Fsync;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::scrub::Inventory;
+use drachma_protocol::wal::store::DamagedFile;
 
 use super::fatal::{AbortOnPanic, cannot_start, fail};
 use super::handle::{Directory, LogHandle};
@@ -24,6 +25,8 @@ use super::{LogEvent, StorageError, aside, quarantine};
 /// Approximate number of bytes per sync, unless a single request is larger. Limited, so that a client with large
 /// batches does not delay others.
 const BATCH: usize = 1 << 20;
+/// The time between two summaries while the log changes.
+const SUMMARY_EVERY: Duration = Duration::from_secs(1);
 
 impl LogFiles {
     /// Starts the log thread, and those for snapshots and history. They call `sink` for every event; it must not block.
@@ -94,6 +97,10 @@ struct LogThread {
     ending: Option<Ending>,
     /// Bytes written since the free space was last measured.
     unmeasured: usize,
+    /// When the next summary may be written.
+    next_summary: Instant,
+    /// The damaged segments that the node's status lists.
+    damaged: BTreeSet<u32>,
 }
 
 impl LogThread {
@@ -105,6 +112,8 @@ impl LogThread {
     ) -> Result<LogThread, StorageError> {
         files.store.device_mut().start_preparer()?;
         Ok(LogThread {
+            next_summary: Instant::now() + SUMMARY_EVERY,
+            damaged: files.store.damaged_segments().clone(),
             files,
             work,
             shared,
@@ -136,7 +145,54 @@ impl LogThread {
             if self.ending.is_some() && self.queued.is_empty() && self.fetches.is_empty() {
                 return self.close();
             }
+            self.summarise_if_due();
+            self.tell_damage();
         }
+    }
+
+    fn summarise_if_due(&mut self) {
+        let store = &mut self.files.store;
+        if store.is_summary_due() && Instant::now() >= self.next_summary {
+            self.next_summary = Instant::now() + SUMMARY_EVERY;
+            if !store.device().is_summarising()
+                && let Some(summary) = store.take_summary()
+            {
+                store.device_mut().summarise(summary);
+            }
+        }
+    }
+
+    /// Passes new damage to the replicas, and keeps the node's status up to date.
+    fn tell_damage(&mut self) {
+        let LogFiles { store, layout, damage, .. } = &mut self.files;
+        for (group, found) in store.take_damage() {
+            (self.sink)(LogEvent::LogDamaged(group, found));
+        }
+        let current = store.damaged_segments();
+        if *current != self.damaged {
+            current.difference(&self.damaged).for_each(|segment| damage.note_found(&layout.segment(*segment)));
+            self.damaged.difference(current).for_each(|segment| damage.note_repaired(&layout.segment(*segment)));
+            self.damaged.clone_from(current);
+        }
+    }
+
+    fn report(&mut self, file: DamagedFile) -> Result<(), StorageError> {
+        let LogFiles { store, layout, damage, .. } = &mut self.files;
+        if store.report(file)? {
+            let (path, is_open) = match file {
+                DamagedFile::Segment(at) => {
+                    (layout.segment(at.segment), store.damaged_segments().contains(&at.segment))
+                }
+                DamagedFile::Promises(group) => (layout.promise(group), false),
+                DamagedFile::Summary => (layout.summary(), false),
+            };
+            damage.note_found(&path);
+            if !is_open {
+                damage.note_repaired(&path);
+            }
+        }
+        self.tell_damage();
+        Ok(())
     }
 
     /// Takes all waiting requests, or waits for one if there is nothing to do.
@@ -156,9 +212,13 @@ impl LogThread {
     }
 
     fn wait(&self) -> Result<Work, RecvTimeoutError> {
-        match (self.files.fsync, self.dirty) {
-            (Fsync::Interval(span), Some(since)) => self.work.recv_deadline(since + Duration::from_micros(span.0)),
-            _ => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
+        let sync = match (self.files.fsync, self.dirty) {
+            (Fsync::Interval(span), Some(since)) => Some(since + Duration::from_micros(span.0)),
+            _ => None,
+        };
+        match sync.into_iter().chain(self.files.store.is_summary_due().then_some(self.next_summary)).min() {
+            Some(deadline) => self.work.recv_deadline(deadline),
+            None => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
         }
     }
 
@@ -184,6 +244,9 @@ impl LogThread {
                 let _ = done.send(());
             }
             Work::Inventory(done) => _ = done.send(Inventory::of(&self.files.store, self.files.owner)),
+            Work::Report(file) => self.report(file)?,
+            Work::MapSaved if self.files.own.has_new_files() => self.files.store.raise_format()?,
+            Work::MapSaved => {}
             Work::Close => self.ending = self.ending.or(Some(Ending::InOrder)),
             #[cfg(test)]
             Work::Crash => self.ending = Some(Ending::Abrupt),
@@ -313,8 +376,8 @@ impl LogThread {
     }
 
     fn fetch(&mut self, fetch: &Fetch) -> Result<(), StorageError> {
-        let entries = self.files.store.entries(fetch.group, fetch.range, fetch.bytes);
-        let entries = entries.map_err(|error| open::refusal(&self.files.layout, error))?;
+        let entries = self.files.store.entries(fetch.group, fetch.range, fetch.bytes)?;
+        self.tell_damage();
         count(&self.shared.counters.fetches, 1);
         count(&self.shared.counters.fetched_entries, entries.len() as u64);
         (self.sink)(LogEvent::Fetched(fetch.group, fetch.range.0, entries));
@@ -323,7 +386,10 @@ impl LogThread {
 
     /// Closes the log gracefully, after everything queued is written.
     fn close(mut self) -> Result<(), StorageError> {
-        self.files.store.close()?;
+        let store = &mut self.files.store;
+        store.close()?;
+        store.take_summary().into_iter().for_each(|summary| store.device_mut().summarise(summary));
+        store.device_mut().await_summary();
         open::forget_boot(&self.files.layout)
     }
 }

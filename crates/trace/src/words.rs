@@ -92,6 +92,7 @@ impl Words {
                 }
                 Record::Learn(learn) => (format!("chosen from slot {}", learn.start), &learn.entries[..]),
                 Record::Chosen(slot) => (format!("chosen to {slot}"), &[][..]),
+                Record::Doubt(doubt) if doubt.lost_tail => ("the log has lost its end".to_owned(), &[][..]),
                 Record::Doubt(_) => ("the log may be truncated".to_owned(), &[][..]),
                 Record::Base(base) => (format!("base at slot {}", base.start), &base.tail[..]),
                 Record::Snapshot(slot) => (format!("snapshot at {slot}"), &[][..]),
@@ -397,6 +398,7 @@ fn of_local(message: &LocalMessage) -> Words {
         | LocalMessage::Room(_)
         | LocalMessage::MemoryFull(_)
         | LocalMessage::WentBack(_)
+        | LocalMessage::TailsLost(_)
         | LocalMessage::OpenShards(_) => {}
     }
     words.titled(String::new())

@@ -142,6 +142,20 @@ bugs! {
         "Segments go as soon as the busiest group does not need them (hazard S30).";
     BaseForgetsAccepted = "base-forgets-accepted", Safety:
         "The ballot under which a log was accepted goes with the segment that says so (hazard S30).";
+    // Damaged logs.
+    UnreadableIsBlank = "unreadable-is-blank", Safety: "An unreadable block of the log counts as zeros (hazard D10).";
+    EntryBesideHole = "entry-beside-hole", Safety: "The unchosen entries before a hole count as chosen (hazard D11).";
+    ProvenLossCut = "proven-loss-cut", Safety: "A log that is cut at proven damage is only possibly truncated (hazard D12).";
+    LostTailsElect = "lost-tails-elect", Safety: "All voters elect, even if a majority has lost its tail (hazard D12).";
+    DamageOfOneGroup = "damage-of-one-group", Safety: "A damaged record concerns only the group that it names (hazard D13).";
+    SummaryUnsynced = "summary-unsynced", Safety: "The summary describes records that are not synced yet (hazard D14).";
+    NewerSnapshotDeleted = "newer-snapshot-deleted", Safety:
+        "After damage, a start deletes the snapshot whose record is lost (hazard D15).";
+    OlderLogVotes = "older-log-votes", Safety: "A log that is older than its promises votes like any other (hazard D23).";
+    ChecksumsUnseeded = "checksums-unseeded", Safety: "A client can forge a record in a value (hazard D24).";
+    SummaryKept = "summary-kept", Safety: "A start leaves the summary of the last graceful stop in place (hazard D27).";
+    KeptBeyondHole = "kept-beyond-hole", Safety: "A full replica reports entries beyond its hole as kept (hazard D28).";
+    FloorIgnored = "floor-ignored", Safety: "A replica starts from the intact part of its log, and ignores the summary.";
     // Transactions.
     VotedOnReceipt = "voted-on-receipt", Safety: "A participant votes yes before its prepare is applied (hazard S9).";
     OlderVoteCounted = "older-vote-counted", Safety: "A vote for an older attempt counts (hazard S7).";

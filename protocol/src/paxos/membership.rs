@@ -143,6 +143,15 @@ impl Membership {
                 .all(|set| Quorum::new(set.len()).is_quorum(set.iter().filter(|member| counts(member)).count()))
     }
 
+    /// Whether the counted members are a majority of at least one set; before the first entry, of the first members.
+    pub(super) fn is_any_majority(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
+        let is_majority = |set: Vec<ReplicaId>| 2 * set.iter().filter(|replica| counts(**replica)).count() > set.len();
+        match self.known() {
+            Some(_) => self.sets().any(|set| is_majority(set.iter().map(|member| member.replica).collect())),
+            None => is_majority(self.founders.iter().filter_map(|node| founder(&self.founders, *node)).collect()),
+        }
+    }
+
     /// Whether all members are counted.
     pub(super) fn is_everybody(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
         match self.known() {

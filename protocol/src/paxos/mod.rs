@@ -90,6 +90,10 @@
 //! same entries are then included. Otherwise it abstains until a leader elected without it has synchronised it (hazard
 //! S28).
 //!
+//! A replica that has provably lost the end of its log also has [`Promise::lost_tail`]. Such replicas must be no majority of any set
+//! of voters, so that one of each entry's acceptors still has it; otherwise the group waits (hazard D12). Damage among a replica's
+//! chosen entries does not affect its vote: see `replica/holes.rs`.
+//!
 //! A replica that is made anew does not vote: promises contain its incarnation, a random number drawn when it is created,
 //! and the group's first entry records which incarnations belong to it (hazard S25). The first leader therefore needs a promise
 //! from every replica. A replica also accepts and acknowledges nothing under a ballot that it has not promised itself. So a
@@ -162,6 +166,7 @@
 //! [`Prepare`]: crate::message::paxos::Prepare
 //! [`Promise`]: crate::message::paxos::Promise
 //! [`Promise::maybe_truncated`]: crate::message::paxos::Promise::maybe_truncated
+//! [`Promise::lost_tail`]: crate::message::paxos::Promise::lost_tail
 //! [`Promise::life`]: crate::message::paxos::Promise::life
 //! [`Synchronise`]: crate::message::paxos::Synchronise
 //! [`Accept`]: crate::message::paxos::Accept

@@ -25,6 +25,7 @@ use crate::model::Grant;
 use crate::placement::cluster::{ClusterMap, GroupFact};
 use crate::placement::map::Ownership;
 use crate::time::{Date, Span, Time};
+use crate::wal::record::LogDamage;
 
 /// How often replicas get the wall-clock time of their node.
 pub const CLOCK_EVERY: Span = Span::from_millis(100);
@@ -82,7 +83,7 @@ pub enum Input {
     Fetched {
         /// The position of the first entry.
         start: Slot,
-        /// At least one entry, unless the log has none from `start` on.
+        /// At least one entry, unless the log has none at `start`, or a hole.
         entries: Vec<Bytes>,
     },
     /// The snapshot of [`Effect::Snapshot`] is durable.
@@ -115,6 +116,8 @@ pub enum Input {
     SnapshotDue,
     /// A file of the snapshot of this slot is damaged or missing. Ignored if a newer snapshot has replaced it.
     SnapshotDamaged(Slot),
+    /// The running node has found damage in its log. A snapshot lets it delete the damaged segment.
+    LogDamaged(LogDamage),
     /// The connection to a node was made or lost.
     Link {
         /// The node.

@@ -9,7 +9,9 @@ use crate::ledger::snapshot::twins::{self, Checker, Side, Verdict};
 use crate::lsm::file as pages;
 use crate::wal::index::Position;
 use crate::wal::promise::{self, PromiseSlots};
-use crate::wal::segment::{self, Header, Kind};
+use crate::wal::segment::{self, Header, Kind, Seed};
+use crate::wal::store::DamagedFile;
+use crate::wal::summary::Summary;
 
 /// The bytes of a step, unless a single page, record or chunk is larger.
 const STEP: usize = 1 << 20;
@@ -21,6 +23,19 @@ pub struct Finding {
     pub file: DataFile,
     /// What is wrong with it.
     pub flaw: Flaw,
+}
+
+impl Finding {
+    /// The same for [`Store::report`](crate::wal::store::Store::report), if the file belongs to the log.
+    pub fn of_log(&self) -> Option<DamagedFile> {
+        let offset = if let Flaw::At(offset) = self.flaw { u32::try_from(offset).unwrap_or(u32::MAX) } else { 0 };
+        match self.file {
+            DataFile::Segment(segment) => Some(DamagedFile::Segment(Position { segment, offset })),
+            DataFile::Promise(group) => Some(DamagedFile::Promises(group)),
+            DataFile::Summary => Some(DamagedFile::Summary),
+            DataFile::Small(_) | DataFile::Snapshot(..) | DataFile::History(..) => None,
+        }
+    }
 }
 
 /// What is wrong with a file.
@@ -140,6 +155,7 @@ pub(super) struct Check {
     offset: u64,
     /// Of a segment: the sequence number and the chain that the next record must have.
     link: (u64, u32),
+    seed: Seed,
     /// Of a segment: whether its records are checked, and only zeros may follow.
     is_past_records: bool,
     /// Of a history file: where its pages end, once its index is read.
@@ -154,6 +170,7 @@ impl Check {
             file,
             offset: 0,
             link: (0, 0),
+            seed: Seed::NONE,
             is_past_records: false,
             ends: None,
             bad_pages: Vec::new(),
@@ -173,6 +190,7 @@ impl Check {
                 Err(if reader.device.is_intact(name)? { Stop::Intact } else { Stop::Flaw(Flaw::Contents) })
             }
             DataFile::Promise(group) => promise(group, inventory, &mut reader),
+            DataFile::Summary => summary(inventory, &mut reader),
             DataFile::Segment(number) => self.segment(number, inventory, &mut reader),
             DataFile::Snapshot(group, slot, _) => {
                 self.snapshot(SnapshotName { cluster: inventory.owner.cluster, group, slot }, &mut reader)
@@ -202,19 +220,23 @@ impl Check {
                 return Err(at(reader.size.min(header.size.into())));
             }
             (self.offset, self.link) = (segment::HEADER.into(), (header.sequence, header.chain));
+            self.seed = header.seed();
         }
         if self.is_past_records {
             return self.zeros(number, reader);
         }
-        let until = if number == end.segment { end.offset.into() } else { u64::MAX };
+        let until = if number == end.segment { Some(&end.offset) } else { inventory.outline.ends.get(&number) };
+        let until = until.map_or(u64::MAX, |until| u64::from(*until));
         let start = self.offset;
         let bytes = reader.read(start, STEP)?;
-        if let Some(length) = segment::length_at(bytes, number, start as u32).filter(|it| *it as usize > STEP) {
+        if let Some(length) =
+            segment::length_at(bytes, self.seed, number, start as u32).filter(|it| *it as usize > STEP)
+        {
             reader.read(start, length as usize)?;
         }
         while self.offset < until {
             let rest = &reader.bytes[(self.offset - start) as usize..];
-            let record = segment::decode(rest, number, self.offset as u32).map(|(head, _)| head);
+            let record = segment::decode(rest, self.seed, number, self.offset as u32).map(|(head, _)| head);
             let Some(head) = record.filter(|head| (head.sequence, head.chain) == self.link) else {
                 // It may only be cut off by the end of this step.
                 return if self.offset > start { Ok(()) } else { Err(self.end_of_records(number, end, reader)) };
@@ -225,10 +247,11 @@ impl Check {
             }
         }
         self.is_past_records = true;
-        Ok(())
+        if number == end.segment { Ok(()) } else { Err(Stop::Intact) }
     }
 
-    /// Judges a segment whose records end without one that says so. After a torn write, the next segment continues from there.
+    /// Judges a segment whose records end without one that says so, if the log could not be recovered. After a torn write, the next
+    /// segment continues from there.
     fn end_of_records(&self, number: u32, end: Position, reader: &mut Reader<'_, impl ScrubDevice>) -> Stop {
         match reader.other(DataFile::Segment(number + 1)).read(0, segment::HEADER as usize).map(Header::decode) {
             Err(Stop::Busy) => Stop::Busy,
@@ -293,6 +316,11 @@ impl Check {
             (false, false) => Err(Stop::Flaw(Flaw::Pages(self.bad_pages.clone()))),
         }
     }
+}
+
+fn summary(inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
+    let is_intact = Summary::decode(inventory.owner, reader.read(0, usize::MAX)?).is_ok();
+    Err(if is_intact { Stop::Intact } else { Stop::Flaw(Flaw::Contents) })
 }
 
 fn promise(group: GroupId, inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {

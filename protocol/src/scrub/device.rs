@@ -8,7 +8,7 @@ use crate::wal::device::Device;
 use crate::wal::index::Position;
 use crate::wal::segment::Owner;
 use crate::wal::state::GroupLog;
-use crate::wal::store::{ReadOnly, Store};
+use crate::wal::store::{Outline, ReadOnly, Store};
 
 /// A file of a data directory.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -17,6 +17,8 @@ pub enum DataFile {
     Small(&'static str),
     /// The second copy of a group's promise.
     Promise(GroupId),
+    /// The summary of the log.
+    Summary,
     /// A segment of the log.
     Segment(u32),
     /// One of the files of a group's snapshot at a slot. The check of the first one covers both.
@@ -43,6 +45,8 @@ pub struct Inventory {
     pub first_segment: u32,
     /// The position of the next record. Everything before it is written.
     pub end: Position,
+    /// The rest that the log knows about its files.
+    pub outline: Outline,
     /// Each replica's id, and the slot at which its log begins.
     pub replicas: BTreeMap<GroupId, (Incarnation, Slot)>,
 }
@@ -51,19 +55,25 @@ impl Inventory {
     /// The inventory of an open log whose records are all written, without small files.
     pub fn of<D: Device>(store: &Store<D>, owner: Owner) -> Inventory {
         let end = store.position();
-        Inventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end)
+        Inventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end, store.outline())
     }
 
     /// The same for the log of a stopped node.
     pub fn of_stopped<D: Device>(log: &ReadOnly<D>, owner: Owner) -> Inventory {
         let end = log.position();
         let needed = log.groups().values().filter_map(GroupLog::oldest).min();
-        Inventory::new(owner, log.groups(), needed.unwrap_or(end.segment), end)
+        Inventory::new(owner, log.groups(), needed.unwrap_or(end.segment), end, log.outline())
     }
 
-    fn new(owner: Owner, groups: &BTreeMap<GroupId, GroupLog>, first_segment: u32, end: Position) -> Inventory {
+    fn new(
+        owner: Owner,
+        groups: &BTreeMap<GroupId, GroupLog>,
+        first_segment: u32,
+        end: Position,
+        outline: Outline,
+    ) -> Inventory {
         let replicas = groups.iter().map(|(group, log)| (*group, (log.incarnation(), log.start()))).collect();
-        Inventory { owner, small_files: Vec::new(), first_segment, end, replicas }
+        Inventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas }
     }
 
     /// The snapshots at which logs begin. A witness has none.
@@ -76,6 +86,7 @@ impl Inventory {
     pub(super) fn start_files(&self) -> Vec<DataFile> {
         (self.small_files.iter().copied().map(DataFile::Small))
             .chain(self.replicas.keys().copied().map(DataFile::Promise))
+            .chain(self.outline.has_summary.then_some(DataFile::Summary))
             .chain((self.first_segment..=self.end.segment).map(DataFile::Segment))
             .chain(self.snapshots().map(|(group, slot)| DataFile::Snapshot(group, slot, Side::First)))
             .collect()
@@ -86,6 +97,7 @@ impl Inventory {
         match file {
             DataFile::Small(name) => self.small_files.contains(&name),
             DataFile::Promise(group) => self.replicas.contains_key(&group),
+            DataFile::Summary => true,
             DataFile::Segment(number) => number >= self.first_segment,
             DataFile::Snapshot(group, slot, _) | DataFile::History(group, slot, _) => {
                 self.snapshots().any(|snapshot| snapshot == (group, slot))

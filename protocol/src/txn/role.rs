@@ -404,6 +404,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Clock(_)
             | Input::Space(_)
             | Input::Memory(_)
+            | Input::LogDamaged(_)
             | Input::SnapshotDue
             | Input::SnapshotAbandoned
             | Input::HistoryDamaged { .. }

@@ -1,7 +1,14 @@
 //! The log's interface to the disk: files on a node, bytes in memory in the simulator.
 
 use super::index::Position;
+use super::state::GroupLog;
 use crate::ids::{GroupId, Slot};
+use crate::planted::{Bug, planted};
+
+/// Fills a block that the disk cannot read. Not with zeros, which would look like the clean end of the log (hazard D10).
+pub fn fill_unreadable(block: &mut [u8]) {
+    block.fill(planted!(Bug::UnreadableIsBlank => 0, else 0xff));
+}
 
 /// Storage for the log.
 ///
@@ -9,6 +16,8 @@ use crate::ids::{GroupId, Slot};
 /// keep any part of them. A file name is durable when [`create`](Self::create) returns. Errors are final: the caller
 /// stops and never uses the device again, because after a failed sync the next one may report success without having
 /// written the data.
+///
+/// Lost contents are no error: an unreadable block is returned as [`fill_unreadable`] leaves it, and a missing file is empty.
 pub trait Device {
     /// The reason for a failure.
     type Error;
@@ -22,14 +31,14 @@ pub trait Device {
     /// Replaces the contents of `into` by a whole segment.
     ///
     /// # Errors
-    /// If there is no such segment.
+    /// If the device fails.
     fn read_segment(&mut self, segment: u32, into: &mut Vec<u8>) -> Result<(), Self::Error>;
 
     /// Fills `into` from a position on and returns the number of bytes read, which is smaller only at the end of the
     /// segment.
     ///
     /// # Errors
-    /// If there is no such segment.
+    /// If the device fails.
     fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, Self::Error>;
 
     /// Writes within a segment.
@@ -83,7 +92,7 @@ pub trait Device {
     /// The contents of a group's promise file; empty if there is no file.
     ///
     /// # Errors
-    /// If the file exists and cannot be read.
+    /// If the device fails.
     fn read_promise(&mut self, group: GroupId) -> Result<Vec<u8>, Self::Error>;
 
     /// Writes within a group's promise file, and creates it if necessary; its name is then durable after
@@ -104,4 +113,24 @@ pub trait Device {
     /// # Errors
     /// If they may not be durable.
     fn sync_promise(&mut self, group: GroupId) -> Result<(), Self::Error>;
+
+    /// The contents of the [summary](super::summary); `None` if there is no file.
+    ///
+    /// # Errors
+    /// If the device fails.
+    fn read_summary(&mut self) -> Result<Option<Vec<u8>>, Self::Error>;
+
+    /// Creates or replaces the summary, atomically and durably.
+    ///
+    /// # Errors
+    /// If the old one may still be there.
+    fn write_summary(&mut self, bytes: &[u8]) -> Result<(), Self::Error>;
+
+    /// Preserves the files of a replica that is about to be deleted because of damage. Its records end before `end`.
+    ///
+    /// # Errors
+    /// If they are not preserved.
+    fn set_aside(&mut self, _group: GroupId, _log: &GroupLog, _end: Position) -> Result<(), Self::Error> {
+        Ok(())
+    }
 }

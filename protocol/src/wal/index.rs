@@ -97,6 +97,12 @@ impl Index {
         }
     }
 
+    /// The first kept slot whose record is at or after a position; the length if there is none. Positions rise with slots.
+    pub fn first_at(&self, position: Position) -> Slot {
+        let chunks = self.chunks.iter().map(|chunk| chunk.partition_point(|packed| *packed < position.pack()));
+        self.origin.plus(chunks.sum()).max(self.start)
+    }
+
     /// The record of a slot, if the slot is kept.
     pub fn get(&self, slot: Slot) -> Option<Position> {
         if slot < self.start {

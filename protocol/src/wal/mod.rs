@@ -38,27 +38,47 @@
 //!   this.
 //! - **Anything else, and a later record (or the next segment) proves that it was synced**: damage, which a crash
 //!   cannot cause. Each record contains the sequence number synced when it was written, because the pages of an
-//!   unsynced write may reach the disk in any order, so a valid record after an invalid one is no proof by itself. The
-//!   log is refused, never skipped.
+//!   unsynced write may reach the disk in any order, so a valid record after an invalid one is no proof by itself. A
+//!   log of the first format is refused.
 //!
 //! A full segment ends with a record that says so, so recovery notices if the next segment is missing. A graceful stop
 //! writes a final record, which protects the last records before it, too. One case remains undetected: a disk that
 //! loses the very last write of a crashed node completely. It leaves zeros, as if nothing had been written.
+//!
+//! # The second format
+//!
+//! From level 2 on, segments have version 2, and the log has a [`summary`]. The checksums of records, and their field with the
+//! segment's number, then depend on the directory's id ([`segment::Seed`]). Recovery skips damage to the next intact record, also
+//! past a bad header or a missing segment. Each group takes its *floor*, which is its newest intact base in a segment or in the
+//! summary, and the unbroken records after it. Then the first matching row decides:
+//!
+//! | found | the replica |
+//! |---|---|
+//! | no floor; or a damaged promise slot together with one of the next two rows | is lost, and leaves the log |
+//! | a proven loss after the floor | has `lost_tail` |
+//! | a bad end without proof; after a crash, records that end before the summary | is possibly truncated |
+//! | a damaged or missing summary | is possibly truncated |
+//! | anything else, with or without holes among its chosen entries | votes |
+//!
+//! A loss is proven by a later record or segment, by a missing segment that the one before announces, or by a promise file that
+//! is newer than the log. After damage, the log continues in a new segment, whose number was never used before. Only writes after
+//! the last summary can still vanish without a trace.
 //!
 //! [`segment`] encodes headers and records, [`state`] interprets records, [`entry`] reads the head of an entry,
 //! [`index`] finds entries, [`writer`] appends, [`recover`] reads back, [`promise`] keeps the second copy of promises.
 //! [`store`] combines them over a [`device`], and alone decides what is written and synced when.
 
 pub mod device;
+mod floors;
 pub mod index;
-#[cfg(any(feature = "planted", debug_assertions))]
-mod planted;
 pub mod promise;
 mod reader;
 pub mod recover;
 pub mod segment;
+mod start;
 pub mod state;
 pub mod store;
+pub mod summary;
 pub mod writer;
 
 #[cfg(test)]

@@ -7,17 +7,16 @@ use bytes::Bytes;
 
 use super::index::Position;
 use super::lineage::LogStart;
-use super::record::{AcceptRecord, LearnRecord, Record, Recovered, Remembered, SynchroniseRecord};
+use super::record::{AcceptRecord, LearnRecord, LogDamage, Record, Recovered, Remembered, SynchroniseRecord};
 use super::recover::{Damage, Flaw, Recoverer, Recovery};
-use super::segment::{self, HEADER, Header, Owner};
+use super::segment::{self, HEADER, Header, Owner, Seed};
 use super::state;
 use super::writer::{Appender, NoRoom};
 use crate::ids::{Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId, Slot};
 use crate::rng::{Rng, rounds};
 use crate::time::Date;
-use crate::wal::record::Neighbour;
+use crate::wal::record::{DoubtRecord, Neighbour};
 use crate::wire::codec;
-use crate::wire::codec::Nothing;
 
 const OWNER: Owner = Owner { cluster: ClusterId(11), node: NodeId(2), directory: DirectoryId(33) };
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(2), GroupId(7)];
@@ -49,6 +48,8 @@ impl Model {
             chosen: Slot(self.chosen as u64),
             tail: self.log[self.chosen..].to_vec(),
             maybe_truncated: self.maybe_truncated,
+            lost_tail: false,
+            damage: LogDamage::default(),
             leader: Ballot::default(),
             leadership: None,
             reached: Slot(self.reached as u64),
@@ -152,7 +153,7 @@ impl Model {
                 Record::Learn(LearnRecord { start: Slot(start as u64), entries: learned })
             }
             5 => Record::Chosen(Slot(between(rng, 0, self.log.len()) as u64)),
-            6 => Record::Doubt(Nothing {}),
+            6 => Record::Doubt(DoubtRecord::default()),
             _ => {
                 let slot = self.log.len();
                 let chosen = Slot(between(rng, self.chosen.saturating_sub(1), slot + 1) as u64);
@@ -251,7 +252,8 @@ impl World {
         let mut at = Position { segment: header.segment, offset: HEADER };
         for _ in 0..self.models.len() {
             let bytes = &self.appender.pending().bytes[(at.offset - HEADER) as usize..];
-            let (head, body) = segment::decode(bytes, at.segment, at.offset).expect("a base of each group is pending");
+            let (head, body) =
+                segment::decode(bytes, Seed::NONE, at.segment, at.offset).expect("a base of each group is pending");
             assert!(matches!(codec::from_slice(body), Ok(Record::Base(_))));
             let end = at.offset + head.length;
             self.records.push(Written { at, end, synced: self.synced });
@@ -327,7 +329,8 @@ impl World {
             for (slot, entry) in model.log.iter().enumerate().skip(model.start) {
                 let at = recovery.appender.locate(*group, Slot(slot as u64)).expect("every entry is indexed");
                 let bytes = &self.disk[at.segment as usize - 1][at.offset as usize..];
-                let (head, body) = segment::decode(bytes, at.segment, at.offset).expect("a record is there");
+                let (head, body) =
+                    segment::decode(bytes, Seed::NONE, at.segment, at.offset).expect("a record is there");
                 let (start, entries) = state::entries(codec::from_slice(body).unwrap()).expect("it has entries");
                 assert_eq!((head.group, &entries[slot - start.0 as usize]), (*group, entry), "{what}");
             }
@@ -736,7 +739,8 @@ fn a_log_of_another_owner_is_refused() {
     let mut world = World::new(11);
     world.fill(10);
     let other = Owner { directory: DirectoryId(34), ..OWNER };
-    let damage = Recoverer::new(other).segment(1, &world.disk[0]).expect_err("another directory");
+    let mut recoverer = Recoverer::new(other);
+    let damage = recoverer.segment(1, &world.disk[0]).and_then(|()| recoverer.finish()).expect_err("another directory");
     assert_eq!(damage.flaw, Flaw::Foreign(Box::new(OWNER)));
     assert_eq!(recover(&[]).expect_err("nothing").flaw, Flaw::Missing);
 }

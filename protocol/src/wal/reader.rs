@@ -1,14 +1,14 @@
 //! Reads entries back from the segments.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::device::Device;
 use super::index::Position;
 use super::record::Record;
-use super::recover::{Damage, Flaw};
-use super::segment::{self, HEAD};
+use super::segment::{self, HEAD, Seed};
 use super::state;
-use super::store::StoreError;
 use super::writer::Appender;
 use crate::ids::{GroupId, Slot};
 use crate::wire::codec;
@@ -22,14 +22,29 @@ pub(super) struct Reader {
     /// The bytes read last, and their position.
     chunk: Vec<u8>,
     chunk_at: Position,
+    /// The records that were found damaged. They are not read again, because a bad sector takes seconds to fail.
+    damaged: BTreeSet<Position>,
+}
+
+/// The result of a read.
+#[derive(Debug, Default)]
+pub(super) struct Read {
+    pub(super) entries: Vec<Bytes>,
+    /// The record at which it has ended, if that was newly found to be damaged.
+    pub(super) damaged: Option<Position>,
 }
 
 impl Reader {
     pub(super) fn new() -> Reader {
-        Reader { chunk: Vec::new(), chunk_at: Position { segment: 0, offset: 0 } }
+        Reader { chunk: Vec::new(), chunk_at: Position { segment: 0, offset: 0 }, damaged: BTreeSet::new() }
     }
 
-    /// The entries of a group in `[from, until)`, as many as fit `bytes`, but at least one if any is stored. Everything
+    /// Forgets the damage before a segment.
+    pub(super) fn release(&mut self, oldest: u32) {
+        self.damaged.retain(|position| position.segment >= oldest);
+    }
+
+    /// The entries of a group in `[from, until)`, as many as fit `bytes`, up to the first hole. Everything
     /// pushed to the appender must have been written.
     pub(super) fn entries<D: Device>(
         &mut self,
@@ -38,42 +53,58 @@ impl Reader {
         group: GroupId,
         (from, until): (Slot, Slot),
         bytes: usize,
-    ) -> Result<Vec<Bytes>, StoreError<D::Error>> {
-        let mut found: Vec<Bytes> = Vec::new();
-        let mut size = 0;
-        let mut slot = from;
+    ) -> Result<Read, D::Error> {
+        let (mut read, mut size, mut slot) = (Read::default(), 0, from);
         while slot < until
-            && let Some(position) = appender.locate(group, slot)
+            && let Some(position) = appender.locate(group, slot).filter(|position| !self.damaged.contains(position))
         {
-            let (start, entries) = self.record(device, appender, group, position)?;
-            // Skip slots of this record that a later record replaced.
-            let mut entries = entries.into_iter().skip(slot.distance_from(start));
-            while slot < until && appender.locate(group, slot) == Some(position) {
-                let entry = entries.next().ok_or_else(|| damaged(position))?;
-                size += entry.len();
-                if size > bytes && !found.is_empty() {
-                    return Ok(found);
+            let mut record = self.record(device, appender, group, position)?;
+            if record.is_none() {
+                // The bytes may have been damaged on their way from the disk.
+                self.chunk.clear();
+                record = self.record(device, appender, group, position)?;
+            }
+            let has_slot = |(start, entries): &(Slot, Vec<Bytes>)| (*start..start.plus(entries.len())).contains(&slot);
+            let Some((start, entries)) = record.filter(has_slot) else {
+                self.damaged.insert(position);
+                return Ok(Read { damaged: Some(position), ..read });
+            };
+            for entry in entries.into_iter().skip(slot.distance_from(start)) {
+                // A later record may have replaced the rest.
+                if slot >= until || appender.locate(group, slot) != Some(position) {
+                    break;
                 }
-                found.push(entry);
+                size += entry.len();
+                if size > bytes && !read.entries.is_empty() {
+                    return Ok(read);
+                }
+                read.entries.push(entry);
                 slot = slot.next();
             }
         }
-        Ok(found)
+        Ok(read)
     }
 
+    /// The entries of a record, with the slot of the first; `None` if it is damaged.
     fn record<D: Device>(
         &mut self,
         device: &mut D,
         appender: &Appender,
         group: GroupId,
         at: Position,
-    ) -> Result<(Slot, Vec<Bytes>), StoreError<D::Error>> {
+    ) -> Result<Option<(Slot, Vec<Bytes>)>, D::Error> {
         self.load(device, appender, at, HEAD as usize)?;
-        let length = segment::claimed_length(self.loaded(at)).ok_or_else(|| damaged(at))?;
+        let Some(length) = segment::claimed_length(self.loaded(at)) else { return Ok(None) };
+        // A damaged length must not take a gigabyte of memory.
+        let last = Position { offset: at.offset.saturating_add(length - 1), ..at };
+        if length as usize > 16 * AHEAD && device.read(last, &mut [0])? == 0 {
+            return Ok(None);
+        }
         self.load(device, appender, at, length as usize)?;
-        let (head, body) = segment::decode(self.loaded(at), at.segment, at.offset).ok_or_else(|| damaged(at))?;
-        let record: Record = codec::from_slice(body).map_err(|_| damaged(at))?;
-        Ok(state::entries(record).filter(|_| head.group == group).ok_or_else(|| damaged(at))?)
+        let decode = |seed| segment::decode(self.loaded(at), seed, at.segment, at.offset);
+        let record = decode(Seed::of(appender.owner)).or_else(|| decode(Seed::NONE));
+        let record = record.filter(|(head, _)| head.group == group);
+        Ok(record.and_then(|(_, body)| state::entries(codec::from_slice::<Record>(body).ok()?)))
     }
 
     fn loaded(&self, at: Position) -> &[u8] {
@@ -89,7 +120,7 @@ impl Reader {
         appender: &Appender,
         at: Position,
         least: usize,
-    ) -> Result<(), StoreError<D::Error>> {
+    ) -> Result<(), D::Error> {
         if self.loaded(at).len() >= least {
             return Ok(());
         }
@@ -100,13 +131,9 @@ impl Reader {
         self.chunk.clear();
         self.chunk.resize(wanted, 0);
         self.chunk_at = at;
-        let filled = device.read(at, &mut self.chunk).map_err(StoreError::Device)?;
+        let filled = device.read(at, &mut self.chunk)?;
         self.chunk.truncate(filled);
         self.chunk.shrink_to(4 * AHEAD);
         Ok(())
     }
-}
-
-fn damaged(at: Position) -> Damage {
-    Damage { segment: at.segment, offset: u64::from(at.offset), flaw: Flaw::Record }
 }

@@ -1,19 +1,24 @@
 //! Reads a log back, segment by segment, and distinguishes a clean end, a possible truncation and damage; see
 //! [`super`].
+//!
+//! This file finds the breaks in the sequence of records, and the proof of what was synced. `floors.rs` follows the groups through
+//! them. A log of the first format is read in the same way, and refused if anything is damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry;
+use super::floors::Floors;
 use super::index::Position;
 use super::record::Record;
-use super::segment::{self, HEADER, Head, Header, HeaderError, Kind, Owner};
+use super::segment::{self, HEADER, Head, Header, HeaderError, Kind, Owner, Seed};
 use super::state::{GroupLog, Violation};
+use super::summary::Summary;
 use super::writer::{Appender, Room};
-use crate::ids::{Ballot, GroupId};
+use crate::ids::GroupId;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{self, DecodeError};
 
-/// The log is unusable: synced data is missing or invalid.
+/// A place where synced data is missing or invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("segment {segment}, offset {offset}: {flaw}")]
 pub struct Damage {
@@ -82,12 +87,14 @@ pub enum Flaw {
 enum End {
     /// Zeros.
     Zeros,
+    /// Unknown: the file is too short, or the records end before the summary's position.
+    Unknown,
     /// Nothing: the last record refers to the next segment.
     Continued,
     /// Other bytes.
     Bad {
         offset: u32,
-        /// Whether a later record proves that these bytes were synced.
+        /// Whether a later record proves that these bytes were synced. A seeded segment is read on from there instead.
         proof: bool,
     },
 }
@@ -111,13 +118,44 @@ pub struct Recovery {
     pub appender: Appender,
     /// The position of the possible truncation, if this recovery found one.
     pub maybe_truncated: Option<Position>,
-    /// Nothing proves that the records from here to the end of the last segment were ever synced. They must be written
-    /// again, because after a failed sync the page cache and the disk can differ permanently.
+    /// Nothing proves that the records from here to the end of the last segment were ever synced.
     pub unsynced: Position,
+    /// These records, after the header if they are the first. They must be written again, because after a failed sync the page
+    /// cache and the disk can differ permanently.
+    pub unproven: (Position, Vec<u8>),
+    /// The damage that was skipped. Empty for a log of the first format.
+    pub damage: Vec<Damage>,
+    /// The groups that this recovery has found without the certain end of their records.
+    pub broken: Vec<GroupId>,
+    /// Whether the summary is damaged or missing.
+    pub is_summary_damaged: bool,
+    /// Whether no complete list of the groups was found.
+    pub may_lack_groups: bool,
     /// The log was closed gracefully.
     pub closed: bool,
     /// The segment prepared for later use, if there is one.
     pub spare: Option<Spare>,
+}
+
+/// The place up to which the log was read.
+#[derive(Debug)]
+struct Cursor {
+    segment: u32,
+    /// The offset of the next record.
+    offset: u32,
+    /// The segment's size according to its header, and its seed.
+    size: u32,
+    seed: Seed,
+    sequence: u64,
+    chain: u32,
+    /// The sequence number that the last record says was synced, and the position of the first record that says so.
+    synced: u64,
+    unsynced: Position,
+    /// The last record says that the log was closed.
+    closed: bool,
+    /// The number of bases that are still missing at the beginning of the segment, unless there was a break since.
+    missing: Option<u16>,
+    end: End,
 }
 
 /// Recovers a log from its segments. Takes them in order, one at a time, each as a whole.
@@ -125,47 +163,66 @@ pub struct Recovery {
 pub struct Recoverer {
     owner: Owner,
     known_level: u8,
-    groups: BTreeMap<GroupId, GroupLog>,
-    segment: u32,
-    size: u32,
-    /// The offset of the next record.
-    offset: u32,
-    sequence: u64,
-    chain: u32,
-    end: End,
-    /// The sequence number that the last record says was synced, and the position of the first record that says so.
-    synced: u64,
-    unsynced: Position,
-    closed: bool,
+    at: Cursor,
+    floors: Floors,
+    /// Whether the log has the second format.
+    is_second: bool,
+    /// Whether the summary is intact.
+    has_summary: bool,
+    /// The summary, until its position is reached.
+    summary: Option<Summary>,
+    /// If no record follows the summary: whether the one before it is missing, and whether the node has stopped there.
+    at_summary: Option<(bool, bool)>,
+    /// Everything up to this sequence number was provably synced.
+    proven: u64,
+    damage: Vec<Damage>,
+    /// Invalid bytes, each after a sequence number. They are damage if they were synced, and otherwise a torn write.
+    suspects: Vec<(u64, Damage)>,
+    /// The last segment that is missing before a later one. It may have been deleted, because no group needs it.
+    gap: Option<u32>,
+    /// Whether a complete list of the groups was found.
+    knows_groups: bool,
     spare: Option<Spare>,
-    /// The number of bases that are still missing at the beginning of the current segment.
-    missing: u16,
-    /// Whether the state is known. If the first segments were deleted, it is only after all bases of a segment.
-    begun: bool,
+    unproven: (Position, Vec<u8>),
     /// See [`Appender`].
     based: BTreeSet<u32>,
+    ends: BTreeMap<u32, u32>,
 }
 
 impl Recoverer {
     /// A recoverer that has not read anything, and takes entries of any format level.
     pub fn new(owner: Owner) -> Recoverer {
+        let nowhere = Position { segment: 0, offset: 0 };
         Recoverer {
             owner,
             known_level: u8::MAX,
-            groups: BTreeMap::new(),
-            segment: 0,
-            size: 0,
-            offset: 0,
-            sequence: 0,
-            chain: 0,
-            end: End::Continued,
-            synced: 0,
-            unsynced: Position { segment: 0, offset: 0 },
-            closed: false,
+            at: Cursor {
+                segment: 0,
+                offset: 0,
+                size: 0,
+                seed: Seed::NONE,
+                sequence: 0,
+                chain: 0,
+                synced: 0,
+                unsynced: nowhere,
+                closed: false,
+                missing: None,
+                end: End::Continued,
+            },
+            floors: Floors::new(),
+            is_second: false,
+            has_summary: false,
+            summary: None,
+            at_summary: None,
+            proven: 0,
+            damage: Vec::new(),
+            suspects: Vec::new(),
+            gap: None,
+            knows_groups: false,
             spare: None,
-            missing: 0,
-            begun: true,
-            based: BTreeSet::from([1]),
+            unproven: (nowhere, Vec::new()),
+            based: BTreeSet::new(),
+            ends: BTreeMap::new(),
         }
     }
 
@@ -174,246 +231,375 @@ impl Recoverer {
         Recoverer { known_level, ..self }
     }
 
+    /// For a log whose summary exists; `None` if it is damaged.
+    pub fn with_summary(self, summary: Option<Summary>) -> Recoverer {
+        let has_summary = summary.is_some();
+        Recoverer { is_second: true, has_summary, summary: planted!(Bug::FloorIgnored => None, else summary), ..self }
+    }
+
     /// Reads the next segment.
     ///
     /// # Errors
-    /// If the log is damaged.
+    /// If it has something intact that cannot be used: a newer format, or a record that contradicts the others.
     pub fn segment(&mut self, number: u32, bytes: &[u8]) -> Result<(), Damage> {
-        if let Some(spare) = self.spare {
+        if let Some(spare) = self.spare.take() {
             // A used segment never follows an unused one.
-            return Err(Damage { segment: spare.segment, offset: 0, flaw: Flaw::Missing });
+            self.damage.push(damage(spare.segment, 0, Flaw::Missing));
         }
-        let damage = |offset: u32, flaw| Err(Damage { segment: number, offset: u64::from(offset), flaw });
+        self.take_summary(Position { segment: number, offset: 0 })?;
         let header = match Header::decode(bytes) {
-            Ok(header) => header,
-            Err(HeaderError::Version(version)) => return damage(12, Flaw::Version(version)),
-            Err(HeaderError::Bad) => return self.take_spare(number, bytes),
+            Err(HeaderError::Version(version)) => return Err(damage(number, 12, Flaw::Version(version))),
+            Err(HeaderError::Bad) if self.take_spare(number, bytes) => return Ok(()),
+            Err(HeaderError::Bad) => Err(damage(number, 0, Flaw::Header)),
+            Ok(header) if header.owner != self.owner => Err(damage(number, 16, Flaw::Foreign(Box::new(header.owner)))),
+            Ok(header) if header.segment != number => Err(damage(number, 0, Flaw::Gap)),
+            Ok(header) => Ok(header),
         };
-        if header.owner != self.owner {
-            return damage(16, Flaw::Foreign(Box::new(header.owner)));
+        match &header {
+            Ok(header) => self.begin(header, bytes.len() as u64),
+            Err(damage) => self.begin_without_header(damage.clone(), bytes),
         }
-        if u64::from(header.size) != bytes.len() as u64 {
-            let (expected, found) = (u64::from(header.size), bytes.len() as u64);
-            return Err(Damage { segment: number, offset: found, flaw: Flaw::Size { expected, found } });
-        }
-        if number != self.segment + 1 {
-            self.begin_at(&header);
-        }
-        let follows = match self.end {
-            End::Continued => !header.maybe_truncated,
-            End::Zeros | End::Bad { .. } => header.maybe_truncated,
-        };
-        let continues = header.segment == number && header.sequence == self.sequence + 1 && header.chain == self.chain;
-        let is_complete = !self.begun || number == 1 || usize::from(header.bases) == self.groups.len();
-        if !follows || !continues || !is_complete {
-            // If the previous segment ends badly, the missing records were there.
-            self.refuse_bad_end(true)?;
-            return damage(0, Flaw::Gap);
-        }
-        if header.maybe_truncated {
-            self.groups.values_mut().for_each(GroupLog::doubt);
-        }
-        if !self.begun {
-            // The bases of the previous segment were incomplete; this one repeats them.
-            self.groups.clear();
-        }
-        self.missing = header.bases;
-        self.end_of_bases(number);
-        (self.segment, self.size, self.offset) = (number, header.size, HEADER);
-        self.unsynced = Position { segment: number, offset: HEADER };
-        self.records(bytes)
+        (self.at.segment, self.at.offset, self.at_summary) = (number, HEADER, None);
+        self.at.unsynced = self.position();
+        self.records(&bytes[..bytes.len().min(self.at.size as usize)])?;
+        // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
+        let from = if self.at.unsynced.offset == HEADER && header.is_ok() { 0 } else { self.at.unsynced.offset };
+        let unproven = bytes.get(from as usize..self.at.offset as usize).unwrap_or_default();
+        self.unproven = (Position { segment: number, offset: from }, unproven.to_vec());
+        Ok(())
     }
 
-    /// Starts over at a segment that begins with the bases of all groups. Earlier segments were deleted, or restored by
-    /// a crash after later ones were deleted. They are not needed, or else [`finish`](Self::finish) finds out (hazard
-    /// S30).
-    fn begin_at(&mut self, header: &Header) {
-        self.begun = false;
-        self.groups.clear();
-        (self.sequence, self.chain, self.synced) = (header.sequence.saturating_sub(1), header.chain, 0);
-        self.end = if header.maybe_truncated { End::Zeros } else { End::Continued };
-        self.based.clear();
+    fn position(&self) -> Position {
+        Position { segment: self.at.segment, offset: self.at.offset }
     }
 
-    /// After the last base of a segment, reading could have begun there.
-    fn end_of_bases(&mut self, segment: u32) {
-        if self.missing == 0 {
-            self.begun = true;
+    /// Continues with an intact header, in a file of `found` bytes.
+    fn begin(&mut self, header: &Header, found: u64) {
+        let (number, expected) = (header.segment, u64::from(header.size));
+        if found != expected {
+            self.damage.push(Damage { segment: number, offset: found, flaw: Flaw::Size { expected, found } });
+        }
+        let (is_next, before) = (number == self.at.segment + 1, header.sequence.saturating_sub(1));
+        // Earlier segments were deleted, or restored by a crash after later ones were deleted. They are not needed, or else
+        // `finish` finds out (hazard S30).
+        self.gap = if is_next { self.gap } else { Some(number - 1) };
+        self.is_second |= header.is_seeded;
+        if header.is_seeded && header.maybe_truncated {
+            // An earlier start has judged the log here. The same judgement holds for the groups whose bases it could not write.
+            self.judge(is_next);
+            self.floors.interrupt(None, None);
+            self.proven = before;
+        } else {
+            let follows = header.maybe_truncated == (self.at.end != End::Continued) && self.at.end != End::Unknown;
+            let has_bases = !self.floors.is_complete() || usize::from(header.bases) == self.floors.len();
+            if !(is_next && follows && has_bases && (before, header.chain) == (self.at.sequence, self.at.chain)) {
+                match self.at.end {
+                    End::Bad { offset, .. } if is_next => {
+                        self.damage.push(damage(self.at.segment, offset, Flaw::Record))
+                    }
+                    End::Zeros | End::Continued if is_next => self.damage.push(damage(number, 0, Flaw::Gap)),
+                    _ => {}
+                }
+                self.break_off(true);
+            }
+            if header.maybe_truncated {
+                self.floors.doubt();
+            }
+            // A segment is begun after the one before is synced.
+            self.proven = self.proven.max(before);
+        }
+        let at = &mut self.at;
+        (at.sequence, at.chain, at.synced) = (before, header.chain, at.synced.min(before));
+        (at.size, at.seed, at.missing) = (header.size, header.seed(), Some(header.bases));
+        self.count_bases(number, 0);
+    }
+
+    /// Continues in a segment whose header is unusable. Only seeded records can be found there.
+    fn begin_without_header(&mut self, damage: Damage, bytes: &[u8]) {
+        let (number, is_next) = (damage.segment, damage.segment == self.at.segment + 1);
+        self.gap = if is_next { self.gap } else { Some(number - 1) };
+        self.damage.push(damage);
+        // A segment has its full size before the one before announces it.
+        let is_missing = self.at.end == End::Continued && (!is_next || bytes.len() < HEADER as usize);
+        self.break_off(is_missing || segment::search(bytes, Seed::NONE, number, HEADER).next().is_some());
+        (self.at.size, self.at.seed) = (segment::MAX_SEGMENT, Seed::of(self.owner));
+    }
+
+    /// Counts bases at the beginning of a segment. After the last one, reading could have begun there.
+    fn count_bases(&mut self, segment: u32, count: u16) {
+        self.at.missing = self.at.missing.and_then(|missing| missing.checked_sub(count));
+        if self.at.missing.take_if(|missing| *missing == 0).is_some() {
+            self.floors.complete();
             self.based.insert(segment);
+            self.knows_groups = true;
         }
     }
 
     /// Decides whether a segment without a valid header is an unused, prepared one.
-    fn take_spare(&mut self, number: u32, bytes: &[u8]) -> Result<(), Damage> {
-        let blank = bytes.len() >= HEADER as usize && segment::is_blank(bytes);
+    fn take_spare(&mut self, number: u32, bytes: &[u8]) -> bool {
+        let body = bytes.get(HEADER as usize..);
+        let blank = body.is_some() && segment::is_blank(bytes);
         // Without the record that continues the log here, the segment was never used. With it, a power failure may have
         // torn the header, because the header is synced before any record is written; the bytes in its place do not
-        // matter. But a valid record proves that the segment was used.
-        let torn = self.end == End::Continued && bytes.len() >= HEADER as usize;
-        let follows = self.segment > 0 && number == self.segment + 1;
-        let unused = follows && (blank || torn || self.end == End::Zeros);
-        if !unused || (!blank && find_record(bytes, number, HEADER, |_| true)) {
-            return Err(Damage { segment: number, offset: 0, flaw: Flaw::Header });
+        // matter. But a valid record proves that the segment was used, and so does the summary.
+        let torn = self.at.end == End::Continued && body.is_some_and(|body| !self.is_second || segment::is_blank(body));
+        let follows = self.at.segment > 0 && number == self.at.segment + 1;
+        let has_record = |seed| !blank && segment::search(bytes, seed, number, HEADER).next().is_some();
+        let is_used = self.summary.is_some() || has_record(Seed::of(self.owner)) || has_record(Seed::NONE);
+        let is_spare = follows && (blank || torn || self.at.end == End::Zeros) && !is_used;
+        self.spare = is_spare.then_some(Spare { segment: number, size: bytes.len() as u64, blank });
+        is_spare
+    }
+
+    /// Notes that the records after the last one are missing, and whether some of them were provably synced.
+    fn break_off(&mut self, is_proven: bool) {
+        self.break_for(None);
+        if is_proven {
+            self.proven = self.proven.max(self.at.sequence.saturating_add(1));
         }
-        self.spare = Some(Spare { segment: number, size: bytes.len() as u64, blank });
+    }
+
+    fn break_for(&mut self, only: Option<GroupId>) {
+        self.floors.interrupt(Some(self.at.sequence), only);
+        self.ends.entry(self.at.segment).or_insert(self.at.offset);
+        self.at.missing = None;
+    }
+
+    /// Continues with an intact record that does not follow the previous one.
+    fn resume(&mut self, offset: u32, head: &Head) {
+        let at = &mut self.at;
+        (at.offset, at.sequence, at.chain, at.synced) = (offset, head.sequence.saturating_sub(1), head.chain, 0);
+        self.at.unsynced = self.position();
+    }
+
+    /// Applies the summary if its position is not after `here`. If the records have not led there, they are missing.
+    fn take_summary(&mut self, here: Position) -> Result<(), Damage> {
+        let Some(summary) = self.summary.take_if(|summary| summary.position <= here) else { return Ok(()) };
+        let Summary { position, sequence, chain, is_closed, bases, .. } = summary;
+        if let Some(level) = entry::newer(bases.iter().flat_map(|(_, base)| &base.tail), self.known_level) {
+            return Err(damage(position.segment, position.offset, Flaw::Level(level)));
+        }
+        let is_beyond = (position, sequence, chain) != (self.position(), self.at.sequence, self.at.chain);
+        if is_beyond {
+            match position.segment == self.at.segment {
+                true => self.damage.push(damage(self.at.segment, self.at.offset, Flaw::Record)),
+                false => self.gap = Some(position.segment),
+            }
+            self.break_off(false);
+            let at = &mut self.at;
+            at.unsynced = position.max(Position { segment: at.segment, offset: at.offset });
+            (at.segment, at.offset, at.end) = (at.unsynced.segment, at.unsynced.offset, End::Unknown);
+            (at.sequence, at.chain, at.synced, at.closed) = (sequence, chain, sequence, false);
+        }
+        self.floors.summarise(&bases);
+        (self.proven, self.knows_groups) = (self.proven.max(sequence), true);
+        self.at_summary = Some((is_beyond, is_closed));
         Ok(())
     }
 
     fn records(&mut self, bytes: &[u8]) -> Result<(), Damage> {
-        self.end = loop {
-            let rest = bytes.get(self.offset as usize..).unwrap_or_default();
-            let next = planted!(
-                Bug::DamagedRecordSkipped => super::planted::next_intact(bytes, self.segment, &mut self.offset),
-                else segment::decode(rest, self.segment, self.offset)
-            );
-            let Some((head, body)) = next else { break self.end_of(bytes) };
-            let kind = self.record(&head, body).map_err(|flaw| self.damage_at(self.offset, flaw))?;
-            self.offset += head.length;
+        let Cursor { segment, seed, .. } = self.at;
+        self.at.end = loop {
+            self.take_summary(self.position())?;
+            let rest = bytes.get(self.at.offset as usize..).unwrap_or_default();
+            let Some((head, body)) = segment::decode(rest, seed, segment, self.at.offset) else {
+                if self.skip(bytes)? {
+                    continue;
+                }
+                break self.end_of(bytes);
+            };
+            let kind = self.record(&head, body).map_err(|flaw| damage(segment, self.at.offset, flaw))?;
+            self.at.offset += head.length;
             if kind == Kind::Continued {
                 break End::Continued;
             }
         };
+        self.ends.entry(segment).or_insert(self.at.offset);
         Ok(())
     }
 
+    /// Skips invalid bytes up to the next record or the summary's position. Returns false if there is neither.
+    fn skip(&mut self, bytes: &[u8]) -> Result<bool, Damage> {
+        let Cursor { segment, offset, seed, sequence, .. } = self.at;
+        // An unseeded record may be part of a client's value (hazard D24).
+        let may_search = planted!(Bug::DamagedRecordSkipped => true, else seed != Seed::NONE);
+        let next = if may_search { segment::search(bytes, seed, segment, offset).next() } else { None };
+        let until = Position { segment, offset: next.map_or(u32::MAX, |(offset, _)| offset) };
+        if self.summary.as_ref().is_some_and(|summary| summary.position <= until) {
+            return self.take_summary(until).map(|()| true);
+        }
+        let Some((next, head)) = next else { return Ok(false) };
+        self.suspects.push((sequence, damage(segment, offset, Flaw::Record)));
+        planted!(
+            Bug::DamagedRecordSkipped => self.suspects.clear(),
+            Bug::DamageOfOneGroup => {
+                let named = [36, 37].map(|at| bytes[offset as usize + at]);
+                self.break_for(Some(GroupId(u16::from_be_bytes(named))));
+            },
+            else self.break_off(false)
+        );
+        self.resume(next, &head);
+        Ok(true)
+    }
+
     fn record(&mut self, head: &Head, body: &[u8]) -> Result<Kind, Flaw> {
-        if head.version != segment::VERSION {
+        if head.version != self.at.seed.version() {
             return Err(Flaw::Version(u16::from(head.version)));
         }
-        let follows = head.sequence == self.sequence + 1
-            && head.chain == self.chain
-            && (self.synced..=self.sequence).contains(&head.synced);
-        if !planted!(Bug::DamagedRecordSkipped => true, else follows) {
-            return Err(Flaw::Chain);
+        let Cursor { segment, offset, size, sequence, chain, synced, .. } = self.at;
+        if (head.sequence.checked_sub(1), head.chain) != (Some(sequence), chain)
+            || !(synced..=sequence).contains(&head.synced)
+        {
+            // No crash leaves an intact record of another history.
+            self.damage.push(damage(segment, offset, Flaw::Chain));
+            self.break_off(true);
+            self.resume(offset, head);
         }
         let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == head.kind);
         let kind = kind.ok_or(Flaw::Kind(head.kind))?;
-        if kind != Kind::Continued && self.size - self.offset - head.length < segment::HEAD {
+        if kind != Kind::Continued && size - offset - head.length < segment::HEAD {
             return Err(Violation("a record leaves no room for the one that ends the segment").into());
         }
-        let position = Position { segment: self.segment, offset: self.offset };
         match kind {
-            Kind::Data => self.apply(head.group, &codec::from_slice(body)?, position)?,
-            Kind::Enter => {
-                if self.groups.insert(head.group, GroupLog::new(codec::from_slice(body)?)).is_some() {
-                    return Err(Violation("a group enters that is there already").into());
-                }
-            }
-            Kind::Leave => drop(self.groups.remove(&head.group).ok_or(Flaw::Group(head.group))?),
+            Kind::Data => self.apply(head.group, &codec::from_slice(body)?)?,
+            Kind::Enter => self.floors.enter(head.group, codec::from_slice(body)?)?,
+            Kind::Leave => self.floors.leave(head.group)?,
             Kind::Closed | Kind::Continued => {}
         }
-        if head.synced > self.synced {
-            self.unsynced = position;
+        if head.synced > self.at.synced {
+            self.at.unsynced = self.position();
         }
-        (self.sequence, self.chain, self.synced) = (head.sequence, head.checksum, head.synced);
-        self.closed = kind == Kind::Closed;
+        let at = &mut self.at;
+        (at.sequence, at.chain, at.synced, at.closed) =
+            (head.sequence, head.checksum, head.synced, kind == Kind::Closed);
+        (self.proven, self.at_summary) = (self.proven.max(head.synced), None);
+        self.is_second |= at.seed != Seed::NONE;
         Ok(kind)
     }
 
-    fn apply(&mut self, id: GroupId, record: &Record, position: Position) -> Result<(), Flaw> {
+    fn apply(&mut self, id: GroupId, record: &Record) -> Result<(), Flaw> {
         if let Some(level) = entry::newer(record.entries(), self.known_level) {
             return Err(Flaw::Level(level));
         }
-        let is_base = matches!(record, Record::Base(_));
-        let applied = match record {
-            Record::Base(base) if !self.begun => {
-                self.groups.insert(id, GroupLog::from_base(base, position));
-                Ok(())
-            }
-            _ => self.groups.get_mut(&id).ok_or(Flaw::Group(id))?.apply(record, position),
-        };
-        if is_base && self.missing > 0 {
-            self.missing -= 1;
-            self.end_of_bases(position.segment);
-        }
-        planted!(Bug::DamagedRecordSkipped => Ok(()), else Ok(applied?))
+        let position = self.position();
+        let applied = self.floors.apply(id, record, position, self.at.sequence);
+        self.count_bases(position.segment, matches!(record, Record::Base(_)).into());
+        planted!(Bug::DamagedRecordSkipped => Ok(()), Bug::DamageOfOneGroup => Ok(()), else applied)
     }
 
-    /// Classifies the bytes at `offset`, where no valid record begins.
+    /// Classifies the bytes after the last record of a segment.
     fn end_of(&self, bytes: &[u8]) -> End {
-        let rest = bytes.get(self.offset as usize..).unwrap_or_default();
-        if segment::is_blank(rest) {
-            return End::Zeros;
+        let Cursor { segment, offset, seed, sequence, size, .. } = self.at;
+        if !segment::is_blank(bytes.get(offset as usize..).unwrap_or_default()) {
+            let is_proof = |(_, head): (u32, Head)| head.synced > sequence;
+            let proof = seed == Seed::NONE && segment::search(bytes, seed, segment, offset).any(is_proof);
+            return End::Bad { offset, proof };
         }
-        let expected = self.sequence + 1;
-        let proof = find_record(bytes, self.segment, self.offset, |head| head.synced >= expected);
-        End::Bad { offset: self.offset, proof }
+        let is_beyond = self.at_summary.is_some_and(|(is_beyond, _)| is_beyond);
+        if is_beyond || bytes.len() < size as usize { End::Unknown } else { End::Zeros }
     }
 
-    fn damage_at(&self, offset: u32, flaw: Flaw) -> Damage {
-        Damage { segment: self.segment, offset: u64::from(offset), flaw }
-    }
-
-    fn refuse_bad_end(&self, always: bool) -> Result<(), Damage> {
-        match self.end {
-            End::Bad { offset, proof } if proof || always => Err(self.damage_at(offset, Flaw::Record)),
-            End::Bad { .. } | End::Zeros | End::Continued => Ok(()),
+    /// Judges the end of the records, and all breaks so far. Returns the groups that may have lost records after their floor.
+    /// `has_next` says whether the next segment exists.
+    fn judge(&mut self, has_next: bool) -> Vec<GroupId> {
+        let is_closed = self.at_summary.is_some_and(|(_, is_closed)| is_closed);
+        match self.at.end {
+            End::Zeros => {}
+            End::Continued if has_next => {}
+            End::Continued => self.break_off(true),
+            // Whatever has removed these records may have removed later ones, too. But none follow a graceful stop.
+            End::Unknown if is_closed => {}
+            End::Unknown => self.break_off(false),
+            End::Bad { offset, proof } => {
+                let found = damage(self.at.segment, offset, Flaw::Record);
+                // Without a crash, no write was torn.
+                if is_closed {
+                    self.damage.push(found)
+                } else {
+                    self.suspects.push((self.at.sequence, found))
+                }
+                planted!(Bug::TruncatedTailCut => if proof { self.break_off(true) }, else self.break_off(proof));
+            }
         }
+        let proven = self.proven;
+        self.damage.extend(self.suspects.drain(..).filter(|(after, _)| *after < proven).map(|(_, damage)| damage));
+        self.floors.judge(proven)
     }
 
     /// Completes the recovery after the last segment.
     ///
     /// # Errors
-    /// If the log is damaged.
+    /// If no record and no summary is left, or a log of the first format is damaged.
     pub fn finish(mut self) -> Result<Recovery, Damage> {
-        self.refuse_bad_end(false)?;
-        if self.segment == 0 || (self.end == End::Continued && self.spare.is_none()) {
-            return Err(Damage { segment: self.segment + 1, offset: 0, flaw: Flaw::Missing });
+        self.take_summary(Position { segment: u32::MAX, offset: u32::MAX })?;
+        let broken = self.judge(self.spare.is_some());
+        if self.at.end == End::Continued && self.spare.is_none() {
+            // Its number is not used again, in case that it comes back.
+            (self.at.segment, self.gap) = (self.at.segment + 1, Some(self.at.segment + 1));
         }
-        if self.sequence == 0 {
-            return Err(self.damage_at(HEADER, Flaw::Empty));
+        let Recoverer { at, floors, mut damage, is_second, .. } = self;
+        let is_complete = floors.is_complete();
+        let mut groups = floors.into_logs();
+        if let Some(gap) = self.gap {
+            // Everything is needed, except for the entries that a base says are in a snapshot.
+            let lacks = |log: &GroupLog| !log.holes().is_empty() || log.recovered().lost_tail && !broken.is_empty();
+            let is_cause = damage.is_empty() && (!self.knows_groups || groups.values().any(lacks));
+            let is_among_needed = groups.values().filter_map(GroupLog::oldest).any(|oldest| oldest <= gap);
+            if gap == at.segment || is_cause || is_among_needed {
+                damage.push(self::damage(gap, 0, Flaw::Missing));
+            }
         }
-        // Everything is needed, except for the entries that a base says are in a snapshot.
-        if !self.begun || !self.groups.values().all(GroupLog::is_whole) {
-            let first = self.based.first().copied().unwrap_or(self.segment);
-            return Err(Damage { segment: first.saturating_sub(1).max(1), offset: 0, flaw: Flaw::Missing });
+        if at.sequence == 0 || !is_second && !damage.is_empty() {
+            return Err(damage.into_iter().next().unwrap_or(self::damage(at.segment, HEADER, Flaw::Empty)));
         }
-        let (room, maybe_truncated) = match self.end {
-            End::Zeros => (Room::Open, None),
-            End::Continued => (Room::Continued, None),
+        let last_damaged = damage.iter().map(|damage| damage.segment).max();
+        let is_summary_damaged = is_second && !self.has_summary;
+        if let Some(segment) = last_damaged {
+            groups.values_mut().for_each(|log| log.note_damaged(segment));
+        }
+        // Bytes that were skipped may be readable again some day, so nothing is written after them.
+        let is_disturbed = is_second && (!is_complete || is_summary_damaged || last_damaged >= Some(at.segment));
+        let (room, maybe_truncated) = match at.end {
             End::Bad { offset, .. } => planted!(
-                Bug::TruncatedTailCut => (Room::Open, None),
-                else (Room::MaybeTruncated, Some(Position { segment: self.segment, offset }))
+                Bug::TruncatedTailCut => (if is_disturbed { Room::MaybeTruncated } else { Room::Open }, None),
+                else (Room::MaybeTruncated, Some(Position { segment: at.segment, offset }))
             ),
+            _ if is_disturbed => (Room::MaybeTruncated, None),
+            End::Continued => (Room::Continued, None),
+            End::Zeros | End::Unknown => (Room::Open, None),
         };
-        if maybe_truncated.is_some() {
-            self.groups.values_mut().for_each(GroupLog::doubt);
-        }
         let appender = Appender {
             owner: self.owner,
-            segment: self.segment,
-            size: self.size,
-            offset: self.offset,
+            seed: at.seed,
+            is_second,
+            segment: at.segment,
+            size: at.size,
+            offset: at.offset,
             room,
-            sequence: self.sequence,
-            chain: self.chain,
-            synced: self.sequence,
-            groups: self.groups,
+            sequence: at.sequence,
+            chain: at.chain,
+            synced: at.sequence,
+            groups,
             buffer: Vec::new(),
             promised: BTreeSet::new(),
             based: self.based,
+            ends: self.ends,
         };
-        Ok(Recovery { appender, maybe_truncated, unsynced: self.unsynced, closed: self.closed, spare: self.spare })
+        Ok(Recovery {
+            appender,
+            maybe_truncated,
+            unsynced: at.unsynced,
+            unproven: self.unproven,
+            damage,
+            broken,
+            is_summary_damaged,
+            may_lack_groups: !self.knows_groups,
+            closed: at.closed,
+            spare: self.spare,
+        })
     }
 }
 
-impl Recovery {
-    /// Raises a group's promise to the one kept outside the log.
-    pub fn raise_promise(&mut self, group: GroupId, promise: Ballot) {
-        if let Some(state) = self.appender.groups.get_mut(&group) {
-            state.raise_promise(promise);
-        }
-    }
-}
-
-/// Whether any record from `offset` on satisfies `wanted`. The record must contain its own position, so bytes inside an
-/// entry are not mistaken for one.
-fn find_record(bytes: &[u8], segment: u32, offset: u32, wanted: impl Fn(&Head) -> bool) -> bool {
-    let mark = segment.to_be_bytes();
-    let starts = offset as usize..bytes.len().saturating_sub(segment::HEAD as usize - 1);
-    starts.into_iter().any(|start| {
-        // Check the position first, because it is cheap and nearly always wrong.
-        bytes[start + 12..start + 16] == mark
-            && segment::decode(&bytes[start..], segment, start as u32).is_some_and(|(head, _)| wanted(&head))
-    })
+fn damage(segment: u32, offset: u32, flaw: Flaw) -> Damage {
+    Damage { segment, offset: offset.into(), flaw }
 }

@@ -1,9 +1,8 @@
 //! Encoding of segment headers and records; see the tables in [`super`].
 
 use crate::ids::{ClusterId, DirectoryId, GroupId, NodeId};
+use crate::planted::{Bug, planted};
 
-/// The version of this format.
-pub const VERSION: u8 = 1;
 /// The size of a segment's header in bytes.
 pub const HEADER: u32 = 4096;
 /// The size of a record's head in bytes.
@@ -26,6 +25,35 @@ pub struct Owner {
     pub directory: DirectoryId,
 }
 
+/// The version of a segment's format, and what its records are seeded with.
+///
+/// Recovery searches the bytes after damage for the next record, and these bytes include clients' values. So from version 2
+/// on, a record depends on the directory's random id, which clients do not know (hazard D24). The id also masks the segment's
+/// number, so that forged heads cannot make the search compute a checksum for each.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Seed {
+    version: u8,
+    checksum: u32,
+    mask: u32,
+}
+
+impl Seed {
+    /// Version 1, the format of level 1.
+    pub const NONE: Seed = Seed { version: 1, checksum: 0, mask: 0 };
+    const VERSION: u8 = 2;
+
+    /// Version 2.
+    pub fn of(owner: Owner) -> Seed {
+        let id = planted!(Bug::ChecksumsUnseeded => 0, else owner.directory.0);
+        Seed { version: Seed::VERSION, checksum: crc32c::crc32c(&id.to_be_bytes()), mask: (id >> 32) as u32 }
+    }
+
+    /// The version of the format.
+    pub fn version(self) -> u8 {
+        self.version
+    }
+}
+
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Header {
@@ -39,8 +67,11 @@ pub struct Header {
     pub sequence: u64,
     /// The checksum of the previous record; 0 if there is none.
     pub chain: u32,
-    /// The previous segment is possibly truncated.
+    /// The previous segment is possibly truncated. In version 2, this segment does not continue it: its bases replace
+    /// whatever the earlier records say.
     pub maybe_truncated: bool,
+    /// Whether the segment has version 2 of the format.
+    pub is_seeded: bool,
     /// The number of groups, each of which has a [`Record::Base`](super::record::Record::Base) at the beginning of the
     /// segment. Zero in the first one.
     pub bases: u16,
@@ -56,12 +87,17 @@ pub enum HeaderError {
 }
 
 impl Header {
+    /// The seed of the segment's records.
+    pub fn seed(&self) -> Seed {
+        if self.is_seeded { Seed::of(self.owner) } else { Seed::NONE }
+    }
+
     /// Encodes the header.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER as usize);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&u16::from(VERSION).to_be_bytes());
+        out.extend_from_slice(&u16::from(self.seed().version).to_be_bytes());
         out.extend_from_slice(&[u8::from(self.maybe_truncated), 0]);
         out.extend_from_slice(&self.owner.cluster.0.to_be_bytes());
         out.extend_from_slice(&self.owner.node.0.to_be_bytes());
@@ -87,7 +123,8 @@ impl Header {
             return Err(HeaderError::Bad);
         }
         let version = u16::from_be_bytes(field(bytes, 12));
-        if version != u16::from(VERSION) {
+        let is_seeded = version == u16::from(Seed::VERSION);
+        if !is_seeded && version != u16::from(Seed::NONE.version) {
             return Err(HeaderError::Version(version));
         }
         let size = u32::from_be_bytes(field(bytes, 54));
@@ -105,6 +142,7 @@ impl Header {
             sequence: u64::from_be_bytes(field(bytes, 58)),
             chain: u32::from_be_bytes(field(bytes, 66)),
             maybe_truncated: bytes[14] != 0,
+            is_seeded,
             bases: u16::from_be_bytes(field(bytes, 70)),
         })
     }
@@ -156,6 +194,7 @@ pub struct Head {
 /// The fields of a record's head that are known before its body is encoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
+    pub(crate) seed: Seed,
     pub(crate) segment: u32,
     pub(crate) offset: u32,
     pub(crate) chain: u32,
@@ -174,17 +213,17 @@ pub(crate) fn encode(
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&place.chain.to_be_bytes());
-    out.extend_from_slice(&place.segment.to_be_bytes());
+    out.extend_from_slice(&(place.segment ^ place.seed.mask).to_be_bytes());
     out.extend_from_slice(&place.offset.to_be_bytes());
     out.extend_from_slice(&place.sequence.to_be_bytes());
     out.extend_from_slice(&place.synced.to_be_bytes());
     out.extend_from_slice(&group.0.to_be_bytes());
-    out.extend_from_slice(&[VERSION, kind as u8]);
+    out.extend_from_slice(&[place.seed.version, kind as u8]);
     body(out);
     let length = out.len() - start;
     assert!(length <= MAX_RECORD as usize, "a record of {length} bytes exceeds the limit");
     out[start + 4..start + 8].copy_from_slice(&(length as u32).to_be_bytes());
-    let checksum = crc32c::crc32c(&out[start + 4..]);
+    let checksum = crc32c::crc32c_append(place.seed.checksum, &out[start + 4..]);
     out[start..start + 4].copy_from_slice(&checksum.to_be_bytes());
     (checksum, length)
 }
@@ -196,22 +235,23 @@ pub fn claimed_length(bytes: &[u8]) -> Option<u32> {
 }
 
 /// As [`claimed_length`], if the head says that it belongs at `offset` of `segment`.
-pub fn length_at(bytes: &[u8], segment: u32, offset: u32) -> Option<u32> {
+pub fn length_at(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<u32> {
     let head = bytes.get(..HEAD as usize)?;
-    claimed_length(head).filter(|_| field(head, 12) == segment.to_be_bytes() && field(head, 16) == offset.to_be_bytes())
+    claimed_length(head)
+        .filter(|_| field(head, 12) == (segment ^ seed.mask).to_be_bytes() && field(head, 16) == offset.to_be_bytes())
 }
 
 /// Decodes the record at the start of `bytes`, if it is intact and says that it belongs at `offset` of `segment`. The
 /// caller must check that it follows the previous record.
-pub fn decode(bytes: &[u8], segment: u32, offset: u32) -> Option<(Head, &[u8])> {
+pub fn decode(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<(Head, &[u8])> {
     let head = bytes.get(..HEAD as usize)?;
-    if field(head, 12) != segment.to_be_bytes() || field(head, 16) != offset.to_be_bytes() {
+    if field(head, 12) != (segment ^ seed.mask).to_be_bytes() || field(head, 16) != offset.to_be_bytes() {
         return None;
     }
     let length = claimed_length(head)?;
     let record = bytes.get(..length as usize)?;
     let checksum = u32::from_be_bytes(field(head, 0));
-    if checksum != crc32c::crc32c(&record[4..]) {
+    if checksum != crc32c::crc32c_append(seed.checksum, &record[4..]) {
         return None;
     }
     let head = Head {
@@ -225,6 +265,16 @@ pub fn decode(bytes: &[u8], segment: u32, offset: u32) -> Option<(Head, &[u8])> 
         kind: head[39],
     };
     Some((head, &record[HEAD as usize..]))
+}
+
+/// The intact records of a whole segment from `offset` on, whatever lies between them, each with its offset.
+pub(super) fn search(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> impl Iterator<Item = (u32, Head)> {
+    let mark = (segment ^ seed.mask).to_be_bytes();
+    let is_empty = is_blank(bytes.get(offset as usize..).unwrap_or_default());
+    let end = if is_empty { 0 } else { bytes.len().saturating_sub(HEAD as usize - 1) };
+    // Check the position first, because it is cheap and nearly always wrong.
+    let starts = (offset as usize..end).filter(move |start| bytes[start + 12..start + 16] == mark);
+    starts.filter_map(move |start| Some((start as u32, decode(&bytes[start..], seed, segment, start as u32)?.0)))
 }
 
 /// Whether all bytes are zero.
@@ -250,6 +300,7 @@ mod tests {
             sequence: 1 << 40,
             chain: 0x0102_0304,
             maybe_truncated: true,
+            is_seeded: true,
             bases: 9,
         }
     }
@@ -282,7 +333,7 @@ mod tests {
     #[test]
     fn the_format_is_the_documented_one() {
         let mut out = Vec::new();
-        let place = Place { segment: 1, offset: 4096, chain: 0x0a0b_0c0d, sequence: 2, synced: 1 };
+        let place = Place { seed: Seed::NONE, segment: 1, offset: 4096, chain: 0x0a0b_0c0d, sequence: 2, synced: 1 };
         let (checksum, length) = encode(&mut out, place, GroupId(3), Kind::Data, |out| out.extend_from_slice(b"body"));
         assert_eq!(length, out.len());
         let rest = "0000002c0a0b0c0d00000001000010000000000000000002000000000000000100030101626f6479";
@@ -294,20 +345,21 @@ mod tests {
     #[test]
     fn a_record_comes_back_at_its_own_place_only_and_every_flipped_bit_is_seen() {
         let mut out = Vec::new();
-        let place = Place { segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
+        let seed = Seed::of(header().owner);
+        let place = Place { seed, segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
         encode(&mut out, place, GroupId(2), Kind::Data, |out| out.extend_from_slice(b"some entry"));
-        let (head, body) = decode(&out, 5, 8192).unwrap();
+        let (head, body) = decode(&out, seed, 5, 8192).unwrap();
         assert_eq!((head.chain, head.sequence, head.synced, head.group), (9, 77, 70, GroupId(2)));
         assert_eq!(body, b"some entry");
-        assert_eq!(decode(&out, 5, 8193), None);
-        assert_eq!(decode(&out, 6, 8192), None);
+        assert_eq!(decode(&out, seed, 5, 8193), None);
+        assert_eq!(decode(&out, seed, 6, 8192), None);
         for bit in 0..out.len() * 8 {
             let mut bad = out.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&bad, 5, 8192), None, "bit {bit}");
+            assert_eq!(decode(&bad, seed, 5, 8192), None, "bit {bit}");
         }
         for cut in 0..out.len() {
-            assert_eq!(decode(&out[..cut], 5, 8192), None, "cut at {cut}");
+            assert_eq!(decode(&out[..cut], seed, 5, 8192), None, "cut at {cut}");
         }
     }
 

@@ -1,12 +1,13 @@
 //! Interprets the records of a group. The writer and recovery share this code, so they agree on the result.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::index::{Index, Position};
 use super::lineage::{Leadership, LogStart};
-use super::record::{BaseRecord, LearnRecord, Neighbour, Record, Recovered, Remembered, SynchroniseRecord};
+use super::record::{BaseRecord, LearnRecord, LogDamage, Neighbour, Record, Recovered, Remembered, SynchroniseRecord};
 use crate::ids::{Ballot, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 
@@ -18,7 +19,8 @@ pub struct Violation(pub &'static str);
 /// The durable state of a group: the result of its records so far.
 ///
 /// - The log has `chosen` entries known to be chosen, followed by `tail`.
-/// - The index has the record of each entry from `start` on; a snapshot has the state before.
+/// - The index has the record of each entry from `start` on; a snapshot has the state before. After damage, the index begins
+///   later, and the entries before it are in `earlier`, or in holes.
 #[derive(Clone, Debug, Default)]
 pub struct GroupLog {
     incarnation: Incarnation,
@@ -28,6 +30,7 @@ pub struct GroupLog {
     chosen: Slot,
     tail: VecDeque<Bytes>,
     maybe_truncated: bool,
+    lost_tail: bool,
     // The ballot of the last leader whose first entry is below the chosen length.
     leader: Ballot,
     // That leadership, unless entries were skipped since.
@@ -38,6 +41,10 @@ pub struct GroupLog {
     neighbours: Vec<Neighbour>,
     skipped: LogStart,
     index: Index,
+    // Runs of chosen entries, in ascending order. None is empty.
+    earlier: Vec<Index>,
+    // The last segment that recovery has found damaged.
+    damaged: Option<u32>,
 }
 
 impl GroupLog {
@@ -62,7 +69,7 @@ impl GroupLog {
             Record::Synchronise(synchronise) => self.synchronise(synchronise, position)?,
             Record::Learn(learn) => self.learn(learn, position)?,
             Record::Chosen(chosen) => self.choose(*chosen)?,
-            Record::Doubt(_) => self.maybe_truncated = true,
+            Record::Doubt(doubt) => self.doubt(doubt.lost_tail),
             Record::Base(base) => self.rebase(base, position)?,
             Record::Snapshot(slot) => self.snapshot(*slot)?,
             Record::Remember(rows) => self.remembered.clone_from(rows),
@@ -81,7 +88,7 @@ impl GroupLog {
         self.accepted = record.ballot;
         self.reached = self.len();
         self.promise = self.promise.max(record.ballot);
-        self.maybe_truncated = false;
+        (self.maybe_truncated, self.lost_tail) = (false, false);
         self.choose(record.chosen)
     }
 
@@ -104,12 +111,12 @@ impl GroupLog {
     fn rebase(&mut self, base: &BaseRecord, position: Position) -> Result<(), Violation> {
         let same = (self.accepted, self.start, self.chosen) == (base.accepted, base.start, base.chosen)
             && self.incarnation == base.incarnation
-            && self.maybe_truncated == base.maybe_truncated
+            && (self.maybe_truncated, self.lost_tail) == (base.maybe_truncated, base.lost_tail)
             && self.promise <= base.promise
             && self.tail.iter().eq(&base.tail);
         check(same, "a base contradicts the records before it")?;
         self.promise = base.promise;
-        self.index.truncate(self.chosen);
+        self.cut_index(self.chosen);
         base.tail.iter().for_each(|_| self.index.push(position));
         Ok(())
     }
@@ -125,6 +132,7 @@ impl GroupLog {
         self.chosen = self.chosen.max(slot);
         self.start = slot;
         self.index.release(slot);
+        self.trim_earlier();
         Ok(())
     }
 
@@ -135,7 +143,23 @@ impl GroupLog {
 
     fn truncate(&mut self, length: Slot) {
         self.tail.truncate(length.distance_from(self.chosen));
+        self.cut_index(length);
+    }
+
+    fn cut_index(&mut self, length: Slot) {
+        // After a floor from the summary, even unchosen entries may have no record.
+        if length < self.index.start() {
+            self.index = Index::starting_at(length);
+        }
         self.index.truncate(length);
+    }
+
+    fn trim_earlier(&mut self) {
+        self.earlier.retain_mut(|run| {
+            run.truncate(self.chosen);
+            run.release(self.start);
+            !run.is_empty()
+        });
     }
 
     fn choose(&mut self, chosen: Slot) -> Result<(), Violation> {
@@ -152,19 +176,20 @@ impl GroupLog {
         }
     }
 
-    /// Marks the log as possibly truncated until the next synchronisation.
-    pub fn doubt(&mut self) {
+    /// Marks the log as possibly truncated, or with `lost_tail` as provably truncated, until the next synchronisation.
+    pub fn doubt(&mut self, lost_tail: bool) {
         self.maybe_truncated = true;
+        self.lost_tail |= lost_tail;
+    }
+
+    /// Whether the log may be truncated.
+    pub fn is_maybe_truncated(&self) -> bool {
+        self.maybe_truncated
     }
 
     /// The id of the replica.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
-    }
-
-    /// Raises the promise to one kept outside the log.
-    pub fn raise_promise(&mut self, promise: Ballot) {
-        self.promise = self.promise.max(promise);
     }
 
     /// The length of the log.
@@ -184,7 +209,23 @@ impl GroupLog {
 
     /// The position of a slot's entry.
     pub fn locate(&self, slot: Slot) -> Option<Position> {
-        self.index.get(slot)
+        self.runs().rev().find_map(|run| run.get(slot))
+    }
+
+    /// An entry that is not known to be chosen.
+    pub(super) fn unchosen(&self, slot: Slot) -> Option<&Bytes> {
+        self.tail.get(slot.distance_from(self.chosen)).filter(|_| slot >= self.chosen)
+    }
+
+    fn runs(&self) -> impl DoubleEndedIterator<Item = &Index> {
+        self.earlier.iter().chain([&self.index])
+    }
+
+    /// The positions of the entries that the records so far show to be chosen (hazard D11).
+    pub(super) fn chosen_runs(&self) -> Vec<Index> {
+        let mut last = self.index.clone();
+        last.truncate(planted!(Bug::EntryBesideHole => self.len(), else self.chosen));
+        self.earlier.iter().cloned().chain([last]).filter(|run| !run.is_empty()).collect()
     }
 
     /// The first slot of the log. Earlier entries are not needed, because a snapshot has the state before.
@@ -192,21 +233,49 @@ impl GroupLog {
         self.start
     }
 
-    /// Whether every required entry is present.
-    pub fn is_whole(&self) -> bool {
-        self.index.start() <= self.start
+    /// The chosen entries from the start on whose records recovery has not found, in ascending order.
+    pub fn holes(&self) -> Vec<Range<Slot>> {
+        let mut next = self.start;
+        let before = |run: &Index| std::mem::replace(&mut next, run.len())..run.start().min(self.chosen);
+        self.runs().map(before).filter(|hole| !hole.is_empty()).collect()
     }
 
     /// The segment of the oldest required entry, if there is one.
     pub fn oldest(&self) -> Option<u32> {
-        self.index.get(self.start).map(|position| position.segment)
+        self.runs().find_map(|run| run.get(run.start())).map(|position| position.segment)
     }
 
-    /// The state according to a base, which does not say where the chosen entries are.
-    pub fn from_base(base: &BaseRecord, position: Position) -> GroupLog {
-        let mut index = Index::starting_at(base.chosen);
-        base.tail.iter().for_each(|_| index.push(position));
-        GroupLog {
+    /// The first chosen entry whose record is at or after a position; the chosen length if there is none.
+    fn first_at(&self, position: Position) -> Slot {
+        let first = self.runs().find_map(|run| Some(run.first_at(position)).filter(|slot| *slot < run.len()));
+        first.unwrap_or(self.chosen).min(self.chosen)
+    }
+
+    /// The consequences of damage from a position to the end of its segment.
+    pub(super) fn damage_from(&self, position: Position) -> LogDamage {
+        let (from, until) = (self.first_at(position), self.first_after(position.segment));
+        LogDamage { holes: (from < until).then_some(from..until).into_iter().collect(), until }
+    }
+
+    fn first_after(&self, segment: u32) -> Slot {
+        self.first_at(Position { segment, offset: u32::MAX })
+    }
+
+    /// Records the last segment that recovery has found damaged.
+    pub(super) fn note_damaged(&mut self, segment: u32) {
+        self.damaged = Some(segment);
+    }
+
+    fn damage(&self) -> LogDamage {
+        let holes = self.holes();
+        let until = self.damaged.map(|segment| self.first_after(segment)).max(holes.last().map(|hole| hole.end));
+        LogDamage { holes, until: until.filter(|until| *until > self.start).unwrap_or_default() }
+    }
+
+    /// The state according to a base, which does not say where entries are. `earlier` locates chosen ones; `index` ends with
+    /// the log, and begins at the chosen length or later.
+    pub(super) fn from_base(base: &BaseRecord, earlier: Vec<Index>, index: Index) -> GroupLog {
+        let mut log = GroupLog {
             incarnation: base.incarnation,
             promise: base.promise,
             accepted: planted!(Bug::BaseForgetsAccepted => Ballot::default(), else base.accepted),
@@ -214,6 +283,7 @@ impl GroupLog {
             chosen: base.chosen,
             tail: base.tail.iter().cloned().collect(),
             maybe_truncated: base.maybe_truncated,
+            lost_tail: base.lost_tail,
             leader: base.leader,
             leadership: base.leadership,
             reached: base.reached,
@@ -221,7 +291,11 @@ impl GroupLog {
             neighbours: base.neighbours.clone(),
             skipped: base.skipped,
             index,
-        }
+            earlier,
+            damaged: None,
+        };
+        log.trim_earlier();
+        log
     }
 
     /// Summarises all records so far, without the chosen entries.
@@ -240,6 +314,7 @@ impl GroupLog {
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
             skipped: self.skipped,
+            lost_tail: self.lost_tail,
         }
     }
 
@@ -259,6 +334,8 @@ impl GroupLog {
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
             skipped: self.skipped,
+            lost_tail: self.lost_tail,
+            damage: self.damage(),
         }
     }
 }
@@ -289,8 +366,7 @@ pub fn entries(record: Record) -> Option<(Slot, Vec<Bytes>)> {
 mod tests {
     use super::*;
     use crate::ids::ReplicaId;
-    use crate::wal::record::AcceptRecord;
-    use crate::wire::codec::Nothing;
+    use crate::wal::record::{AcceptRecord, DoubtRecord};
 
     fn bytes(text: &'static str) -> Bytes {
         Bytes::from_static(text.as_bytes())
@@ -360,7 +436,7 @@ mod tests {
 
     #[test]
     fn a_synchronisation_promises_and_cures_doubt() {
-        let records = [Record::Promise(ballot(3)), Record::Promise(ballot(2)), Record::Doubt(Nothing {})];
+        let records = [Record::Promise(ballot(3)), Record::Promise(ballot(2)), Record::Doubt(DoubtRecord::default())];
         let state = after(&records).unwrap();
         assert_eq!((state.promise(), state.recovered().maybe_truncated), (ballot(3), true));
         let state = after(&[&records[..], &[synchronise(4, 0, &[], 0)]].concat()).unwrap();

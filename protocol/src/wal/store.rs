@@ -1,9 +1,9 @@
 //! Decides in which order the log's bytes are written and synced, and how to recover them: the same code for the files
 //! of a node and for simulated disks.
 //!
-//! - **Open**: read everything and refuse damage; make the recovered records durable before anything relies on them
-//!   (hazard S29); repair the second copies of the promises, or refuse if a promise may be lost (hazard S27); after a
-//!   possible truncation, continue in a new segment (hazard S28).
+//! - **Open**: read everything, and skip or refuse damage; make the recovered records durable before anything relies on them
+//!   (hazard S29); repair the second copies of the promises (hazard S27); after damage or a possible truncation, continue
+//!   in a new segment (hazard S28); record what `start.rs` concludes from the other files; replace the summary.
 //! - **Commit**: [`push`](Store::push) records, [`write`](Store::write) and [`sync`](Store::sync) the log, then call
 //!   [`keep_promises`](Store::keep_promises). A promise's second copy is written after the first is synced, so no crash
 //!   tears both.
@@ -13,6 +13,8 @@
 //! - **Release**, as part of a sync: delete the segments that are no longer needed, oldest first, and the snapshots
 //!   replaced by newer ones (hazard S30). A crash may restore any of them; opening the log begins at the first segment
 //!   after which none is missing.
+//! - **Heal**, when a read or the scrubber finds damage: write nothing more to the damaged segment, and ask the groups for
+//!   snapshots, which release it. The state in memory has everything else.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,17 +22,20 @@ use bytes::Bytes;
 
 use super::device::Device;
 use super::index::Position;
-use super::promise::PromiseSlots;
+use super::promise::{self, PromiseSlots};
 use super::reader::Reader;
-use super::record::Record;
-use super::recover::{Damage, Recoverer, Recovery, Spare};
+use super::record::{DoubtRecord, LogDamage, Record};
+use super::recover::{Damage, Recovery, Spare};
 use super::segment::{HEAD, HEADER, MAX_SEGMENT, Owner};
+pub use super::start::Found;
+use super::start::Start;
 use super::state::GroupLog;
+use super::summary::Summary;
 use super::writer::Appender;
-use crate::ids::{GroupId, Incarnation, Slot};
+use crate::ids::{Ballot, GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 
-/// Bytes rewritten at once when a log is opened.
+/// Bytes of entries that a log which is only read returns at once.
 const STEP: usize = 1 << 20;
 
 /// The reason why the store cannot be used.
@@ -48,6 +53,9 @@ pub enum StoreError<E> {
     /// The promise file of this group has another version of the format.
     #[error("the promises of {0} have the format {1}, which this build cannot read")]
     PromiseVersion(GroupId, u16),
+    /// The summary has another version of the format.
+    #[error("the summary of the log has the format {0}, which this build cannot read")]
+    SummaryVersion(u16),
 }
 
 impl<E> From<Damage> for StoreError<E> {
@@ -80,6 +88,33 @@ pub fn format<D: Device>(
     Ok(store.into_device())
 }
 
+/// A file of a running node's log that was found damaged or missing.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum DamagedFile {
+    /// A segment, from this position on.
+    Segment(Position),
+    /// A group's promise file.
+    Promises(GroupId),
+    /// The summary.
+    Summary,
+}
+
+/// What a check of a log's files must know, beyond their contents.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Outline {
+    /// Whether the log has a summary.
+    pub has_summary: bool,
+    /// Where the records of each earlier segment end, unless it is known to be damaged. A torn write may follow them.
+    pub ends: BTreeMap<u32, u32>,
+}
+
+impl Outline {
+    fn of(appender: &Appender, is_damaged: impl Fn(u32) -> bool) -> Outline {
+        let ends = appender.ends.range(..appender.segment).filter(|(segment, _)| !is_damaged(**segment));
+        Outline { has_summary: appender.is_second, ends: ends.map(|(segment, end)| (*segment, *end)).collect() }
+    }
+}
+
 /// An open log.
 #[derive(Debug)]
 pub struct Store<D> {
@@ -97,15 +132,13 @@ pub struct Store<D> {
     snapshots: BTreeSet<(GroupId, Slot)>,
     /// The group last reported as overdue, and the current segment at that time.
     overdue: Option<(GroupId, u32)>,
-}
-
-/// The problems found when a log was opened.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Found {
-    /// The position of invalid bytes after the last valid record, unless an earlier opening found them already.
-    pub maybe_truncated: Option<Position>,
-    /// Groups with a damaged promise slot.
-    pub torn_promises: Vec<GroupId>,
+    /// The sequence number of the last summary.
+    summarised: Option<u64>,
+    is_closed: bool,
+    /// The damaged segments that are still needed.
+    damaged: BTreeSet<u32>,
+    /// The damage that the groups were not told yet.
+    untold: Vec<(GroupId, LogDamage)>,
 }
 
 impl<D: Device> Store<D> {
@@ -113,8 +146,8 @@ impl<D: Device> Store<D> {
     /// `segment_bytes`, or more if a record needs it.
     ///
     /// # Errors
-    /// If the log is damaged, has another owner, or may have lost a promise; or if the device fails. If it has an entry above
-    /// `known_level`, nothing has been written.
+    /// If the device fails, or nothing of the log is left. In the first format, also if the log is damaged or may have lost a
+    /// promise. If it has an entry above `known_level`, nothing has been written.
     ///
     /// # Panics
     /// If `segment_bytes` is too small for a header and a record's head, or exceeds the maximum size of a segment.
@@ -124,19 +157,78 @@ impl<D: Device> Store<D> {
         segment_bytes: u32,
         known_level: u8,
     ) -> Result<(Store<D>, Found), StoreError<D::Error>> {
-        let mut recovery = recover(&mut device, owner, None, known_level)?;
-        planted!(Bug::RecoveredNotSynced => Ok(()), else harden(&mut device, &recovery)).map_err(StoreError::Device)?;
-        let promises = recover_promises(&mut device, &mut recovery)?;
-        let torn = promises.iter().filter(|(_, (_, whole))| !whole).map(|(group, _)| *group).collect();
-        let found = Found { maybe_truncated: recovery.maybe_truncated, torn_promises: torn };
-        let spare = take_spare(&mut device, recovery.spare).map_err(StoreError::Device)?;
-        let promises = promises.into_iter().map(|(group, (slots, _))| (group, slots)).collect();
-        let first = device.segments().map_err(StoreError::Device)?.first().copied().unwrap_or(1);
-        let snapshots = recover_snapshots(&mut device, &recovery.appender)?;
+        let start = Start::read(&mut device, owner, None, known_level)?;
+        if let Some(group) = start.found.lost.first().filter(|_| !start.recovery.appender.is_second) {
+            return Err(StoreError::PromisesLost(*group));
+        }
+        Store::resume(device, start, segment_bytes).map_err(StoreError::Device)
+    }
+
+    /// Makes the conclusions of a start durable. Each step leaves the evidence for the later ones, so after a crash the next start
+    /// concludes the same.
+    fn resume(mut device: D, start: Start, segment_bytes: u32) -> Result<(Store<D>, Found), D::Error> {
+        let Start { recovery, found, mut promises, newer, snapshots } = start;
+        let damaged: BTreeSet<u32> = found.damage.iter().map(|damage| damage.segment).collect();
+        planted!(Bug::RecoveredNotSynced => Ok(()), else harden(&mut device, &recovery, &damaged))?;
+        for (group, slots) in &mut promises {
+            let promise = recovery.appender.groups()[group].promise().max(slots.promise().unwrap_or_default());
+            if !found.lost.contains(group) {
+                // Unless the log was closed gracefully, a slot may be only in the page cache. And a truncation may have removed
+                // the copy in the log.
+                if !(recovery.closed && slots.is_whole() && slots.promise() == Some(promise)) {
+                    rewrite_promises(&mut device, *group, slots, promise)?;
+                }
+            } else if !newer.contains_key(group) {
+                // The log's doubt is about to be an old one, with which a single slot would look sufficient.
+                device.remove_promise(*group)?;
+            }
+        }
+        device.sync_names()?;
+        let spare = take_spare(&mut device, recovery.spare)?;
+        let first = device.segments()?.into_iter().chain(damaged.first().copied()).min().unwrap_or(1);
         let store = Store::new(device, recovery.appender, segment_bytes);
-        let mut store = Store { promises, spare, first, snapshots, ..store };
-        store.repair_end().map_err(StoreError::Device)?;
+        let mut store = Store { promises, spare, first, damaged, ..store };
+        store.repair_end()?;
+        store.raise_promises(&newer, &found.lost)?;
+        store.keep_snapshots(&snapshots)?;
+        for group in &found.lost {
+            store.device.set_aside(*group, &store.appender.groups()[group], store.appender.position())?;
+            store.leave(*group)?;
+        }
+        // The old summary may say that nothing follows it (hazard D27).
+        planted!(Bug::SummaryKept => Ok(()), else store.write_summary())?;
         Ok((store, found))
+    }
+
+    /// Records the promises that only their second copies have. They prove that the log has lost its end, with the records of any
+    /// group. So every group is in doubt before the first promise is raised, which destroys that proof (hazard D23).
+    fn raise_promises(&mut self, newer: &BTreeMap<GroupId, Ballot>, lost: &[GroupId]) -> Result<(), D::Error> {
+        if newer.is_empty() {
+            return Ok(());
+        }
+        let doubt = Record::Doubt(DoubtRecord { lost_tail: self.appender.is_second });
+        for group in self.groups().keys().copied().collect::<Vec<_>>() {
+            planted!(Bug::OlderLogVotes => Ok(()), else self.push(group, &doubt))?;
+        }
+        self.flush()?;
+        for (group, promise) in newer.iter().filter(|(group, _)| !lost.contains(group)) {
+            self.push(*group, &Record::Promise(*promise))?;
+        }
+        self.flush()?;
+        self.keep_promises(true)
+    }
+
+    /// Begins logs at the snapshots that a start has `adopted`. Only then deletes those to which no log refers (hazard D15).
+    /// Loading finds missing ones.
+    fn keep_snapshots(&mut self, adopted: &BTreeMap<GroupId, Slot>) -> Result<(), D::Error> {
+        for (group, slot) in adopted {
+            self.push(*group, &Record::Snapshot(*slot))?;
+            self.flush()?;
+        }
+        let starts = self.groups().iter().map(|(group, state)| (*group, state.start()));
+        self.snapshots = starts.filter(|(_, start)| *start > Slot(0)).collect();
+        let found = self.device.snapshots()?.into_iter().collect::<BTreeSet<_>>();
+        found.difference(&self.snapshots).try_for_each(|(group, slot)| self.device.remove_snapshot(*group, *slot))
     }
 
     fn new(device: D, appender: Appender, segment_bytes: u32) -> Store<D> {
@@ -151,7 +243,126 @@ impl<D: Device> Store<D> {
             first: 1,
             snapshots: BTreeSet::new(),
             overdue: None,
+            summarised: None,
+            is_closed: false,
+            damaged: BTreeSet::new(),
+            untold: Vec::new(),
         }
+    }
+
+    /// Switches to the second format, unless the log has it. Builds of level 1 cannot read it afterwards.
+    ///
+    /// # Errors
+    /// If the device fails.
+    pub fn raise_format(&mut self) -> Result<(), D::Error> {
+        if !std::mem::replace(&mut self.appender.is_second, true) {
+            // The summary comes first, because a seeded segment without one is a sign of damage.
+            self.flush()?;
+            self.write_summary()?;
+        }
+        if !self.appender.is_seeded() {
+            // No larger than the current segment, so that an idle node uses little disk space.
+            let usual = self.segment_bytes;
+            self.segment_bytes = usual.min(self.appender.segment_size());
+            self.leave_segment()?;
+            self.segment_bytes = usual;
+        }
+        Ok(())
+    }
+
+    /// Whether [`take_summary`](Self::take_summary) has one.
+    pub fn is_summary_due(&self) -> bool {
+        // If it described an unsynced record, each power failure would look like damage (hazard D14).
+        self.appender.is_second && self.is_synced() && self.summarised != Some(self.appender.sequence())
+    }
+
+    /// The next summary, if the log has the second format, is synced, and has changed since the last one. Summaries must be
+    /// written in order. Skipping one is safe.
+    pub fn take_summary(&mut self) -> Option<Summary> {
+        self.is_summary_due().then(|| {
+            self.summarised = Some(self.appender.sequence());
+            self.appender.summary(self.is_closed)
+        })
+    }
+
+    /// Writes the next summary, if there is one.
+    ///
+    /// # Errors
+    /// If the device fails.
+    pub fn write_summary(&mut self) -> Result<(), D::Error> {
+        self.take_summary().map_or(Ok(()), |summary| self.device.write_summary(&summary.to_bytes()))
+    }
+
+    /// See [`Outline`].
+    pub fn outline(&self) -> Outline {
+        Outline::of(&self.appender, |segment| self.damaged.contains(&segment))
+    }
+
+    /// Heals damage, or begins to; see [`take_damage`](Self::take_damage). Returns false if it is known, or the file is no longer needed.
+    ///
+    /// # Errors
+    /// If the device fails.
+    pub fn report(&mut self, file: DamagedFile) -> Result<bool, D::Error> {
+        let next = self.position();
+        match file {
+            // A start would take it for a torn write. But nothing reads what follows the end record of a segment.
+            DamagedFile::Segment(at) if at.segment == next.segment && at >= next => self.leave_segment()?,
+            DamagedFile::Segment(at)
+                if (self.first..=next.segment).contains(&at.segment) && !self.damaged.contains(&at.segment) =>
+            {
+                self.note_damage(at)?;
+            }
+            DamagedFile::Promises(group) if self.promises.contains_key(&group) => {
+                // The first copy must be durable while a slot is written (hazard S27).
+                self.flush()?;
+                let log = &self.appender.groups()[&group];
+                let mut slots = PromiseSlots::decode(log.incarnation(), group, &self.device.read_promise(group)?);
+                rewrite_promises(&mut self.device, group, &mut slots, log.promise())?;
+                self.promises.insert(group, slots);
+                self.device.sync_names()?;
+            }
+            DamagedFile::Summary if self.appender.is_second => {
+                self.flush()?;
+                self.summarised = None;
+                self.write_summary()?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn note_damage(&mut self, at: Position) -> Result<(), D::Error> {
+        self.damaged.insert(at.segment);
+        if at.segment == self.position().segment {
+            // The bases of the next segment come from memory, so only chosen entries remain in danger.
+            self.leave_segment()?;
+        }
+        // Segments are deleted in order, so this also concerns the groups that only need an earlier one.
+        let needs = |state: &GroupLog| state.oldest().is_some_and(|oldest| oldest <= at.segment);
+        let concerned = self.appender.groups().iter().filter(|(_, state)| needs(state));
+        self.untold.extend(concerned.map(|(group, state)| (*group, state.damage_from(at))));
+        Ok(())
+    }
+
+    /// The damage that reads and reports have found since the last call. The replicas must get it before the result of that read.
+    pub fn take_damage(&mut self) -> Vec<(GroupId, LogDamage)> {
+        std::mem::take(&mut self.untold)
+    }
+
+    /// The damaged segments that are not deleted yet.
+    pub fn damaged_segments(&self) -> &BTreeSet<u32> {
+        &self.damaged
+    }
+
+    /// Continues in a new segment, whose bases are durable afterwards.
+    fn leave_segment(&mut self) -> Result<(), D::Error> {
+        self.roll(self.appender.least_segment())?;
+        self.flush()
+    }
+
+    fn flush(&mut self) -> Result<(), D::Error> {
+        self.write()?;
+        self.sync()
     }
 
     /// Takes up groups, each with an empty log. This is durable when it returns.
@@ -175,8 +386,7 @@ impl<D: Device> Store<D> {
                 self.roll(no_room.size)?;
             }
         }
-        self.write()?;
-        self.sync()
+        self.flush()
     }
 
     /// Gives up a group, and deletes what only it needs. This is durable when it returns.
@@ -190,8 +400,7 @@ impl<D: Device> Store<D> {
         while let Err(no_room) = self.appender.push_leave(group) {
             self.roll(no_room.size)?;
         }
-        self.write()?;
-        self.sync()?;
+        self.flush()?;
         self.promises.remove(&group);
         self.device.remove_promise(group)?;
         self.device.sync_names()
@@ -208,8 +417,7 @@ impl<D: Device> Store<D> {
             // A crash occurred between the header of this segment and its bases.
             self.roll(least)?;
         }
-        self.write()?;
-        self.sync()
+        self.flush()
     }
 
     /// Adds a record. It is written when the segment is full or [`write`](Self::write) is called.
@@ -248,6 +456,12 @@ impl<D: Device> Store<D> {
     /// # Errors
     /// If it may not be durable: the store must not be used any more.
     pub fn sync(&mut self) -> Result<(), D::Error> {
+        planted!(
+            Bug::SummaryUnsynced => if self.appender.is_second {
+                self.device.write_summary(&self.appender.summary(false).to_bytes())?;
+            },
+            else {}
+        );
         self.device.sync(self.appender.position().segment)?;
         self.appender.synced();
         self.release()
@@ -267,8 +481,10 @@ impl<D: Device> Store<D> {
         }
         while self.first < oldest {
             self.device.remove(self.first)?;
+            self.damaged.remove(&self.first);
             self.first += 1;
         }
+        self.reader.release(oldest);
         self.device.sync_names()
     }
 
@@ -303,40 +519,44 @@ impl<D: Device> Store<D> {
     }
 
     /// Starts preparing the next segment early, because this takes a while on a busy disk. The first segment is an
-    /// exception, so that a mostly idle node uses little disk space.
+    /// exception, so that a mostly idle node uses little disk space. So is the one that a new log begins for the second format.
     pub fn prepare(&mut self) {
         let position = self.appender.position();
-        if self.spare.is_none() && (position.segment > 1 || position.offset >= self.appender.segment_size() / 4) {
+        let is_first = position.segment <= 1 + u32::from(self.appender.is_second);
+        if self.spare.is_none() && (!is_first || position.offset >= self.appender.segment_size() / 4) {
             self.device.prepare(position.segment + 1, self.segment_bytes);
         }
     }
 
-    /// Closes the log gracefully: writes a final record and makes everything durable.
+    /// Closes the log gracefully: writes a final record and makes everything durable. The next summary says so.
     ///
     /// # Errors
     /// If the device fails.
     pub fn close(&mut self) -> Result<(), D::Error> {
         // The final record says that everything before it is durable.
         self.sync_promises()?;
+        self.is_closed = true;
         while let Err(no_room) = self.appender.push_closed() {
             self.roll(no_room.size)?;
         }
-        self.write()?;
-        self.sync()
+        self.flush()
     }
 
-    /// The entries of a group in `[from, until)`, as many as fit `bytes`, but at least one if there is any. All pushed
-    /// records must have been written.
+    /// The entries of a group in `[from, until)`, as many as fit `bytes`, and up to the first hole. All pushed
+    /// records must have been written. A damaged record begins a hole; see [`take_damage`](Self::take_damage).
     ///
     /// # Errors
-    /// If the device fails or returns other data than was written.
-    pub fn entries(
-        &mut self,
-        group: GroupId,
-        range: (Slot, Slot),
-        bytes: usize,
-    ) -> Result<Vec<Bytes>, StoreError<D::Error>> {
-        self.reader.entries(&mut self.device, &self.appender, group, range, bytes)
+    /// If the device fails.
+    pub fn entries(&mut self, group: GroupId, range: (Slot, Slot), bytes: usize) -> Result<Vec<Bytes>, D::Error> {
+        let mut entries = Vec::new();
+        // After damage, a new segment may have the entry again.
+        for _ in 0..2 {
+            let read = self.reader.entries(&mut self.device, &self.appender, group, range, bytes)?;
+            entries = read.entries;
+            let Some(at) = read.damaged else { break };
+            self.note_damage(at)?;
+        }
+        Ok(entries)
     }
 
     /// The state of each group as of the last record pushed.
@@ -409,8 +629,7 @@ impl<D: Device> Store<D> {
         // The next segment must exist before the old one refers to it.
         let size = self.next_segment(least)?;
         self.appender.end_segment();
-        self.write()?;
-        self.sync()?;
+        self.flush()?;
         self.begin_segment(size)
     }
 
@@ -436,21 +655,33 @@ pub struct ReadOnly<D> {
     device: D,
     appender: Appender,
     reader: Reader,
+    found: Found,
 }
 
 impl<D: Device> ReadOnly<D> {
-    /// Reads the log of `owner`; if `end` is given, as it was when that was the position of the next record.
+    /// Reads the log of `owner`, with the conclusions of a start; if `end` is given, as it was when that was the position of the next
+    /// record.
     ///
     /// # Errors
-    /// If the log is damaged, has another owner or an entry above `known_level`, or the device fails.
+    /// As [`Store::open`], except for lost promises.
     pub fn open(
         mut device: D,
         owner: Owner,
         end: Option<Position>,
         known_level: u8,
     ) -> Result<ReadOnly<D>, StoreError<D::Error>> {
-        let appender = recover(&mut device, owner, end, known_level)?.appender;
-        Ok(ReadOnly { device, appender, reader: Reader::new() })
+        let Start { recovery, found, snapshots, .. } = Start::read(&mut device, owner, end, known_level)?;
+        let mut appender = recovery.appender;
+        let (next, lost_tail) = (appender.position(), appender.is_second);
+        for (group, log) in &mut appender.groups {
+            if found.is_older_than_promises {
+                log.doubt(lost_tail);
+            }
+            if let Some(slot) = snapshots.get(group) {
+                log.apply(&Record::Snapshot(*slot), next).expect("a start only adopts newer snapshots");
+            }
+        }
+        Ok(ReadOnly { device, appender, reader: Reader::new(), found })
     }
 
     /// The state of each group.
@@ -463,106 +694,61 @@ impl<D: Device> ReadOnly<D> {
         self.appender.position()
     }
 
+    /// See [`Outline`].
+    pub fn outline(&self) -> Outline {
+        Outline::of(&self.appender, |segment| self.found.damage.iter().any(|damage| damage.segment == segment))
+    }
+
+    /// The problems that a start would find.
+    pub fn found(&self) -> &Found {
+        &self.found
+    }
+
     /// See [`Store::entries`].
     ///
     /// # Errors
-    /// If the device fails or returns other data than before.
+    /// If the device fails.
     pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StoreError<D::Error>> {
-        self.reader.entries(&mut self.device, &self.appender, group, range, STEP)
-    }
-}
-
-fn recover<D: Device>(
-    device: &mut D,
-    owner: Owner,
-    end: Option<Position>,
-    known_level: u8,
-) -> Result<Recovery, StoreError<D::Error>> {
-    let mut recoverer = Recoverer::new(owner).knowing(known_level);
-    let mut bytes = Vec::new();
-    for number in device.segments().map_err(StoreError::Device)? {
-        device.read_segment(number, &mut bytes).map_err(StoreError::Device)?;
-        if let Some(end) = end.filter(|end| end.segment == number) {
-            bytes.iter_mut().skip(end.offset as usize).for_each(|byte| *byte = 0);
+        let read = self.reader.entries(&mut self.device, &self.appender, group, range, STEP);
+        let mut entries = read.map_err(StoreError::Device)?.entries;
+        if entries.is_empty() && range.0 < range.1 {
+            // Only the summary may have it.
+            entries.extend(self.groups().get(&group).and_then(|log| log.unchosen(range.0)).cloned());
         }
-        recoverer.segment(number, &bytes)?;
+        Ok(entries)
     }
-    Ok(recoverer.finish()?)
 }
 
 /// Makes the recovered records durable, because they may have been only in the page cache (hazard S29). Rewrites all
 /// records without proof of a sync: after a failed sync the page cache reports itself clean although the disk differs.
-fn harden<D: Device>(device: &mut D, recovery: &Recovery) -> Result<(), D::Error> {
-    let last = recovery.appender.position();
-    // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
-    let first = recovery.unsynced.offset;
-    let mut at = if first <= HEADER { 0 } else { first };
-    let mut bytes = vec![0; STEP.min((last.offset - at) as usize)];
-    while at < last.offset {
-        let step = bytes.len().min((last.offset - at) as usize);
-        let position = Position { segment: last.segment, offset: at };
-        let read = device.read(position, &mut bytes[..step])?;
-        device.write(position, &bytes[..read])?;
-        at += step as u32;
+///
+/// A damaged segment is left alone, because writing to it may fail. New bases replace what the replicas' votes need of it.
+fn harden<D: Device>(device: &mut D, recovery: &Recovery, damaged: &BTreeSet<u32>) -> Result<(), D::Error> {
+    let (at, bytes) = &recovery.unproven;
+    if !bytes.is_empty() && !damaged.contains(&at.segment) {
+        device.write(*at, bytes)?;
     }
-    for number in device.segments()? {
+    for number in device.segments()?.into_iter().filter(|number| !damaged.contains(number)) {
         device.sync(number)?;
     }
     device.sync_names()
 }
 
-/// The promise slots of each group, and whether they were intact.
-type Slots = BTreeMap<GroupId, (PromiseSlots, bool)>;
-
-/// Reads the second copies of the promises, raises the log's promises to them, and repairs them. Both copies of each
-/// promise are durable afterwards.
-fn recover_promises<D: Device>(device: &mut D, recovery: &mut Recovery) -> Result<Slots, StoreError<D::Error>> {
-    let mut promises = BTreeMap::new();
-    let groups: Vec<GroupId> = recovery.appender.groups().keys().copied().collect();
-    for group in groups {
-        let content = device.read_promise(group).map_err(StoreError::Device)?;
-        if let Some(version) = super::promise::other_version(&content) {
-            return Err(StoreError::PromiseVersion(group, version));
-        }
-        let incarnation = recovery.appender.groups()[&group].incarnation();
-        let mut slots = PromiseSlots::decode(incarnation, group, &content);
-        let (whole, before) = (slots.is_whole(), slots.promise());
-        // A slot is written after the log is synced, so a crash never tears both. So if a slot is damaged and the log
-        // possibly truncated, a promise may be lost (hazard S27).
-        let maybe_truncated = recovery.appender.groups()[&group].recovered().maybe_truncated;
-        if (recovery.maybe_truncated.is_some() && !whole) || (maybe_truncated && before.is_none()) {
-            return Err(StoreError::PromisesLost(group));
-        }
-        recovery.raise_promise(group, before.unwrap_or_default());
-        let promise = recovery.appender.groups()[&group].promise();
-        // Write the promise to both slots, unless the log was closed gracefully: a slot may be only in the page cache,
-        // and a truncation may have removed the copy in the log.
-        let kept = recovery.closed && whole && before == Some(promise);
-        for _ in 0..if kept { 0 } else { 2 } {
-            let (at, bytes) = slots.write(promise);
-            device.write_promise(group, at, &bytes).map_err(StoreError::Device)?;
-            device.sync_promise(group).map_err(StoreError::Device)?;
-        }
-        promises.insert(group, (slots, whole));
-    }
-    device.sync_names().map_err(StoreError::Device)?;
-    Ok(promises)
-}
-
-/// The snapshots at which the groups' logs begin, whether they exist or not; loading finds missing ones. Deletes all
-/// others, because no log refers to them.
-fn recover_snapshots<D: Device>(
+/// Writes a promise to both slots, one after the other, and a damaged one first.
+fn rewrite_promises<D: Device>(
     device: &mut D,
-    appender: &Appender,
-) -> Result<BTreeSet<(GroupId, Slot)>, StoreError<D::Error>> {
-    let groups = appender.groups().iter();
-    let needed = groups.map(|(group, state)| (*group, state.start())).filter(|(_, start)| *start > Slot(0));
-    let needed: BTreeSet<(GroupId, Slot)> = needed.collect();
-    let found: BTreeSet<_> = device.snapshots().map_err(StoreError::Device)?.into_iter().collect();
-    for (group, slot) in found.difference(&needed) {
-        device.remove_snapshot(*group, *slot).map_err(StoreError::Device)?;
+    group: GroupId,
+    slots: &mut PromiseSlots,
+    ballot: Ballot,
+) -> Result<(), D::Error> {
+    for _ in 0..2 {
+        let (at, mut bytes) = slots.write(ballot);
+        // A disk that cannot read a block cannot change a part of it either.
+        bytes.resize(if at == 0 { promise::SECOND } else { promise::SLOT }, 0);
+        device.write_promise(group, at, &bytes)?;
+        device.sync_promise(group)?;
     }
-    Ok(needed)
+    Ok(())
 }
 
 /// The size of the prepared segment, if it is usable.

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::Position;
 use super::record::Record;
-use super::segment::{self, HEAD, HEADER, Header, Kind, Owner, Place};
+use super::segment::{self, HEAD, HEADER, Header, Kind, Owner, Place, Seed};
 use super::state::GroupLog;
+use super::summary::Summary;
 use crate::ids::{Ballot, GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::Encode;
@@ -33,7 +34,7 @@ pub(crate) enum Room {
     Open,
     /// No: it has its end record.
     Continued,
-    /// No: it is possibly truncated and stays as it is.
+    /// No: it is possibly truncated or damaged, and stays as it is.
     MaybeTruncated,
 }
 
@@ -44,6 +45,10 @@ pub(crate) enum Room {
 #[derive(Debug)]
 pub struct Appender {
     pub(crate) owner: Owner,
+    /// The seed of the current segment.
+    pub(crate) seed: Seed,
+    /// Whether the log has the second format: new segments are seeded, and it has a summary.
+    pub(crate) is_second: bool,
     pub(crate) segment: u32,
     pub(crate) size: u32,
     /// The offset of the next record, and the end of `buffer`.
@@ -58,6 +63,8 @@ pub struct Appender {
     pub(crate) promised: BTreeSet<GroupId>,
     /// The segments at which reading can begin: the first one, and those that begin with a base of each group.
     pub(crate) based: BTreeSet<u32>,
+    /// Where the unbroken records of each earlier segment end.
+    pub(crate) ends: BTreeMap<u32, u32>,
 }
 
 impl Appender {
@@ -66,6 +73,8 @@ impl Appender {
     pub fn new(owner: Owner, size: u32) -> (Appender, Header) {
         let appender = Appender {
             owner,
+            seed: Seed::NONE,
+            is_second: false,
             segment: 1,
             size,
             offset: HEADER,
@@ -77,8 +86,18 @@ impl Appender {
             buffer: Vec::new(),
             promised: BTreeSet::new(),
             based: BTreeSet::from([1]),
+            ends: BTreeMap::new(),
         };
-        let header = Header { owner, segment: 1, size, sequence: 1, chain: 0, maybe_truncated: false, bases: 0 };
+        let header = Header {
+            owner,
+            segment: 1,
+            size,
+            sequence: 1,
+            chain: 0,
+            maybe_truncated: false,
+            is_seeded: false,
+            bases: 0,
+        };
         (appender, header)
     }
 
@@ -144,6 +163,7 @@ impl Appender {
         if self.room == Room::Open {
             self.append(GroupId::NONE, Kind::Continued, HEAD, |_| {}).expect("there is always room for the end record");
             self.room = Room::Continued;
+            self.ends.insert(self.segment, self.offset);
         }
     }
 
@@ -163,9 +183,12 @@ impl Appender {
         self.segment = self.segment.checked_add(1).expect("2^32 segments are never written");
         (self.size, self.offset, self.room) = (size, HEADER, Room::Open);
         let (sequence, chain) = (self.sequence + 1, self.chain);
-        self.push_bases();
         let bases = u16::try_from(self.groups.len()).expect("there are fewer than 2^16 groups");
-        Header { owner: self.owner, segment: self.segment, size, sequence, chain, maybe_truncated, bases }
+        let (owner, segment, is_seeded) = (self.owner, self.segment, self.is_second);
+        let header = Header { owner, segment, size, sequence, chain, maybe_truncated, is_seeded, bases };
+        self.seed = header.seed();
+        self.push_bases();
+        header
     }
 
     /// Adds a base of each group, so that earlier segments can be deleted.
@@ -199,7 +222,19 @@ impl Appender {
         let needed = needed.unwrap_or(self.segment);
         let oldest = self.based.range(..=needed).next_back().copied().unwrap_or(1);
         self.based.retain(|segment| *segment >= oldest);
+        self.ends.retain(|segment, _| *segment >= oldest);
         oldest
+    }
+
+    /// The state of all groups after the last record.
+    pub(crate) fn summary(&self, is_closed: bool) -> Summary {
+        let bases = self.groups.iter().map(|(group, state)| (*group, state.base())).collect();
+        let Appender { owner, sequence, chain, .. } = *self;
+        Summary { directory: owner.directory, position: self.position(), sequence, chain, is_closed, bases }
+    }
+
+    pub(crate) fn is_seeded(&self) -> bool {
+        self.seed != Seed::NONE
     }
 
     pub(crate) fn is_based(&self) -> bool {
@@ -214,6 +249,7 @@ impl Appender {
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), NoRoom> {
         let place = Place {
+            seed: self.seed,
             segment: self.segment,
             offset: self.offset,
             chain: self.chain,

@@ -88,6 +88,8 @@ fn stops_writing(rig: &mut Rig, victim: NodeId) {
 fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize {
     let mut files: Vec<_> = std::fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
+    // The new log has the first format, and no summary.
+    std::fs::remove_file(log.with_file_name("summary")).unwrap();
     let (mut entered, mut records, mut owner, mut size) = (Vec::new(), Vec::new(), None, 0);
     for file in &files {
         let bytes = std::fs::read(file).unwrap();
@@ -97,7 +99,8 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
         owner = Some(header.owner);
         size += bytes.len();
         let mut offset = HEADER;
-        while let Some((head, body)) = segment::decode(&bytes[offset as usize..], header.segment, offset) {
+        while let Some((head, body)) = segment::decode(&bytes[offset as usize..], header.seed(), header.segment, offset)
+        {
             if head.kind == Kind::Enter as u8 {
                 entered.push((head.group, from_slice(body).unwrap()));
             }

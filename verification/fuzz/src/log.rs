@@ -6,12 +6,11 @@ use bytes::Bytes;
 use drachma_protocol::ids::{Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::promise::{FILE, PromiseSlots, SECOND, SLOT};
-use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
+use drachma_protocol::wal::record::{AcceptRecord, DoubtRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
 use drachma_protocol::wal::recover::{Damage, Recoverer, Recovery};
 use drachma_protocol::wal::segment::{self, HEADER, Owner};
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wal::writer::{Appender, NoRoom};
-use drachma_protocol::wire::codec::Nothing;
 
 use crate::draw::Draw;
 
@@ -198,7 +197,7 @@ fn record(draw: &mut Draw<'_>, log: &GroupLog) -> Record {
             Record::Learn(LearnRecord { start: state.chosen, entries })
         }
         4 => Record::Chosen(state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))))),
-        5 => Record::Doubt(Nothing {}),
+        5 => Record::Doubt(DoubtRecord::default()),
         _ => {
             let chosen = state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))));
             Record::Accept(AcceptRecord { slot: log.len(), chosen, entry: draw.bytes() })

@@ -194,6 +194,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 entries,
                 last,
                 maybe_truncated: draw.once_in(4),
+                lost_tail: false,
                 incarnation,
                 clock: Date(draw.number()),
                 reached: slot_near(world, draw),

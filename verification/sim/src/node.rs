@@ -307,6 +307,15 @@ impl Node {
         Ok(found)
     }
 
+    /// Passes the damage that its log has found to the replicas.
+    pub fn tell_log_damage(&mut self) {
+        for (group, damage) in self.disk.take_damage() {
+            if let Some(replica) = self.role_slot_of(Address { node: self.id, group, role: RoleKind::Replica }) {
+                self.role_slots[replica].mailbox.push_back(Input::LogDamaged(damage));
+            }
+        }
+    }
+
     /// Starts the roles of a new replica.
     pub fn start_group(&mut self, group: GroupId, recovered: Recovered, assembly: &dyn Assembly) {
         let (map, known_level, seed) = (self.disk.map.clone(), self.known_level, self.rng.next_u64());

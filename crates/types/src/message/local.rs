@@ -15,6 +15,7 @@ use crate::placement::map::{Ownership, ShardMap};
 use crate::time::{Date, LogTime, Span};
 use crate::wal::lineage::Lineage;
 use crate::wal::record::Remembered;
+use crate::wire::codec::Nothing;
 
 /// A message between the roles of one group on one node.
 #[derive(Clone, Debug)]
@@ -63,6 +64,8 @@ pub enum LocalMessage {
     Pulled(Pulled),
     /// Mover to replica: no more pieces of this move are needed.
     Release(MoveId),
+    /// Leader to replica: a majority of the voters has lost the end of its log, so no leader can be elected.
+    TailsLost(Nothing),
     /// Replica to placer: the catalog, just before `Serve` and after each change.
     Catalog(CatalogApplied),
 }
@@ -102,6 +105,7 @@ kinds!(
     Pull,
     Pulled,
     Release,
+    TailsLost,
     Catalog
 );
 

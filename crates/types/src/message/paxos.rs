@@ -74,6 +74,8 @@ impl PaxosMessage {
     pub fn since(&self) -> u8 {
         match self {
             PaxosMessage::FetchRows(_) | PaxosMessage::HistoryRows(_) => frame::SECOND,
+            // Without the flag, an older candidate would count it as only possibly truncated.
+            PaxosMessage::Promise(promise) if promise.get().lost_tail => frame::SECOND,
             _ => frame::FIRST,
         }
     }
@@ -199,6 +201,8 @@ pub struct Promise {
     pub recovered: Ballot,
     /// What reveals old copies of disks.
     pub evidence: Box<Evidence>,
+    /// Whether this replica's log has provably lost its end. Such replicas must be no majority (hazard D12).
+    pub lost_tail: bool,
 }
 wire_struct!(Promise {
     ballot,
@@ -215,7 +219,8 @@ wire_struct!(Promise {
     question,
     life,
     recovered,
-    evidence
+    evidence;
+    lost_tail
 });
 
 /// What a replica knows about its group's past. See `paxos/memory.rs` and `paxos/leader/past.rs`.

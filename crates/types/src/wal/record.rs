@@ -1,11 +1,15 @@
 //! The records that make a replica's state durable.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::lineage::{Leadership, LogMark, LogStart};
 use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId, Slot};
 use crate::time::Date;
-use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+use crate::wire::codec::{
+    DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, wire_enum, wire_struct,
+};
 
 /// A record of one group.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +25,7 @@ pub enum Record {
     /// The new chosen length.
     Chosen(Slot),
     /// Recovery found a possibly truncated log. Cleared by the next `Synchronise`.
-    Doubt(Nothing),
+    Doubt(DoubtRecord),
     /// Summary of all previous records, without the chosen entries. Every segment except the first begins with one per
     /// group, so that earlier segments can be deleted (hazard S30).
     Base(BaseRecord),
@@ -72,6 +76,29 @@ impl Record {
                 Slot(0)
             }
         }
+    }
+}
+
+/// See [`Record::Doubt`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct DoubtRecord {
+    /// See [`Recovered::lost_tail`]. It is encoded only if it is set.
+    pub lost_tail: bool,
+}
+
+impl Encode for DoubtRecord {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_array_len(out, usize::from(self.lost_tail));
+        if self.lost_tail {
+            true.encode(out);
+        }
+    }
+}
+
+impl Decode for DoubtRecord {
+    fn decode(reader: &mut Reader<'_>) -> Result<DoubtRecord, DecodeError> {
+        let lost_tail = reader.array_within(0, 1)? == 1;
+        if lost_tail && !bool::decode(reader)? { Err(DEFAULT_AT_END) } else { Ok(DoubtRecord { lost_tail }) }
     }
 }
 
@@ -167,6 +194,8 @@ pub struct BaseRecord {
     pub neighbours: Vec<Neighbour>,
     /// The last [`Record::Skip`]; all zero without one.
     pub skipped: LogStart,
+    /// See [`Recovered::lost_tail`].
+    pub lost_tail: bool,
 }
 wire_struct!(BaseRecord {
     incarnation,
@@ -181,7 +210,8 @@ wire_struct!(BaseRecord {
     reached,
     remembered,
     neighbours;
-    skipped
+    skipped,
+    lost_tail
 });
 
 /// The recovered state of a group.
@@ -201,6 +231,10 @@ pub struct Recovered {
     pub tail: Vec<Bytes>,
     /// The log may be truncated (hazard S28).
     pub maybe_truncated: bool,
+    /// The log has provably lost synced records at its end (hazard D12). Implies `maybe_truncated`. Never set before level 2.
+    pub lost_tail: bool,
+    /// The damage among the chosen entries.
+    pub damage: LogDamage,
     /// The ballot of the last leader whose first entry is known to be chosen, except for those in snapshots.
     pub leader: Ballot,
     /// The leadership of the last chosen entry; `None` if its first entry may have been skipped for a snapshot.
@@ -213,4 +247,13 @@ pub struct Recovered {
     pub neighbours: Vec<Neighbour>,
     /// The last [`Record::Skip`]; all zero without one.
     pub skipped: LogStart,
+}
+
+/// What damage to a node's log means for one of its groups. The replica's vote is not affected.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct LogDamage {
+    /// Chosen entries that may be unreadable, in ascending order.
+    pub holes: Vec<Range<Slot>>,
+    /// Once the log begins here or later, it has no hole and needs no damaged segment.
+    pub until: Slot,
 }

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
-use crate::message::PaxosMessage;
+use crate::message::address::RoleKind;
 use crate::message::local::AppliedTo;
 use crate::message::paxos::{Prepare, Promise, Refused};
+use crate::message::{LocalMessage, PaxosMessage};
 use crate::model::Member;
 use crate::paxos::are_in_order;
 use crate::paxos::membership::Membership;
@@ -15,6 +16,7 @@ use crate::paxos::memory::{Memory, Reached};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
+use crate::wire::codec::Nothing;
 
 use super::clocks::Clocks;
 use super::common::{Common, Context, Next};
@@ -308,7 +310,23 @@ impl Candidate {
             return Next::Stay; // The group's first entry lists other members.
         }
         self.ask_voters(cx);
+        if self.are_tails_lost(&cx.common.membership) {
+            cx.effects.send_local(RoleKind::Replica, LocalMessage::TailsLost(Nothing {}));
+            return Next::Stay;
+        }
         self.count(cx.common)
+    }
+
+    /// Whether the replicas that have provably lost the end of their logs are a majority of any set of voters. They may have chosen
+    /// an entry among themselves, so then not even the promises of all suffice (hazard D12). Otherwise each majority that has accepted
+    /// an entry includes a replica that still has it.
+    ///
+    /// It would not do to wait for a log that reaches as far as each damaged one did. Its last entry may be unchosen, or its promise
+    /// for a candidate that has failed, and then no log ever does.
+    fn are_tails_lost(&self, membership: &Membership) -> bool {
+        let lost = self.whole().filter(|(_, promise)| planted!(Bug::LostTailsElect => false, else promise.lost_tail));
+        let lost: Vec<ReplicaId> = lost.filter_map(|(node, it)| membership.counted(*node, it.incarnation)).collect();
+        membership.is_any_majority(|replica| lost.contains(&replica))
     }
 
     /// The greatest chosen length among the promises.

@@ -308,6 +308,7 @@ impl Leader {
             | LocalMessage::Serve(_)
             | LocalMessage::Propose(_)
             | LocalMessage::Answers(_)
+            | LocalMessage::TailsLost(_)
             | LocalMessage::OpenShards(_) => {
                 let (state, mut cx) = self.parts(effects);
                 match (state, message) {
@@ -504,6 +505,7 @@ impl Role for Leader {
             | Input::Groups(_)
             | Input::Owners(_)
             | Input::Map(_)
+            | Input::LogDamaged(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());
                 Next::Stay

@@ -46,7 +46,7 @@ pub(super) struct Acceptor {
     // Whether the whole log is accepted: it was synchronised since this process started, and learning has not changed
     // it since.
     synchronised: bool,
-    maybe_truncated: bool,
+    doubt: Doubt,
     // The recovered promise. Own ballots up to it belong to an earlier process and are never continued.
     recovered: Ballot,
     disk: LogDisk,
@@ -54,6 +54,15 @@ pub(super) struct Acceptor {
     asked: Option<Asked>,
     // Entries that arrived too early, with their senders.
     early: BTreeMap<Slot, (NodeId, Accept)>,
+}
+
+/// What is known about the end of the log. A synchronisation clears all of it, because a leader has every chosen entry.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Doubt {
+    pub(super) maybe_truncated: bool,
+    pub(super) lost_tail: bool,
+    // Whether this node's candidate has found a majority with `lost_tail`.
+    pub(super) is_hopeless: bool,
 }
 
 /// A synchronisation whose parts are still arriving.
@@ -82,7 +91,11 @@ impl Acceptor {
             accepted: recovered.accepted,
             reached: recovered.reached,
             synchronised: false,
-            maybe_truncated: recovered.maybe_truncated,
+            doubt: Doubt {
+                maybe_truncated: recovered.maybe_truncated,
+                lost_tail: recovered.lost_tail,
+                is_hopeless: false,
+            },
             recovered: recovered.promise,
             disk: LogDisk::new(log.length(), log.chosen()),
             log,
@@ -117,7 +130,19 @@ impl Acceptor {
 
     /// Whether the log may be truncated.
     pub(super) fn is_maybe_truncated(&self) -> bool {
-        self.maybe_truncated
+        self.doubt.maybe_truncated
+    }
+
+    pub(super) fn doubt(&self) -> Doubt {
+        self.doubt
+    }
+
+    /// A majority of the voters has lost the end of its log.
+    pub(super) fn on_tails_lost(&mut self, effects: &mut Effects) {
+        if !std::mem::replace(&mut self.doubt.is_hopeless, true) {
+            let detail = "a majority of the voters has lost the end of its log, so no leader is elected: keep all data directories";
+            effects.note(Event::ElectionFailed, detail.to_owned());
+        }
     }
 
     /// Whether an own ballot belongs to this process, and not to an earlier one.
@@ -178,7 +203,8 @@ impl Acceptor {
                 start: at,
                 entries,
                 last: index + 1 == count,
-                maybe_truncated: self.maybe_truncated,
+                maybe_truncated: self.doubt.maybe_truncated,
+                lost_tail: self.doubt.lost_tail,
                 incarnation: cx.common.config.incarnation,
                 clock: cx.common.clock(),
                 reached: self.reached,
@@ -207,7 +233,7 @@ impl Acceptor {
     /// Refuses a candidate's or leader's ballot, because it is not the promised one.
     pub(super) fn refuse(&self, node: NodeId, ballot: Ballot, led: Ballot, cx: &mut Context<'_>) {
         let (promised, incarnation, accepted) = (self.highest_known(led), cx.common.config.incarnation, self.accepted);
-        let reached = (!self.maybe_truncated).then_some(self.reached);
+        let reached = (!self.doubt.maybe_truncated).then_some(self.reached);
         let refused = Refused { ballot, promised, incarnation, accepted, reached };
         cx.send_leader(node, PaxosMessage::Refused(refused));
     }
@@ -252,7 +278,7 @@ impl Acceptor {
         self.accepted = ballot;
         self.cut(chosen);
         entries.iter().for_each(|entry| self.log.append(entry.clone()));
-        (self.reached, self.synchronised, self.maybe_truncated) = (self.log.length(), true, false);
+        (self.reached, self.synchronised, self.doubt) = (self.log.length(), true, Doubt::default());
         let record = SynchroniseRecord { ballot, from: chosen, entries, chosen };
         self.persist(vec![Record::Synchronise(record)], cx.effects);
         self.asked = None;
@@ -399,7 +425,12 @@ impl Acceptor {
 
     /// Frees entries that are on disk and applied; while catching up, also others.
     pub(super) fn trim(&mut self) {
-        self.log.trim(self.disk.length(), KEEP_BYTES);
+        self.trim_before(self.disk.length());
+    }
+
+    /// The same, but keeps all entries from `slot` on.
+    pub(super) fn trim_before(&mut self, slot: Slot) {
+        self.log.trim(self.disk.length().min(slot), KEEP_BYTES);
     }
 
     /// Appends records to the log.
@@ -431,7 +462,7 @@ impl Acceptor {
 impl Acceptor {
     /// Treats an entry as if it were the whole log of its leader.
     fn synchronise_at_once(&mut self, accept: &Accept) {
-        if !self.maybe_truncated && accept.slot <= self.log.length() {
+        if !self.doubt.maybe_truncated && accept.slot <= self.log.length() {
             (self.promise, self.accepted) = (accept.ballot, accept.ballot);
             (self.reached, self.synchronised) = (self.log.length(), true);
         }

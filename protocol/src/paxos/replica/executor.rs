@@ -111,6 +111,13 @@ impl Executor {
         !self.is_quarantined() && (ready || ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some())
     }
 
+    /// Frees the entries that are no longer needed in memory. A serving leader keeps those that it has yet to apply, which are few. At a
+    /// hole it might have to skip them for a peer's snapshot, and its roles would miss their outputs.
+    fn trim(&self, acceptor: &mut Acceptor) {
+        let is_leading = self.serving == Some(acceptor.promise());
+        acceptor.trim_before(if is_leading { self.ledger.applied() } else { acceptor.written() });
+    }
+
     /// Whether the last slice has ended a move to this group without the shard.
     fn has_dropped_copy(&self, group: GroupId) -> bool {
         let is_elsewhere = |shard| self.ledger.view().map().ownership(shard).is_some_and(|it| it.owner != group);
@@ -298,8 +305,7 @@ impl Replica {
         self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));
         // After all readers, which may have met holes.
         super::row_repair::go_on(self, effects);
-        // Applied entries are no longer needed in memory.
-        self.acceptor.trim();
+        self.executor.trim(&mut self.acceptor);
         // Report the progress last, so that it includes everything above.
         self.executor.tell_leader(&self.acceptor, &mut self.common.with(effects));
         if self.executor.has_more(&self.acceptor) {

@@ -16,10 +16,13 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event, Timer};
 use crate::time::{Span, Time};
 use crate::wal::lineage::{LogMark, LogStart};
+use crate::wal::record::LogDamage;
 
 use super::Replica;
 use super::acceptor::{are_well_formed, follow};
 use super::common::Context;
+use super::holes::{self, Holes};
+use super::restore::lacks_state;
 use super::row_repair::RowRepair;
 
 /// Time after which a request for entries is repeated.
@@ -33,6 +36,7 @@ pub(super) struct Learner {
     catch_up: Option<CatchUp>,
     fetches: VecDeque<Fetch>,
     pub(super) rows: RowRepair,
+    pub(super) holes: Holes,
 }
 
 /// A catch-up in progress.
@@ -48,13 +52,17 @@ struct CatchUp {
 enum Fetch {
     /// Apply them, from this slot on.
     Apply(Slot),
-    /// Send them to another replica.
-    Serve(NodeId, Slot),
+    /// Send them to another replica, which [fills a hole](is_filling) or not.
+    Serve(NodeId, Slot, bool),
     /// Show them to an operator.
     Show(Origin, Slot),
 }
 
 impl Learner {
+    pub(super) fn new(damage: LogDamage) -> Learner {
+        Learner { holes: Holes::new(damage), ..Learner::default() }
+    }
+
     /// The replica from which this one catches up.
     pub(super) fn source(&self) -> Option<NodeId> {
         self.catch_up.as_ref().map(|catch_up| catch_up.from)
@@ -103,15 +111,23 @@ impl Learner {
         self.catch_up = None;
     }
 
-    /// Reads entries back to apply them from `from` on, unless this is in progress.
+    /// Reads entries back to apply them from `from` on, unless this is in progress or has failed.
     pub(super) fn fetch_to_apply(&mut self, from: Slot, until: Slot, effects: &mut Effects) {
-        if !self.fetches.contains(&Fetch::Apply(from)) {
+        if !self.fetches.contains(&Fetch::Apply(from)) && !self.holes.needs(from) {
             self.fetch(Fetch::Apply(from), from, until, effects);
         }
     }
 
     /// Sends chosen entries to another replica. Returns false if they are before `start`, where the log on disk begins.
-    pub(super) fn serve(&mut self, node: NodeId, from: Slot, start: Slot, log: &Window, cx: &mut Context<'_>) -> bool {
+    pub(super) fn serve(
+        &mut self,
+        node: NodeId,
+        fetch: &FetchChosen,
+        start: Slot,
+        log: &Window,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let from = fetch.from;
         if from >= log.chosen() {
             return true;
         }
@@ -119,8 +135,8 @@ impl Learner {
             send_chosen(node, from, log.from(from, log.chosen(), PART_BYTES), log, cx);
         } else if from < start {
             return false;
-        } else if !self.fetches.iter().any(|other| matches!(other, Fetch::Serve(to, _) if *to == node)) {
-            self.fetch(Fetch::Serve(node, from), from, log.start(), cx.effects);
+        } else if !self.fetches.iter().any(|other| matches!(other, Fetch::Serve(to, ..) if *to == node)) {
+            self.fetch(Fetch::Serve(node, from, is_filling(fetch)), from, log.start(), cx.effects);
         }
         true
     }
@@ -158,6 +174,12 @@ pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
     }
 }
 
+/// Whether a replica requests entries that it has had itself. If they cannot be sent, it gets a response without entries, so that it
+/// can tell when nobody has them.
+fn is_filling(fetch: &FetchChosen) -> bool {
+    fetch.mark.is_some_and(|mark| fetch.from < mark.length)
+}
+
 fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &Window, cx: &mut Context<'_>) {
     cx.send(node, PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen: log.chosen() }));
 }
@@ -171,7 +193,7 @@ fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &Window, effe
 pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
     let log = replica.acceptor.log();
     // A leader that the log has skipped is in the snapshot.
-    let has_state = !replica.common.is_witness() && !replica.is_restoring();
+    let has_state = !replica.common.is_witness() && !lacks_state(replica);
     log.mark().or_else(|| replica.executor.ledger.lineage().mark(log.chosen()).filter(|_| has_state))
 }
 
@@ -192,12 +214,15 @@ impl Replica {
         if fetch.mark.is_some_and(|mark| !continues(self, mark)) {
             return; // They would replace what only the requester has. Its promises tell the leader.
         }
-        let (start, has_no_state) = (self.snapshots.start(), self.is_restoring() || self.common.is_witness());
+        let (start, has_no_state) = (self.snapshots.start(), lacks_state(self) || self.common.is_witness());
         let (ledger, cx) = (&self.executor.ledger, &mut self.common.with(effects));
         if fetch.from < start.min(self.snapshots.skipped().start) {
             return cx.send(node, PaxosMessage::LogStart(self.snapshots.skipped()));
         }
-        if self.learner.serve(node, fetch.from, start, self.acceptor.log(), cx) || has_no_state {
+        if is_filling(fetch) && (fetch.from >= self.acceptor.log().chosen() || fetch.from < start && has_no_state) {
+            return send_chosen(node, fetch.from, Vec::new(), self.acceptor.log(), cx);
+        }
+        if self.learner.serve(node, fetch, start, self.acceptor.log(), cx) || has_no_state {
             return;
         }
         if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
@@ -214,16 +239,27 @@ impl Replica {
             Some(Fetch::Apply(slot)) if slot != self.executor.end() || self.is_restoring() => {
                 effects.push(Effect::Continue);
             }
+            Some(Fetch::Apply(slot)) if entries.is_empty() => {
+                self.learner.holes.on_unreadable(slot, self.snapshots.start());
+                effects.note(
+                    Event::Restore,
+                    format!("the log has a hole at {slot}: requesting its entries from other replicas"),
+                );
+                effects.push(Effect::Continue);
+            }
             Some(Fetch::Apply(slot)) => {
-                assert!(!entries.is_empty(), "chosen entries that are not in memory are on disk");
                 assert_eq!(start, slot, "results arrive in the order of the requests");
                 self.executor.refill_at = entries.len() / 2;
                 self.executor.backlog.extend(entries);
                 effects.push(Effect::Continue);
             }
-            Some(Fetch::Serve(node, from)) => {
+            Some(Fetch::Serve(node, from, is_filling)) => {
                 assert_eq!(start, from, "results arrive in the order of the requests");
-                send_chosen(node, start, entries, self.acceptor.log(), &mut self.common.with(effects));
+                let is_hole = entries.is_empty() && from >= self.snapshots.start();
+                // If the entry is applied here, a snapshot will soon replace it, and be offered instead.
+                if !is_hole || is_filling && self.executor.ledger.applied() <= from {
+                    send_chosen(node, start, entries, self.acceptor.log(), &mut self.common.with(effects));
+                }
             }
             Some(Fetch::Show(origin, from)) => {
                 assert_eq!(start, from, "results arrive in the order of the requests");
@@ -236,9 +272,14 @@ impl Replica {
     /// Handles chosen entries, or a hint that there are some.
     pub(super) fn on_chosen_entries(&mut self, node: NodeId, message: ChosenEntries, effects: &mut Effects) {
         if message.entries.is_empty() {
-            return self.on_chosen_hint(node, message.chosen, effects);
+            if !(self.is_restoring() && self.learner.holes.on_refused(node, message.start)) {
+                self.on_chosen_hint(node, message.chosen, effects);
+            }
+            return;
         }
-        let is_earlier = self.is_restoring() && message.start < self.snapshots.start();
+        // The end of a hole may be unknown, so all entries are welcome that would be read from the disk.
+        let until = if lacks_state(self) { self.snapshots.start() } else { self.acceptor.log().start() };
+        let is_earlier = self.is_restoring() && message.start < until;
         let chosen = if is_earlier { self.lacks_from() } else { self.acceptor.log().chosen() };
         if message.start > chosen {
             return; // A response to an earlier request.
@@ -263,8 +304,8 @@ impl Replica {
             return;
         }
         if is_earlier {
-            // Entries from before the own log are applied, but not written.
-            let wanted = self.snapshots.start().distance_from(self.lacks_from());
+            // Entries that the own log lacks are applied, but not written.
+            let wanted = until.distance_from(self.lacks_from());
             effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len().min(wanted)));
             self.executor.backlog.extend(entries.into_iter().take(wanted));
             // The next part is requested once these are applied. A snapshot offered by another replica is no longer needed.
@@ -325,6 +366,7 @@ impl Replica {
         if lacks >= target && self.transfer.is_idle() && !self.is_restoring() {
             return self.go_on_catching_up(effects); // They were chosen again, under a new leader.
         }
+        let others = holes::sources(self);
         let cx = &mut self.common.with(effects);
         planted!(Bug::CatchUpOnce => return self.learner.put_off(now), else {});
         cx.effects.timer(Timer::ReplicaCatchUp);
@@ -335,7 +377,6 @@ impl Replica {
         if self.transfer.retry(&mut self.learner, cx) {
             return;
         }
-        let others: Vec<NodeId> = cx.common.others().collect();
         let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
         // The entries applied so far may be from a time when this node was the only member.
         let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);

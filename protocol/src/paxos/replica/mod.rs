@@ -4,7 +4,8 @@
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed, [`cuts`] those that wait for its mark,
 //! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, and [`operator`] the command line. [`scans`] computes totals.
-//! [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
+//! [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, [`holes`] those in the log,
+//! [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
 //! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
 //! the other groups. A [`witness`] only has the parts that concern the log.
 
@@ -14,6 +15,7 @@ mod common;
 mod cuts;
 mod executor;
 mod exports;
+mod holes;
 mod learner;
 mod local_reads;
 mod log_disk;
@@ -121,7 +123,7 @@ impl Replica {
         Replica {
             common: Common::new(config),
             memory: PeerMemory::new(&mut recovered),
-            learner: Learner::default(),
+            learner: Learner::new(std::mem::take(&mut recovered.damage)),
             transfer: InTransit::new(ledger.level()),
             executor: Executor::new(ledger),
             scans: Surveys::default(),
@@ -258,6 +260,7 @@ impl Replica {
 
     /// Handles a leader's heartbeat.
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
+        let own_kept = holes::kept(self);
         let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept } = heartbeat;
         // A replica without a state has applied no level, but its node's map has it.
         let has_hole = (self.common.may_extend_ack(node) || self.report.level() >= SECOND) && self.needs_peer();
@@ -277,7 +280,7 @@ impl Replica {
         let ack = HeartbeatAck {
             ballot,
             round,
-            chosen: acceptor.written_chosen(),
+            chosen: own_kept,
             members: self.report.version(cx.common.is_witness()),
             life,
             clock,
@@ -294,7 +297,7 @@ impl Replica {
             acceptor.choose(chosen);
             self.memory.on_acknowledged(ballot, &acknowledged, acceptor, cx);
             if cx.common.is_witness() {
-                witness::on_kept(kept, acceptor, &mut self.snapshots, cx.effects);
+                witness::on_kept(kept, acceptor, &self.learner.holes, &mut self.snapshots, cx.effects);
             } else {
                 self.scans.note_quiet(length, ledger, cx.common.now, cx.effects);
             }
@@ -335,6 +338,7 @@ impl Replica {
                 self.exports.on_pull(pull, cx.common.config.parts, effects);
             }
             LocalMessage::Pull(_) => {} // Another leader has started, so the mover will be told to follow.
+            LocalMessage::TailsLost(_) => self.acceptor.on_tails_lost(effects),
             LocalMessage::Release(id) => self.exports.release(id, effects),
             _ => effects.trace(Event::IgnoreMisdirected, || "local message".to_owned()),
         }
@@ -400,6 +404,7 @@ impl Role for Replica {
             Input::SnapshotDamaged(slot) => self.snapshots.on_damaged(slot, &mut self.common.with(effects)),
             Input::SnapshotAbandoned => snapshots::on_abandoned(self, effects),
             Input::HistoryDamaged { file } => row_repair::on_damaged(self, file, effects),
+            Input::LogDamaged(damage) => self.learner.holes.add(damage, self.snapshots.start()),
             Input::SnapshotDue => self.snapshots.on_due(effects),
             Input::SnapshotRead { slot, offset, piece } => {
                 self.snapshots.on_read((slot, offset), piece, &self.executor.ledger, &mut self.common.with(effects));

@@ -81,6 +81,7 @@ impl Replica {
     pub fn damage(&self) -> DamageStatus {
         let mut status = self.snapshots.damage(self.executor.ledger.applied());
         status.merge(self.learner.rows.status(&self.executor.ledger));
+        status.merge(super::holes::status(self));
         status
     }
 

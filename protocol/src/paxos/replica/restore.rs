@@ -13,12 +13,17 @@
 use crate::ids::Slot;
 use crate::role::{Effects, Event};
 
-use super::Replica;
+use super::{Replica, holes};
+
+/// Whether the state ends before the own log begins.
+pub(super) fn lacks_state(replica: &Replica) -> bool {
+    replica.executor.ledger.applied() < replica.snapshots.start() && !replica.common.is_witness()
+}
 
 impl Replica {
-    /// Whether the state ends before the own log begins.
+    /// Whether the next entry to apply is not in the own log: the state ends before that begins, or at a [hole](super::holes).
     pub(super) fn is_restoring(&self) -> bool {
-        self.executor.ledger.applied() < self.snapshots.start() && !self.common.is_witness()
+        lacks_state(self) || self.learner.holes.needs(self.executor.ledger.applied())
     }
 
     /// Requests the next missing part, once the previous one is applied.
@@ -29,12 +34,12 @@ impl Replica {
         }
         let (own, start) = (self.common.config.node, self.snapshots.start());
         let leader = self.common.leader_node().filter(|node| *node != own);
-        let Some(other) = leader.or_else(|| self.common.others().next()) else { return };
-        if self.snapshots.note_lost() {
+        let Some(other) = leader.or_else(|| holes::sources(self).first().copied()) else { return };
+        if lacks_state(self) && self.snapshots.note_lost() {
             effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
         }
         let lacks = self.lacks_from();
-        self.learner.start(other, start, lacks, &mut self.common.with(effects));
+        self.learner.start(other, start.max(lacks.next()), lacks, &mut self.common.with(effects));
     }
 
     /// The start of the missing entries: of the state while it is being restored, otherwise of the log.

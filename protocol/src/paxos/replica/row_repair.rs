@@ -42,7 +42,7 @@ const LENT_LIMIT: usize = 8;
 #[derive(Clone, Default)]
 pub(super) struct RowRepair {
     /// The group in the node's cluster map. The applied members may be long gone.
-    mapped: Option<GroupFact>,
+    pub(super) mapped: Option<GroupFact>,
     /// The chunks that are being read for others.
     lent: Vec<(NodeId, HistoryRows, Scanned<Vec<Bytes>>)>,
     /// The damaged files.
@@ -343,7 +343,7 @@ pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, e
     if fetch.mark.is_some_and(|mark| !learner::continues(replica, mark)) {
         return; // Its rows are not those of this log.
     }
-    let has_snapshot = !replica.is_restoring();
+    let has_snapshot = !super::restore::lacks_state(replica);
     let (lent, ledger) = (&mut replica.learner.rows.lent, &replica.executor.ledger);
     let cx = &mut replica.common.with(effects);
     match fetch.snapshot.filter(|slot| has_snapshot && *slot <= ledger.applied()) {

@@ -306,7 +306,8 @@ impl Replica {
         let level = self.executor.ledger.level();
         // A snapshot follows each raise, so that a later build need not read entries and snapshots of the level before.
         let is_raised = level > self.transfer.stored_level(&self.common);
-        if is_busy || !is_raised && !self.snapshots.is_due(slot, &self.common) {
+        let is_repair = self.learner.holes.are_repaired_at(slot, self.snapshots.start);
+        if is_busy || !is_raised && !is_repair && !self.snapshots.is_due(slot, &self.common) {
             return;
         }
         let files = self.executor.ledger.files();

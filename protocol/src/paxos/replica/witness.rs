@@ -17,6 +17,7 @@ use crate::wal::lineage::LogStart;
 
 use super::Replica;
 use super::acceptor::Acceptor;
+use super::holes::Holes;
 use super::snapshots::OwnSnapshots;
 
 /// Minimum number of entries deleted at once, so that a quiet group does not write a record for each.
@@ -25,9 +26,16 @@ const DELETE_AT_ONCE: usize = 8;
 const LONGEST_LOG: Slot = Slot(u64::MAX / 2);
 
 /// Deletes the entries before `kept`, which all full replicas have.
-pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshots, effects: &mut Effects) {
+pub(super) fn on_kept(
+    kept: Slot,
+    acceptor: &mut Acceptor,
+    holes: &Holes,
+    log: &mut OwnSnapshots,
+    effects: &mut Effects,
+) {
     let slot = kept.min(acceptor.log().chosen());
-    if slot >= log.start().plus(DELETE_AT_ONCE) || slot > log.start() && log.take_due() {
+    let is_repair = holes.are_repaired_at(slot, log.start());
+    if is_repair || slot >= log.start().plus(DELETE_AT_ONCE) || slot > log.start() && log.take_due() {
         log.begin_log_at(slot, acceptor, effects);
     }
 }
@@ -40,6 +48,10 @@ pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshot
 pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart, effects: &mut Effects) {
     // A new voter asks around for its admission, without catching up from anyone (hazard G34).
     let is_asked = replica.learner.source().map_or(!replica.common.is_witness(), |source| source == node);
+    let applied = replica.executor.ledger.applied();
+    if applied < other.start {
+        replica.learner.holes.on_refused(node, applied);
+    }
     if !is_asked || replica.is_restoring() {
         return;
     }

@@ -11,8 +11,7 @@ use crate::ledger::Ledger;
 use crate::ledger::snapshot::{Snapshot, file};
 use crate::lsm::StorageTask;
 use crate::wal::lineage::Leadership;
-use crate::wal::record::{Record, Recovered};
-use crate::wire::codec::Nothing;
+use crate::wal::record::{DoubtRecord, Record, Recovered};
 
 use super::{GROUP, genesis};
 
@@ -46,7 +45,7 @@ impl Disk {
             if rot {
                 self.records.pop();
             }
-            self.records.push(Record::Doubt(Nothing {}));
+            self.records.push(Record::Doubt(DoubtRecord::default()));
             self.synced = self.records.len();
         }
         let mut found = Recovered::default();
@@ -70,7 +69,7 @@ impl Disk {
                     found.reached = Slot(log.len() as u64);
                     found.promise = found.promise.max(sync.ballot);
                     found.chosen = found.chosen.max(sync.chosen);
-                    found.maybe_truncated = false;
+                    (found.maybe_truncated, found.lost_tail) = (false, false);
                 }
                 Record::Learn(learn) => {
                     let start = learn.start.0 as usize;
@@ -85,7 +84,9 @@ impl Disk {
                     found.chosen = found.chosen.max(learn.start.plus(learn.entries.len()));
                 }
                 Record::Chosen(chosen) => found.chosen = found.chosen.max(*chosen),
-                Record::Doubt(_) => found.maybe_truncated = true,
+                Record::Doubt(doubt) => {
+                    (found.maybe_truncated, found.lost_tail) = (true, found.lost_tail || doubt.lost_tail)
+                }
                 Record::Snapshot(slot) => {
                     found.start = *slot;
                     found.chosen = found.chosen.max(*slot);

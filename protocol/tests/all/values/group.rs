@@ -283,11 +283,11 @@ prop_compose! {
     fn promise()(
         (ballot, accepted) in (ballot(), ballot()), (length, chosen, start) in (slot(), slot(), slot()),
         entries in entries(), last in any::<bool>(), maybe_truncated in any::<bool>(), incarnation in incarnation(), clock in date(),
-        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()), evidence in evidence(),
+        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()), (evidence, lost_tail) in (evidence(), any::<bool>()),
     ) -> paxos::Promise {
         paxos::Promise {
             ballot, accepted, length, chosen, start, entries, last, maybe_truncated, incarnation, clock, reached, question,
-            life, recovered, evidence: Box::new(evidence),
+            life, recovered, evidence: Box::new(evidence), lost_tail,
         }
     }
 }

@@ -36,6 +36,7 @@ struct Promised {
     node: NodeId,
     incarnation: Incarnation,
     maybe_truncated: bool,
+    lost_tail: bool,
 }
 
 impl Checker for Elections {
@@ -61,11 +62,12 @@ impl Checker for Elections {
         let (node, group) = (sent.from.node, sent.from.group);
         match (sent.from.role, message) {
             (RoleKind::Replica, PaxosMessage::Promise(promise)) if promise.get().last => {
-                let Promise { ballot, incarnation, maybe_truncated, .. } = *promise.get();
+                let Promise { ballot, incarnation, maybe_truncated, lost_tail, .. } = *promise.get();
                 self.promised.entry((group, ballot)).or_default().insert(Promised {
                     node,
                     incarnation,
                     maybe_truncated,
+                    lost_tail,
                 });
                 Ok(())
             }
@@ -111,5 +113,7 @@ impl Elections {
 fn is_enough(promises: &[Promised], size: usize) -> bool {
     let heard: BTreeSet<NodeId> = promises.iter().map(|promised| promised.node).collect();
     let sure: BTreeSet<NodeId> = promises.iter().filter(|p| !p.maybe_truncated).map(|p| p.node).collect();
-    sure.len() * 2 > size || heard.len() >= size
+    // A later process of a replica may have promised again, with its log restored.
+    let kept: BTreeSet<NodeId> = promises.iter().filter(|p| !p.lost_tail).map(|p| p.node).collect();
+    sure.len() * 2 > size || heard.len() >= size && (heard.len() - kept.len()) * 2 <= size
 }

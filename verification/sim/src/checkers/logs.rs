@@ -170,10 +170,17 @@ impl Logs {
         log.pending.clear();
         let chosen = recovered.chosen.0;
         let found = chosen + recovered.tail.len() as u64;
-        if !damaged && !recovered.maybe_truncated && (found < least || chosen > log.entries.len() as u64) {
+        let written = recovered.start.0.max(log.entries.len() as u64);
+        if !damaged && !recovered.maybe_truncated && (found < least || chosen > written) {
             return Err(format!("had {least} entries on disk, wrote {}, and restarts with {found}", log.entries.len()));
         }
         log.entries.truncate(chosen as usize);
+        if let Some(snapshot) = self.chosen.get(..recovered.start.0 as usize).filter(|it| it.len() as u64 > log.chosen)
+        {
+            // The log begins at a snapshot whose record it has never written.
+            let kept = log.entries.split_off(log.entries.len().min(snapshot.len()));
+            log.entries = snapshot.iter().map(|(hash, _)| *hash).chain(kept).collect();
+        }
         if damaged && chosen <= log.most {
             // A disk may come back with more than an old copy of it, which was used meanwhile.
             log.entries.extend(self.chosen.iter().take(chosen as usize).skip(log.entries.len()).map(|(hash, _)| hash));

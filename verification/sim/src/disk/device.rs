@@ -33,6 +33,8 @@ pub enum File {
     Segment(u32),
     /// The second copy of a group's promise.
     Promise(GroupId),
+    /// The summary of the log.
+    Summary,
     /// A complete snapshot.
     Snapshot(GroupId, Slot),
     /// A snapshot that is still being written.
@@ -88,8 +90,17 @@ impl From<Infallible> for DeviceError {
 /// One operation.
 #[derive(Clone, Debug)]
 enum Op {
-    Create { file: File, size: usize },
-    Write { file: File, offset: usize, bytes: Vec<u8> },
+    Create {
+        file: File,
+        size: usize,
+    },
+    Write {
+        file: File,
+        offset: usize,
+        bytes: Vec<u8>,
+    },
+    /// Atomic, and durable at once.
+    Replace(File, Vec<u8>),
     Sync(File),
     FailedSync(File),
     Remove(File),
@@ -164,6 +175,8 @@ pub struct Device {
     failed: bool,
     /// A write may have been torn since the last start.
     is_torn: bool,
+    /// Whether any of its files was ever damaged.
+    pub is_harmed: bool,
 }
 
 impl Device {
@@ -189,6 +202,7 @@ impl Device {
 
     /// The wounds of a file.
     pub fn wounds_mut(&mut self, file: File) -> Option<&mut Wounds> {
+        self.is_harmed = true;
         self.files.get_mut(&file).map(|content| &mut content.wounds)
     }
 
@@ -209,7 +223,9 @@ impl Device {
     /// The bytes of a file that no crash can change. Nothing while it is created, replaced or removed.
     pub fn durable(&self, file: File) -> Option<&[u8]> {
         let changes = |op: &Op| match op {
-            Op::Create { file: other, .. } | Op::Remove(other) | Op::Rename(_, other) => *other == file,
+            Op::Create { file: other, .. } | Op::Replace(other, _) | Op::Remove(other) | Op::Rename(_, other) => {
+                *other == file
+            }
             Op::Write { file: other, .. } => *other == file && !matches!(file, File::Segment(_)),
             Op::Sync(_) | Op::FailedSync(_) | Op::SyncNames => false,
         };
@@ -259,6 +275,7 @@ impl Device {
 
     /// Corrupts bytes of a file, on the disk and in the cache.
     pub fn damage(&mut self, file: File, offset: usize, bytes: &[u8]) {
+        self.is_harmed = true;
         if let Some(content) = self.files.get_mut(&file) {
             for image in [&mut content.durable, &mut content.cache] {
                 if image.len() >= offset + bytes.len() {
@@ -270,6 +287,7 @@ impl Device {
 
     /// Truncates a file, on the disk and in the cache.
     pub fn truncate(&mut self, file: File, left: usize) {
+        self.is_harmed = true;
         if let Some(content) = self.files.get_mut(&file) {
             content.durable.truncate(left);
             content.cache.truncate(left);
@@ -372,6 +390,10 @@ impl Device {
                 content.remember(offset, bytes.len());
                 content.dirty.push(Dirty { offset, bytes, forgotten: false });
             }
+            Op::Replace(file, bytes) => {
+                let content = self.files.entry(file).or_default();
+                (content.durable, content.made, content.named) = (bytes, true, true);
+            }
             Op::Sync(file) => {
                 let Some(content) = self.files.get_mut(&file) else { return };
                 for dirty in content.dirty.extract_if(.., |dirty| !dirty.forgotten) {
@@ -431,6 +453,10 @@ impl Device {
                 let content = self.files.entry(*file).or_default();
                 put(&mut content.cache, *offset, bytes);
                 content.wounds.overwrite(&content.cache, &(*offset..offset + bytes.len()));
+            }
+            Op::Replace(file, bytes) => {
+                let content = self.files.entry(*file).or_default();
+                (content.cache, content.wounds) = (bytes.clone(), Wounds::default());
             }
             Op::Sync(_) | Op::FailedSync(_) | Op::Remove(_) | Op::Rename(..) | Op::SyncNames => {}
         }
@@ -498,7 +524,7 @@ impl device::Device for Device {
     }
 
     fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, DeviceError> {
-        let Read { count, .. } = self.read_part(File::Segment(at.segment), at.offset.into(), into)?;
+        let Read { count, .. } = self.read_part(File::Segment(at.segment), at.offset.into(), into).unwrap_or_default();
         if count > 0
             && let Some(Trouble::Misread(at)) = self.trouble
         {
@@ -591,6 +617,16 @@ impl device::Device for Device {
 
     fn sync_promise(&mut self, group: GroupId) -> Result<(), DeviceError> {
         self.sync_file(File::Promise(group))
+    }
+
+    fn read_summary(&mut self) -> Result<Option<Vec<u8>>, DeviceError> {
+        let mut bytes = Vec::new();
+        Ok(self.read_file(File::Summary, &mut bytes).ok().map(|_| bytes))
+    }
+
+    fn write_summary(&mut self, bytes: &[u8]) -> Result<(), DeviceError> {
+        self.note(Op::Replace(File::Summary, bytes.to_vec()));
+        Ok(())
     }
 }
 

@@ -14,6 +14,8 @@ pub(super) struct Image {
     /// Earlier entries are in a snapshot on the disk; this reference keeps them.
     pub(super) start: Slot,
     pub(super) log: Vec<Bytes>,
+    /// The entries in the last snapshot that was begun.
+    pub(super) snapshotted: Vec<Bytes>,
 }
 
 impl Image {
@@ -127,6 +129,9 @@ impl Image {
     pub(super) fn resume(&mut self, acknowledged: &Recovered, found: &Recovered) -> Result<(), String> {
         if found.promise < acknowledged.promise {
             return Err(format!("has promised {} and remembers {}", acknowledged.promise, found.promise));
+        }
+        if found.start > self.start && found.start.0 as usize <= self.snapshotted.len() {
+            self.fill(found.start, &self.snapshotted.clone())?;
         }
         if found.chosen > self.length() {
             return Err(format!("recovers {} chosen entries and never had more than {}", found.chosen, self.length()));

@@ -28,16 +28,19 @@ use drachma_protocol::ledger::{Genesis, Ledger, snapshot as ledger};
 use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::twin::needs_new_files;
+use drachma_protocol::wal::record::{LogDamage, Record, Recovered};
 use drachma_protocol::wal::recover::{Damage, Flaw};
 use drachma_protocol::wal::segment::Owner;
-use drachma_protocol::wal::store::{self, Store, StoreError};
+use drachma_protocol::wal::store::{self, DamagedFile, Store, StoreError};
 
 use device::{Device, DeviceError};
 use image::Image;
 
 /// Segment size in bytes: small, so that a log has many segments.
 pub const SEGMENT: u32 = 64 << 10;
+/// About one of this many commits is followed by a summary.
+const SUMMARY_EVERY: u32 = 13;
 
 /// How a node goes down.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -168,6 +171,11 @@ impl Disk {
         self.images.entry(group).or_default().fill(slot, chosen)
     }
 
+    /// A snapshot of the first entries, which are `chosen`, is being written. After damage, a start may begin there without its record.
+    pub fn expect_snapshot(&mut self, group: GroupId, slot: Slot, chosen: &[Bytes]) {
+        self.images.entry(group).or_default().snapshotted = chosen.iter().take(slot.0 as usize).cloned().collect();
+    }
+
     /// Writes records of a group. They are durable after the next commit.
     ///
     /// # Errors
@@ -196,13 +204,17 @@ impl Disk {
     pub fn start_sync(&mut self, snapshot_every: u64) -> Result<Option<GroupId>, Refusal> {
         let State::Up(store) = &mut self.state else { return Ok(None) };
         let queued = std::mem::take(&mut self.queued);
+        let is_second = needs_new_files(&self.map, self.owner.node, self.known_level);
         let mut commit = || {
+            if is_second {
+                store.raise_format()?;
+            }
             queued.iter().try_for_each(|(group, record)| store.push(*group, record))?;
             store.write()?;
             store.sync()?;
             store.keep_promises(true)?;
             store.prepare();
-            Ok(())
+            if store.position().offset.is_multiple_of(SUMMARY_EVERY) { store.write_summary() } else { Ok(()) }
         };
         commit().map_err(|error: DeviceError| Refusal::Failed(error.to_string()))?;
         let placement = self.map.placement_group().map(|fact| fact.group);
@@ -216,6 +228,41 @@ impl Disk {
             self.acknowledged = states(store);
             self.hosted = incarnations(&self.acknowledged);
         }
+    }
+
+    /// Calls the log of a running node between two commits, and completes all that is queued.
+    ///
+    /// # Errors
+    /// If the device fails: the node stops at once.
+    pub fn with_store<T: Default>(
+        &mut self,
+        call: impl FnOnce(&mut Store<Device>) -> Result<T, DeviceError>,
+    ) -> Result<T, Refusal> {
+        let State::Up(store) = &mut self.state else { return Ok(T::default()) };
+        let result = call(store).map_err(|error| Refusal::Failed(error.to_string()))?;
+        store.device_mut().settle();
+        Ok(result)
+    }
+
+    /// See [`Store::report`].
+    ///
+    /// # Errors
+    /// If the device fails: the node stops at once.
+    pub fn report(&mut self, file: DamagedFile) -> Result<bool, Refusal> {
+        self.with_store(|store| store.report(file))
+    }
+
+    /// See [`Store::take_damage`].
+    pub fn take_damage(&mut self) -> Vec<(GroupId, LogDamage)> {
+        if let State::Up(store) = &mut self.state { store.take_damage() } else { Vec::new() }
+    }
+
+    /// Closes the log gracefully. A [`crash`](Self::crash) must follow.
+    ///
+    /// # Errors
+    /// If the device fails.
+    pub fn stop(&mut self) -> Result<(), Refusal> {
+        self.with_store(|store| store.close().and_then(|()| store.write_summary()))
     }
 
     /// Creates an empty replica, in place of a commit.
@@ -341,12 +388,15 @@ impl Disk {
         }
         self.open_own_files()?;
         let device = self.device().clone();
-        let (store, _) = match Store::open(device, self.owner, SEGMENT, self.known_level) {
+        let (store, problems) = match Store::open(device, self.owner, SEGMENT, self.known_level) {
             Ok(opened) => opened,
             Err(StoreError::Device(error)) => return Err(Refusal::Failed(error.to_string())),
             Err(StoreError::Damage(Damage { flaw: Flaw::Level(level), .. })) => return Err(Refusal::Newer(level)),
             Err(error) => return Err(Refusal::Unusable(error.to_string())),
         };
+        if problems.is_damaged() && !store.device().is_harmed {
+            return Err(Refusal::Broken(format!("finds damage on a disk that never had any: {problems:?}")));
+        }
         let found = states(&store);
         self.state = State::Up(Box::new(store));
         self.device_mut().settle();
@@ -382,8 +432,8 @@ impl Disk {
         let entries = read.map_err(|error| Refusal::Failed(error.to_string()))?;
         let image = self.images.get(&group);
         let expected = image.map_or(&[][..], |image| image.entries(from, until));
-        // Entries replaced by a snapshot may or may not be deleted yet.
-        let gone = image.is_some_and(|image| from < image.start);
+        // Entries replaced by a snapshot may or may not be deleted yet, and damage makes holes.
+        let gone = image.is_some_and(|image| from < image.start) || store.device().is_harmed;
         if !expected.starts_with(&entries) || (entries.is_empty() && !expected.is_empty() && !gone) {
             return Err(Refusal::Broken(format!(
                 "{group} reads {} entries from {from} that it never wrote",

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Log;
+use drachma_protocol::wal::device::fill_unreadable;
 
 /// What a wound does to its file.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -120,7 +121,7 @@ impl Wounds {
                     true
                 }
                 Change::Unreadable(_) if from < until => {
-                    part.fill(0xa5);
+                    fill_unreadable(part);
                     read.has_failed = true;
                     true
                 }
@@ -179,7 +180,7 @@ mod tests {
         assert!(wounds.0[0].is_read && !wounds.0[1].is_read);
         let mut all = Vec::new();
         assert_eq!(wounds.read_all(&written, &mut all), Read { count: 6, has_failed: true });
-        assert_eq!(all, [1, 7, 7, 1, 0xa5, 1]);
+        assert_eq!(all, [1, 7, 7, 1, 0xff, 1]);
     }
 
     #[test]

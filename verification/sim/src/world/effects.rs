@@ -167,7 +167,11 @@ impl World<'_> {
                 host.fetches.push_back((after, Wanted { role_slot, from, until, bytes }));
                 self.fetch(node);
             }
-            Effect::Snapshot(snapshot) => self.snapshot(node, role_slot, snapshot),
+            Effect::Snapshot(snapshot) => {
+                let chosen = self.chosen.get(&from.group).map_or(&[][..], Vec::as_slice);
+                self.nodes[node].disk.expect_snapshot(from.group, snapshot.slot(), chosen);
+                self.snapshot(node, role_slot, snapshot);
+            }
             Effect::ReadSnapshot { slot, offset } => {
                 let piece = match self.nodes[node].disk.read_snapshot(from.group, slot, offset) {
                     Ok(piece) => piece,
@@ -352,6 +356,7 @@ impl World<'_> {
                 Ok(entries) => entries,
                 Err(refusal) => return self.disk_failed(node, &refusal),
             };
+            self.nodes[node].tell_log_damage();
             let place = &mut self.nodes[node].role_slots[role_slot];
             let at = (self.now + between(&mut self.rng, 1, LONGEST_FETCH)).max(place.fetched);
             place.fetched = at;

@@ -345,7 +345,8 @@ impl Followers {
     /// Records the response to a heartbeat under this ballot. Returns the replica's id if it counts as a voter's.
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.life, now)?;
-        (follower.chosen, follower.members) = (follower.chosen.max(ack.chosen), follower.members.max(ack.members));
+        // The chosen length falls when the replica finds a hole (hazard D28).
+        (follower.chosen, follower.members) = (ack.chosen, follower.members.max(ack.members));
         let report = LevelReport { round: ack.round, known: ack.known_level, stored: ack.stored_level };
         if let Some(life) = follower.life.as_mut().filter(|life| life.levels.is_none_or(|last| last.round <= ack.round))
         {
@@ -437,6 +438,7 @@ mod tests {
             entries: Vec::new(),
             last: true,
             maybe_truncated: false,
+            lost_tail: false,
             incarnation: Incarnation(1),
             clock: Date(0),
             reached: Slot(0),

@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::wal::index::Position;
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{DoubtRecord, Record, Recovered};
 use drachma_protocol::wal::state::{self, GroupLog};
-use drachma_protocol::wire::codec::Nothing;
 
 use crate::model::shared::{Shared, digest};
 
@@ -93,7 +92,7 @@ impl Disk {
         }
         self.crash(false);
         self.in_doubt = true;
-        for record in [Record::Promise(promise), Record::Doubt(Nothing {})] {
+        for record in [Record::Promise(promise), Record::Doubt(DoubtRecord::default())] {
             let nowhere = Position { segment: 0, offset: 0 };
             self.durable.apply(&record, nowhere).expect("promises and doubts may follow any record");
         }

@@ -1,0 +1,111 @@
+//! Holes in the replica's own log: chosen entries that its disk has lost.
+//!
+//! They do not affect its vote, because a promise has no chosen entries, and a candidate waits until it has them from somewhere.
+//! The replica applies its log up to a hole. There it counts as [restoring](super::restore): it gets the entries from another replica
+//! and applies them without writing them, or installs that replica's snapshot. Meanwhile it serves the entries around the hole.
+//! None of this needs a leader. After the last hole it takes a snapshot, which makes the repair durable.
+//!
+//! A witness applies nothing, so its holes stay until it deletes these entries.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use crate::ids::{NodeId, Slot};
+use crate::message::damage::{DamageStatus, Hole};
+use crate::placement::cluster::GroupFact;
+use crate::planted::{Bug, planted};
+use crate::wal::record::LogDamage;
+
+use super::Replica;
+
+/// The damage of the log. Whatever lies before the log's start is repaired.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Holes {
+    damage: LogDamage,
+    // The last entry that could not be read back for applying, and the nodes that have said that they lack it, too.
+    needed: Option<(Slot, BTreeSet<NodeId>)>,
+}
+
+impl Holes {
+    pub(super) fn new(damage: LogDamage) -> Holes {
+        Holes { damage, ..Holes::default() }
+    }
+
+    /// Adds damage to a log that begins at `start`.
+    pub(super) fn add(&mut self, damage: LogDamage, start: Slot) {
+        let holes = &mut self.damage.holes;
+        holes.extend(damage.holes);
+        holes.retain(|hole| hole.end > start);
+        holes.sort_unstable_by_key(|hole| hole.start);
+        holes.dedup_by(|next, hole| {
+            let overlaps = next.start <= hole.end;
+            hole.end = if overlaps { hole.end.max(next.end) } else { hole.end };
+            overlaps
+        });
+        self.damage.until = self.damage.until.max(damage.until);
+    }
+
+    /// The disk has not returned the next entry to apply.
+    pub(super) fn on_unreadable(&mut self, slot: Slot, start: Slot) {
+        self.add(LogDamage { holes: Vec::from([slot..slot.next()]), until: slot.next() }, start);
+        self.needed = Some((slot, BTreeSet::new()));
+    }
+
+    /// Whether this entry must come from another replica.
+    pub(super) fn needs(&self, slot: Slot) -> bool {
+        self.needed.as_ref().is_some_and(|(needed, _)| *needed == slot)
+    }
+
+    /// A node has said that it lacks an entry. Returns whether that is the needed one.
+    pub(super) fn on_refused(&mut self, node: NodeId, slot: Slot) -> bool {
+        let refused = self.needed.as_mut().filter(|(needed, _)| *needed == slot);
+        refused.map(|(_, nodes)| nodes.insert(node)).is_some()
+    }
+
+    /// Whether a log that begins at `start` would be free of damage if it began at `slot`.
+    pub(super) fn are_repaired_at(&self, slot: Slot, start: Slot) -> bool {
+        start < self.damage.until && self.damage.until <= slot
+    }
+
+    fn open(&self, start: Slot) -> impl Iterator<Item = Range<Slot>> {
+        self.damage.holes.iter().filter(move |hole| hole.end > start).map(move |hole| hole.start.max(start)..hole.end)
+    }
+}
+
+/// The length up to which the replica has all chosen entries on its disk. Witnesses delete what every full replica has, so counting a hole
+/// could delete its last copy (hazard D28).
+pub(super) fn kept(replica: &Replica) -> Slot {
+    let (chosen, first) =
+        (replica.acceptor.written_chosen(), replica.learner.holes.open(replica.snapshots.start()).next());
+    planted!(Bug::KeptBeyondHole => chosen, else first.map_or(chosen, |hole| hole.start.min(chosen)))
+}
+
+/// The nodes to ask for chosen entries. The members that were applied before a hole may be long gone, so those in the map count, too.
+pub(super) fn sources(replica: &Replica) -> Vec<NodeId> {
+    let mut nodes: BTreeSet<NodeId> = replica.common.others().collect();
+    nodes.extend(replica.learner.rows.mapped.iter().filter(|_| replica.is_restoring()).flat_map(GroupFact::nodes));
+    nodes.into_iter().filter(|node| *node != replica.common.config.node).collect()
+}
+
+/// The open damage of the log. The node counts the damaged files.
+pub(super) fn status(replica: &Replica) -> DamageStatus {
+    let (holes, applied) = (&replica.learner.holes, replica.executor.ledger.applied());
+    // Only the present members count, because a former one may never respond.
+    let members = |fact: &GroupFact| [&fact.voters[..], &fact.read_only].concat();
+    let members = replica.learner.rows.mapped.as_ref().map_or_else(|| sources(replica), members);
+    let is_lost = holes.needed.as_ref().is_some_and(|(slot, refused)| {
+        let lacks = |node: &NodeId| refused.contains(node) || *node == replica.common.config.node;
+        *slot == replica.executor.end() && replica.transfer.is_idle() && members.iter().all(lacks)
+    });
+    let mut status = DamageStatus::default();
+    for slots in holes.open(replica.snapshots.start()) {
+        let is_covered = slots.end <= applied || replica.common.is_witness();
+        let hole = Hole { is_covered, ..Hole::range("log entries", slots.start.0..slots.end.0) };
+        status.add(hole.lost_if(is_lost && slots.contains(&applied)));
+    }
+    let doubt = replica.acceptor.doubt();
+    if doubt.lost_tail || doubt.is_hopeless {
+        status.add(Hole::whole("the end of the log").lost_if(doubt.is_hopeless));
+    }
+    status
+}

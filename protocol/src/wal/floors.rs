@@ -1,0 +1,205 @@
+//! Follows each group through a log that may have breaks: places where records are missing.
+//!
+//! The *floor* of a group is its newest intact base, in a segment or in the summary; its `Enter` counts as an empty one. A group's
+//! state is its floor and the unbroken records after it. A base has the whole vote: both ballots, the chosen length and the
+//! unchosen entries. So a break before the floor leaves the vote as it was, and only makes holes among the chosen entries.
+
+use std::collections::BTreeMap;
+
+use super::index::{Index, Position};
+use super::record::{BaseRecord, Record};
+use super::recover::Flaw;
+use super::state::{GroupLog, Violation};
+use crate::ids::{GroupId, Incarnation, Slot};
+use crate::planted::{Bug, planted};
+
+/// The groups of a log, as far as it was read.
+#[derive(Debug)]
+pub(super) struct Floors {
+    groups: BTreeMap<GroupId, Group>,
+    /// Whether there was no break since the list of groups was last known.
+    is_complete: bool,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    /// The floor with the unbroken records after it; `None` if only other records of the group were found.
+    log: Option<GroupLog>,
+    /// Takes the records between a break and the next floor.
+    salvage: Option<Salvage>,
+    /// The sequence number of the last record before the first break after the floor.
+    broken_after: Option<u64>,
+}
+
+/// Finds the chosen entries among records whose predecessors are missing.
+///
+/// A break may hide a synchronisation that replaced the entries before it. So an entry only counts if a later record of the same
+/// unbroken run shows it to be chosen (hazard D11). Then it is right for ever, whatever else is lost.
+#[derive(Debug, Default)]
+struct Salvage {
+    /// Runs of chosen entries, in ascending order.
+    chosen: Vec<Index>,
+    /// The last entries of the log that were written since the break, and are not known to be chosen.
+    open: Index,
+}
+
+impl Salvage {
+    fn apply(&mut self, record: &Record, position: Position) {
+        let from = match record {
+            Record::Accept(accept) => accept.slot,
+            Record::Synchronise(synchronise) => synchronise.from,
+            Record::Learn(learn) => {
+                self.choose(learn.start);
+                learn.start
+            }
+            Record::Chosen(chosen) => return self.choose(*chosen),
+            // It may be another replica's snapshot, with other entries than these. So it shows none of them to be chosen.
+            Record::Snapshot(slot) => return self.open.release(*slot),
+            _ => return,
+        };
+        if from < self.open.start() || from > self.open.len() {
+            self.open = Index::starting_at(from);
+        }
+        self.open.truncate(from);
+        record.entries().iter().for_each(|_| self.open.push(position));
+        self.choose(record.chosen());
+    }
+
+    fn choose(&mut self, chosen: Slot) {
+        let until = chosen.min(self.open.len());
+        for slot in (self.open.start().0..until.0).map(Slot) {
+            if self.chosen.last().is_none_or(|last| slot > last.len()) {
+                self.chosen.push(Index::starting_at(slot));
+            }
+            if let (Some(last), Some(position)) = (self.chosen.last_mut(), self.open.get(slot))
+                && slot == last.len()
+            {
+                last.push(position);
+            }
+        }
+        self.open.release(until);
+    }
+}
+
+impl Floors {
+    /// The beginning of a log, without groups.
+    pub(super) fn new() -> Floors {
+        Floors { groups: BTreeMap::new(), is_complete: true }
+    }
+
+    /// Whether every group is known, and has no break after its floor.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Notes a break after the record with a sequence number. `None` says that no record is missing, but that the next bases
+    /// replace the states.
+    ///
+    /// Nothing in a damaged record can be believed, not even its group. So a break concerns all groups (hazard D13); `only` is for
+    /// the planted bug.
+    pub(super) fn interrupt(&mut self, after: Option<u64>, only: Option<GroupId>) {
+        self.is_complete = false;
+        for (_, group) in self.groups.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == **id)) {
+            let known = || group.log.as_ref().map(GroupLog::chosen_runs).unwrap_or_default();
+            let chosen = group.salvage.take().map_or_else(known, |salvage| salvage.chosen);
+            group.salvage = Some(Salvage { chosen, open: Index::default() });
+            group.broken_after = group.broken_after.or(after);
+        }
+    }
+
+    pub(super) fn enter(&mut self, id: GroupId, incarnation: Incarnation) -> Result<(), Flaw> {
+        let group = Group { log: Some(GroupLog::new(incarnation)), ..Group::default() };
+        // A break may hide that it has left.
+        match self.groups.insert(id, group) {
+            Some(old) if old.salvage.is_none() => Err(Violation("a group enters that is there already").into()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn leave(&mut self, id: GroupId) -> Result<(), Flaw> {
+        if self.groups.remove(&id).is_none() && self.is_complete { Err(Flaw::Group(id)) } else { Ok(()) }
+    }
+
+    /// Applies the record that follows sequence number `after`.
+    pub(super) fn apply(&mut self, id: GroupId, record: &Record, position: Position, after: u64) -> Result<(), Flaw> {
+        if self.is_complete && !self.groups.contains_key(&id) {
+            return Err(Flaw::Group(id));
+        }
+        let group = self.groups.entry(id).or_default();
+        match (record, &mut group.log) {
+            (_, Some(log)) if group.salvage.is_none() => log.apply(record, position)?,
+            (Record::Base(base), _) => group.take_floor(base, Some(position)),
+            _ => {
+                group.salvage.get_or_insert_default().apply(record, position);
+                group.broken_after.get_or_insert(after);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the bases of the summary, at its position among the records.
+    pub(super) fn summarise(&mut self, bases: &[(GroupId, BaseRecord)]) {
+        for (id, base) in bases {
+            let group = self.groups.entry(*id).or_default();
+            if group.log.is_none() || group.salvage.is_some() {
+                group.take_floor(base, None);
+            }
+        }
+        self.complete();
+    }
+
+    /// Every group of the log has just had a base. Those that had none have left.
+    pub(super) fn complete(&mut self) {
+        self.groups.retain(|_, group| group.salvage.is_none());
+        self.is_complete = true;
+    }
+
+    /// Marks all logs as possibly truncated.
+    pub(super) fn doubt(&mut self) {
+        self.groups.values_mut().filter_map(|group| group.log.as_mut()).for_each(|log| log.doubt(false));
+    }
+
+    /// Judges the groups with a break after their floor, and returns them. Everything up to `synced` was provably synced.
+    ///
+    /// If that includes a missing record, the replica may have acknowledged it, and any number of later ones: it has `lost_tail`
+    /// (hazard D12). Otherwise a crash may have torn the last write. A group without a floor gets an empty log that no promise
+    /// file matches, so it counts as lost.
+    pub(super) fn judge(&mut self, synced: u64) -> Vec<GroupId> {
+        let judge = |(id, group): (&GroupId, &mut Group)| {
+            let after = group.broken_after.take()?;
+            group.log.get_or_insert_default().doubt(planted!(Bug::ProvenLossCut => false, else after < synced));
+            Some(*id)
+        };
+        self.groups.iter_mut().filter_map(judge).collect()
+    }
+
+    /// The state of each group.
+    pub(super) fn into_logs(self) -> BTreeMap<GroupId, GroupLog> {
+        self.groups.into_iter().filter_map(|(id, group)| Some((id, group.log?))).collect()
+    }
+}
+
+impl Group {
+    /// Continues from a base after a break. `position` is that of its record, unless it is in the summary.
+    fn take_floor(&mut self, base: &BaseRecord, position: Option<Position>) {
+        // An earlier replica of the group may have been replaced because its log had forked.
+        let is_same = self.log.as_ref().is_none_or(|log| log.incarnation() == base.incarnation);
+        let mut salvage = self.salvage.take().filter(|_| is_same).unwrap_or_default();
+        salvage.choose(base.chosen);
+        let length = base.chosen.plus(base.tail.len());
+        let index = match position {
+            Some(position) => {
+                let mut index = Index::starting_at(base.chosen);
+                base.tail.iter().for_each(|_| index.push(position));
+                index
+            }
+            None if salvage.open.len() == length => salvage.open,
+            None => Index::starting_at(length),
+        };
+        (self.log, self.broken_after) = (Some(GroupLog::from_base(base, salvage.chosen, index)), None);
+    }
+}

@@ -1,0 +1,141 @@
+//! Draws the conclusions of a start from the log, the summary, the promise files and the names of the snapshots. Writes nothing.
+
+use std::collections::BTreeMap;
+
+use super::device::Device;
+use super::index::Position;
+use super::promise::{self, PromiseSlots};
+use super::recover::{Damage, Recoverer, Recovery};
+use super::segment::{HeaderError, Owner};
+use super::state::GroupLog;
+use super::store::StoreError;
+use super::summary::Summary;
+use crate::ids::{Ballot, GroupId, Slot};
+use crate::planted::{Bug, planted};
+
+/// The problems found when a log was opened.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Found {
+    /// The position of invalid bytes after the last valid record, unless an earlier opening found them already.
+    pub maybe_truncated: Option<Position>,
+    /// Groups with a damaged promise slot.
+    pub torn_promises: Vec<GroupId>,
+    /// The damage in segments.
+    pub damage: Vec<Damage>,
+    /// Whether the summary is damaged or missing.
+    pub is_summary_damaged: bool,
+    /// Whether a promise file is newer than the log, which therefore has lost its end.
+    pub is_older_than_promises: bool,
+    /// The groups whose replicas must never vote again, because a promise may be lost.
+    pub lost: Vec<GroupId>,
+}
+
+impl Found {
+    /// Whether it includes anything that no crash can cause.
+    pub fn is_damaged(&self) -> bool {
+        !self.damage.is_empty() || self.is_summary_damaged || self.is_older_than_promises || !self.lost.is_empty()
+    }
+}
+
+/// A recovered log, and what the other files add to it.
+#[derive(Debug)]
+pub(super) struct Start {
+    pub(super) recovery: Recovery,
+    pub(super) found: Found,
+    /// The slots of each group.
+    pub(super) promises: BTreeMap<GroupId, PromiseSlots>,
+    /// The promises in them that the log lacks.
+    pub(super) newer: BTreeMap<GroupId, Ballot>,
+    /// The snapshots at which logs must begin instead.
+    pub(super) snapshots: BTreeMap<GroupId, Slot>,
+}
+
+impl Start {
+    /// Reads the files of `owner`; if `end` is given, only the records before it, as for a replica that was moved aside.
+    pub(super) fn read<D: Device>(
+        device: &mut D,
+        owner: Owner,
+        end: Option<Position>,
+        known_level: u8,
+    ) -> Result<Start, StoreError<D::Error>> {
+        let mut recovery = recover(device, owner, end, known_level)?;
+        let files = device.snapshots().map_err(StoreError::Device)?;
+        for (group, _) in files.iter().filter(|_| recovery.may_lack_groups) {
+            // It has no floor, and is lost. But its snapshot is moved aside, and not deleted as one that nothing refers to.
+            recovery.appender.groups.entry(*group).or_insert_with(|| {
+                let mut log = GroupLog::default();
+                log.doubt(true);
+                log
+            });
+        }
+        let groups = recovery.appender.groups();
+        let mut promises = BTreeMap::new();
+        for (group, log) in groups.iter().filter(|_| end.is_none()) {
+            let content = device.read_promise(*group).map_err(StoreError::Device)?;
+            if let Some(version) = promise::other_version(&content) {
+                return Err(StoreError::PromiseVersion(*group, version));
+            }
+            promises.insert(*group, PromiseSlots::decode(log.incarnation(), *group, &content));
+        }
+        // A slot is written after the log is synced. So a newer promise proves that the log has lost synced records.
+        let newer = promises.iter().filter_map(|(group, slots)| Some((*group, slots.promise()?)));
+        let newer: BTreeMap<_, _> = newer.filter(|(group, promise)| *promise > groups[group].promise()).collect();
+        // For the same reason, no crash tears both. But if a slot is damaged and the log has just lost its end, both copies of a
+        // promise may be gone (hazard S27). The start that found an older doubt has written both slots.
+        let is_lost = |group: &GroupId, slots: &PromiseSlots| {
+            let is_broken = recovery.broken.contains(group) || !newer.is_empty();
+            is_broken && !slots.is_whole() || groups[group].is_maybe_truncated() && slots.promise().is_none()
+        };
+        let found = Found {
+            maybe_truncated: recovery.maybe_truncated,
+            torn_promises: promises.iter().filter(|(_, slots)| !slots.is_whole()).map(|(group, _)| *group).collect(),
+            damage: recovery.damage.clone(),
+            is_summary_damaged: recovery.is_summary_damaged && end.is_none(),
+            is_older_than_promises: !newer.is_empty(),
+            lost: promises.iter().filter(|(group, slots)| is_lost(group, slots)).map(|(group, _)| *group).collect(),
+        };
+        if found.is_summary_damaged {
+            // Without it, the end of the log may have vanished without a trace.
+            recovery.appender.groups.values_mut().for_each(|log| log.doubt(false));
+        }
+        let adopt = |(group, log): (&GroupId, &GroupLog)| Some((*group, newest_snapshot(*group, log, &files, &found)?));
+        let snapshots = recovery.appender.groups().iter().filter_map(adopt).collect();
+        Ok(Start { recovery, found, promises, newer, snapshots })
+    }
+}
+
+fn recover<D: Device>(
+    device: &mut D,
+    owner: Owner,
+    end: Option<Position>,
+    known_level: u8,
+) -> Result<Recovery, StoreError<D::Error>> {
+    let mut recoverer = Recoverer::new(owner).knowing(known_level);
+    if let Some(bytes) = device.read_summary().map_err(StoreError::Device)? {
+        recoverer = match Summary::decode(owner, &bytes) {
+            Err(HeaderError::Version(version)) => return Err(StoreError::SummaryVersion(version)),
+            summary => recoverer.with_summary(summary.ok()),
+        };
+    }
+    let mut bytes = Vec::new();
+    for number in device.segments().map_err(StoreError::Device)? {
+        device.read_segment(number, &mut bytes).map_err(StoreError::Device)?;
+        if let Some(end) = end.filter(|end| end.segment == number) {
+            bytes.iter_mut().skip(end.offset as usize).for_each(|byte| *byte = 0);
+        }
+        recoverer.segment(number, &bytes)?;
+    }
+    Ok(recoverer.finish()?)
+}
+
+/// The snapshot at which a log must begin instead of its start, if there is one.
+///
+/// After damage, the record of the newest snapshot may be lost, and the older snapshot and its entries deleted (hazard D15). A complete
+/// snapshot has only chosen entries, so beginning there is always safe: it is what the replica would have recorded next.
+fn newest_snapshot(group: GroupId, log: &GroupLog, files: &[(GroupId, Slot)], found: &Found) -> Option<Slot> {
+    let newest = files.iter().filter(|(of, _)| *of == group).map(|(_, slot)| *slot).max()?;
+    let is_gone = log.start() > Slot(0) && !files.contains(&(group, log.start()));
+    let is_needed =
+        planted!(Bug::NewerSnapshotDeleted => false, else is_gone || found.is_damaged() || log.is_maybe_truncated());
+    (is_needed && newest > log.start() && !log.incarnation().is_witness()).then_some(newest)
+}
