@@ -403,7 +403,6 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
     (Kind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
     (Kind::Order, "TooManyGuests", "the gateway's, which is no role"),
-    (Kind::Copy, "NoRoom", "no run comes near the capacity of a group"),
     (Kind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
     (Kind::Event, "ignore_snapshot", "a piece is checked where it is read and on the wire, and a slot has one state"),
     (Kind::Local, "WentBack", "no run restores all replicas of a group from old copies"),

@@ -43,6 +43,9 @@ impl Plan {
         let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
         swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
         swarm.clients.hostile = pick(&mut own, &[0, 0, 0, 0, 5, 15]);
+        let mut own = Rng::new(self.seed ^ 0x6d65_6d6f_7279);
+        swarm.shape.holds = pick(&mut own, &[0, 0, 0, 0, 0, 0, 2, 8]);
+        swarm.shape.lacks_memory = if swarm.kinds.is_empty() { 0 } else { pick(&mut own, &[0, 0, 0, 0, 0, 0, 10, 30]) };
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
@@ -134,6 +137,8 @@ const KNOBS: &[Knob] = &[
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("format", FORMAT as u64, |s| s.shape.level.into(), |s, n| s.shape.level = n as u8).at_least(FIRST as u64),
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
+    knob("holds", 1_000_000, |s| s.shape.holds, |s, n| s.shape.holds = n),
+    knob("lacks-memory", 100, |s| s.shape.lacks_memory, |s, n| s.shape.lacks_memory = n),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob(
         "greedy",
@@ -187,6 +192,7 @@ policies=N (microseconds between two load reports; 0 for no balancing and repair
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 format=N (the format level at which the cluster is founded) \
 upgrade=N (microseconds between two restarts with another version, or orders to raise a format level; 0 for none) \
+holds=N (the least limit of open holds; 0 for none) lacks-memory=N (percent of the time, on each node) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 greedy=1 (a client that aims at every limit; 0 for none) \
 vary=N (other draws within the same run)";

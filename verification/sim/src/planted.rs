@@ -232,6 +232,8 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::AccessNumbersCompared => "placement=1,format=2,members=10000000,shard-moves=0,policies=0,kinds=none"
             .parse()
             .expect("it is a valid list"),
+        Bug::OwnMemoryRejects => "format=2,holds=1000,lacks-memory=30".parse().expect("it is a valid list"),
+        Bug::FullGroupKeepsHolds => "format=2,holds=1".parse().expect("it is a valid list"),
         // With this interval, the disk of n1 is too full.
         Bug::DiskLimitIgnored => {
             "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")

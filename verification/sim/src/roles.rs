@@ -146,7 +146,12 @@ impl Assembly for RealRoles {
             leader_timeout: self.shape.leader_timeout,
             restart_wait: LeaderConfig::restart_wait(self.shape.leader_timeout),
             promise: recovered.promise,
-            capacity: Capacity { key_change_bytes: KEY_CHANGE_BYTES[seed as usize % 3], ..Capacity::default() }.into(),
+            capacity: Capacity {
+                key_change_bytes: KEY_CHANGE_BYTES[seed as usize % 3],
+                holds: self.shape.holds * (1 + seed / 3 % 3),
+                ..Capacity::default()
+            }
+            .into(),
             known_level,
             first_level: fact.level,
             seed,

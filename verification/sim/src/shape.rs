@@ -51,6 +51,10 @@ pub struct Shape {
     pub inquire_after: Span,
     /// Log growth between two snapshots of a replica, in bytes.
     pub snapshot_every: u64,
+    /// The least limit of open holds. Each leader takes one, two or three times as much; 0 for no limit.
+    pub holds: u64,
+    /// The percent of the time in which a node lacks memory, until the faults end.
+    pub lacks_memory: u64,
 }
 
 impl Shape {
@@ -84,6 +88,8 @@ impl Shape {
                 between(rng, 100, 1000)
             }),
             snapshot_every: pick(rng, &[2 << 10, 8 << 10, 32 << 10, 128 << 10, u64::MAX]),
+            holds: 0,
+            lacks_memory: 0,
         }
     }
 

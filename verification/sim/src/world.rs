@@ -22,6 +22,7 @@ mod joins;
 mod late;
 mod links;
 mod maps;
+mod memory;
 pub mod past;
 mod paying;
 mod placing;
@@ -660,7 +661,7 @@ impl<'a> World<'a> {
     }
 
     fn step(&mut self, node: usize, role_slot: usize, input: Input) {
-        let (now, space) = (self.now, self.free_space(node));
+        let (now, space, memory) = (self.now, self.free_space(node), memory::of_node(self, node));
         let host = &mut self.nodes[node];
         let (clock, boot) = (host.clock(now), host.boot);
         assert!(clock >= host.told, "the clock that roles see never goes back");
@@ -673,6 +674,7 @@ impl<'a> World<'a> {
             place.clock_at = clock + CLOCK_EVERY;
             place.role.step(clock, Input::Clock(Date(host.clocks.wall(now))), &mut effects);
             place.role.step(clock, Input::Space(space), &mut effects);
+            place.role.step(clock, Input::Memory(memory), &mut effects);
         }
         place.role.step(clock, input, &mut effects);
         if self.trace.has_states() {

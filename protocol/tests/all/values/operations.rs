@@ -55,7 +55,7 @@ fn condition() -> BoxedStrategy<Condition> {
         of_held().prop_map(Condition::PendingDebitsAtMost),
         account_id().prop_map(Condition::NoHolds),
         txn_name().prop_map(Condition::Committed),
-        one_of(Reason::ALL).prop_map(Condition::Never),
+        one_of(Reason::ALL).prop_map(|reason| Condition::Never(reason.at(1))),
     ]
     .boxed()
 }

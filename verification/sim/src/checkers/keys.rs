@@ -104,6 +104,7 @@ fn is_possible(transaction: &Transaction, reason: Reason) -> bool {
         Reason::Condition => !transaction.conditions.is_empty(),
         Reason::NotANumber | Reason::TooLarge => is_hopeless(transaction),
         Reason::Cancelled => true,
+        Reason::HoldsLimit | Reason::Other => super::pending::begins_holds(transaction),
         // An account without sufficient funds cannot pay.
         _ => transaction.operations.iter().any(|operation| matches!(operation, Operation::Transfer(_))),
     }

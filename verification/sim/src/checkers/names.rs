@@ -138,6 +138,7 @@ fn is_possible(transaction: &Transaction, Decision { outcome, blame, .. }: Decis
     };
     match (reason, blame) {
         (Reason::Cancelled | Reason::AccountsLimit | Reason::KeyBytesLimit | Reason::TooLarge, None) => true,
+        (Reason::HoldsLimit | Reason::Other, None) => super::pending::begins_holds(transaction),
         (_, Some(Blame::Condition(index))) => match transaction.conditions.get(index as usize) {
             Some(Condition::Never(given)) => *given == reason,
             condition => condition.is_some() && [Reason::Condition, Reason::NoSuchAccount].contains(&reason),

@@ -194,7 +194,7 @@ impl<'a> Books<'a> {
             Outcome::Rejected(Reason::PendingAlreadyPosted) => has(PendingState::Posted),
             Outcome::Rejected(Reason::PendingAlreadyVoided) => has(PendingState::Voided),
             Outcome::Rejected(Reason::PendingExpired) => has(PendingState::Expired),
-            Outcome::Rejected(Reason::PendingNotFound) => false,
+            Outcome::Rejected(Reason::PendingNotFound | Reason::HoldsLimit | Reason::Other) => false,
             _ => true,
         };
         self.ends(of).find(|end| !is_true(end)).map_or(Ok(()), |end| Err(format!("it cannot get {:?}", end.receipt)))

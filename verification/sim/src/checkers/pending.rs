@@ -1,6 +1,6 @@
 //! Property 9: a pending transfer ends at most once, and in the same way in both groups. The posted amount was posted,
 //! and does not exceed the reserved one. After faults are healed, no expired transfer holds an amount. Reasons for
-//! rejections are true. A chain is posted as a whole or not at all. A closed account only accepts releases. Invariants
+//! rejections are true, and the limit of holds is kept. A chain is posted as a whole or not at all. A closed account only accepts releases. Invariants
 //! that depend only on balance conditions of transactions hold.
 //!
 //! All of this involves separate accounts ([`PendingAccounts`]), so every posting there belongs to a transaction of the
@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{
-    Account, Operation, Outcome, Pend, PendingState, PendingTransfer, Posted, Reason, Sides, Transfer,
+    Account, Operation, Outcome, Pend, PendingState, PendingTransfer, Posted, Reason, Sides, Transaction, Transfer,
 };
 use drachma_workload::hostile;
 
@@ -26,6 +27,20 @@ pub struct Pending;
 /// Whether a transfer involves these accounts or the named ones, according to its code or ledger.
 pub fn is_pending_account(transfer: &Transfer) -> bool {
     [CHAINED, CODE, names::CODE, shop::CODE].contains(&transfer.code) || transfer.ledger == hostile::LEDGER
+}
+
+/// Whether the limit of holds may reject a transaction (hazard D18). While some groups have format level 1, the reason is `other`.
+pub fn begins_holds(transaction: &Transaction) -> bool {
+    transaction.operations.iter().any(|operation| matches!(operation, Operation::Pend(_)))
+}
+
+/// Checks that a group that has always had a limit of holds has kept it. Leaders draw up to three times the shape's, and moves
+/// that found room before the group filled up may bring as much again.
+fn is_within_limit(end: &End<'_>, group: GroupId, pending: &[PendingTransfer]) -> Verdict {
+    let open = pending.iter().filter(|row| row.state == PendingState::Open);
+    let holds = open.map(|row| if row.sides == Sides::Both { 2 } else { 1 }).sum::<u64>() / 2;
+    let has_limit = end.shape.holds > 0 && end.shape.level >= SECOND;
+    if has_limit && holds > 6 * end.shape.holds { Err(format!("{group} has {holds} open holds")) } else { Ok(()) }
 }
 
 /// The data of all groups, by id.
@@ -65,6 +80,7 @@ impl Checker for Pending {
                 found.posted.entry(TxnId::from(&posted.transfer)).or_default().insert(group, posted);
             }
             holds(group, &replica.accounts, &replica.pending)?;
+            is_within_limit(end, group, &replica.pending)?;
         }
         sums_agree(end)?;
         found.rows.values().try_for_each(|rows| found.row(rows))?;
@@ -227,6 +243,7 @@ impl Found<'_> {
                 Operation::Post(post) => row.is_some_and(|row| post.amount > Some(row.transfer.amount)),
                 _ => false,
             }),
+            Reason::HoldsLimit | Reason::Other => self.end.shape.holds > 0 && begins_holds(&record.transaction),
             // All transactions create these accounts with the same content.
             Reason::LinkedEventFailed | Reason::LinkedEventChainOpen | Reason::ExistsDifferent => false,
             _ => true,

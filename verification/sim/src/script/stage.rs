@@ -47,6 +47,8 @@ pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: 
         // Scripts choose their victims by the data groups alone.
         has_placement: false,
         zones: 0,
+        holds: 0,
+        lacks_memory: 0,
         witnesses: 0,
         spares: Vec::new(),
         map: genesis.map.clone(),

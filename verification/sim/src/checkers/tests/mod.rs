@@ -39,6 +39,8 @@ fn swarm() -> Swarm {
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
         has_placement: false,
         zones: 0,
+        holds: 0,
+        lacks_memory: 0,
         witnesses: 0,
         spares: Vec::new(),
         map: ShardMap::new(Layout::Range(vec![range(1, 5), range(6, 10)]), vec![G1, G2]),
