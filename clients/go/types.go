@@ -933,7 +933,7 @@ type Whoami struct {
 	Names []string `json:"names,omitzero"`
 	// Whether this server refuses all changes, as `drachma console` does.
 	ReadOnly bool `json:"read_only"`
-	// `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes.
+	// `reader`, `poster`, `importer`, `manager`, `operator` or `admin`, without those that another one includes.
 	Roles []string `json:"roles"`
 	// Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are
 	// checked.

@@ -918,7 +918,7 @@ export interface Whoami {
   names?: string[];
   /** Whether this server refuses all changes, as `drachma console` does. */
   read_only: boolean;
-  /** `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes. */
+  /** `reader`, `poster`, `importer`, `manager`, `operator` or `admin`, without those that another one includes. */
   roles: string[];
   /**
    * Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are

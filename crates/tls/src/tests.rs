@@ -1,14 +1,17 @@
 //! Tests of files, names, handshakes and records, without a network.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use drachma_types::ids::NodeId;
 use drachma_types::model::{Key, UserRole};
+use drachma_types::placement::access::ACCESS_LIMIT;
 use tokio::io::AsyncReadExt;
 
 use crate::files::{Protection, check};
 use crate::{
-    Access, Authority, ClientStream, Credentials, Domain, Incoming, Principal, Proof, Purpose, Records, Token,
+    Access, AccessText, Authority, ClientStream, Credentials, DENIALS_LIMIT, Denial, Domain, Incoming, Principal,
+    Proof, Purpose, Records, Rules, Token, Users,
 };
 
 const USER: &str = "[[user]]\nname = 'pay'\nroles = ['poster']\n";
@@ -166,4 +169,68 @@ fn tenants_that_can_use_up_each_others_names_are_found() {
     assert!(shares("ledgers = [1]", "ledgers = [2]") && shares("ledgers = [1]\nnames = ['a']", "ledgers = [2]"));
     assert!(!shares("ledgers = [1]\nnames = ['a']", "ledgers = [2]\nnames = ['b']"));
     assert!(!shares("ledgers = [1]", "ledgers = [1, 2]") && !shares("ledgers = [1]", ""));
+}
+
+fn rules(file: &str) -> Rules {
+    Rules::new(AccessText::parse(file.to_owned(), Path::new("access.toml"), &Domain::default()).unwrap().into())
+}
+
+#[tokio::test]
+async fn d20_beside_a_list_the_file_only_revokes_and_rescues() {
+    let ((.., proof), token) = (connected().await, Token::generate().unwrap().digest());
+    let (user, revoked) = (format!("{USER}tokens = ['{token}']\n"), format!("revoked = ['{}']\n", proof.serial));
+    let admits = |rules: Rules| [rules.identify(&proof).is_ok(), rules.bearer(token).is_some()];
+    let with = |file: &str, list: &str| rules(file).with_list(list.to_owned()).unwrap();
+    assert_eq!(admits(rules(&user)), [true; 2]);
+    assert_eq!(admits(with("", &user)), [true; 2]);
+    assert_eq!(admits(with(&user, "")), [false; 2]);
+    assert_eq!(admits(Rules { users: Users::Missing, ..rules(&user) }), [false; 2]);
+    assert_eq!(admits(with(&format!("{USER}{revoked}"), &user)), [false, true]);
+
+    let rescuer = format!("{user}rescue = true");
+    assert_eq!(admits(with(&rescuer, "")), [true, false]);
+    assert_eq!(admits(Rules { users: Users::Missing, ..rules(&rescuer) }), [true, false]);
+    assert_eq!(admits(with(&rescuer, &format!("{USER}{revoked}"))), [false; 2]);
+    let denials = [format!("token {}", token.id()), format!("certificate {}", proof.serial)];
+    let denials = Arc::new(denials.iter().map(|denial| denial.parse().unwrap()).collect());
+    assert_eq!(admits(Rules { denials, ..with(&rescuer, &user) }), [false; 2]);
+}
+
+#[tokio::test]
+async fn d22_a_change_must_leave_its_caller_an_admin() {
+    let ((.., proof), token) = (connected().await, Token::generate().unwrap().digest());
+    let (admin, other) = (USER.replace("poster", "admin"), USER.replace("poster", "admin").replace("pay", "other"));
+    let with_token = format!("{admin}tokens = ['{token}']\n");
+    let (now, mut front) = (rules(&with_token), proof.clone());
+    front.names = vec!["n1.node.drachma".to_owned()];
+    let padded = |bytes: usize| format!("{admin}{}", "#".repeat(bytes - admin.len()));
+    for (list, caller, expected) in [
+        (padded(ACCESS_LIMIT), (&proof, None), ""),
+        (with_token.clone(), (&front, Some(token)), ""),
+        (padded(ACCESS_LIMIT + 1), (&proof, None), "the limit"),
+        (format!("{USER}{other}"), (&proof, None), "your own"),
+        (format!("{admin}revoked = ['{}']", proof.serial), (&proof, None), "your own"),
+        (admin.clone(), (&front, Some(token)), "your own"),
+        (admin.clone(), (&front, None), "needs the role admin"),
+        (USER.to_owned(), (&proof, None), "needs a user with the role admin"),
+        (format!("{admin}rescue = true"), (&proof, None), "belongs in a node's access.toml"),
+        (format!("{admin}ledger = 1"), (&proof, None), "the access list:4: unknown field"),
+    ] {
+        let why = now.check_list(&list, caller).err().unwrap_or_default();
+        assert!(why.contains(expected) && why.is_empty() == expected.is_empty(), "`{expected}`: {why}");
+    }
+    let denial = |number: usize| Denial::Token(format!("{number:012}"));
+    let full = Rules { denials: Arc::new((0..DENIALS_LIMIT).map(denial).collect()), ..now.clone() };
+    assert_eq!([0, DENIALS_LIMIT].map(|it| full.check_denial(&denial(it), (&proof, None)).is_ok()), [true, false]);
+    assert!(now.check_denial(&Denial::Token(token.id()), (&front, Some(token))).is_err());
+}
+
+#[tokio::test]
+async fn a_certificate_is_revoked_under_its_user_or_node() {
+    let (.., proof) = connected().await;
+    for (owner, more) in [("pay", ""), ("pay", "revoked = ['1']"), ("n3", "[[node]]\nid = 'n3'\nrevoked = []")] {
+        let mut text = AccessText::clone(&rules(&format!("{USER}{more}")).file);
+        text.revoke_certificate(&owner.parse().unwrap(), &proof.serial.parse().unwrap()).unwrap();
+        assert!(text.access().identify(&proof).unwrap_err().contains("revoked"), "{}", text.text());
+    }
 }

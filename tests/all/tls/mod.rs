@@ -1,5 +1,6 @@
 //! TLS with real processes: handshakes, records, files, changes while a cluster runs, and crowds.
 
+mod access;
 mod changes;
 mod commands;
 mod crowds;

@@ -15,7 +15,7 @@ use crate::rig::company::{Company, unchecked};
 use crate::rig::{PATIENCE, Rig, Scratch, command, configuration, skip, text, transfer, until};
 
 /// The response to a request with these headers.
-fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
+pub(super) fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
     let mut response = String::new();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n").unwrap();
     stream.read_to_string(&mut response).unwrap();
@@ -31,7 +31,7 @@ fn post(address: &str, path: &str, headers: &str, body: &str) -> String {
     response
 }
 
-fn bearer(token: &str) -> String {
+pub(super) fn bearer(token: &str) -> String {
     format!("Authorization: Bearer {}\r\n", token.trim())
 }
 

@@ -632,7 +632,7 @@ pub(crate) struct Whoami {
     /// Missing in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
-    /// `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes.
+    /// `reader`, `poster`, `importer`, `manager`, `operator` or `admin`, without those that another one includes.
     roles: Vec<String>,
     /// The numbers of its ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]
