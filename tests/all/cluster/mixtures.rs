@@ -108,6 +108,9 @@ fn shape(rig: &Rig) -> Shape {
         probe_after: none,
         inquire_after: none,
         snapshot_every: u64::MAX,
+        parts: 1,
+        holds: 0,
+        lacks_memory: 0,
     }
 }
 

@@ -18,7 +18,7 @@ use drachma_protocol::message::{LocalMessage, PaxosMessage, TxnMessage};
 use drachma_protocol::role::{Event, Timer};
 use drachma_protocol::txn::RECOVERY_ROWS;
 
-use crate::faults::{FaultKind, Point};
+use crate::faults::{FaultKind, Manner, Place, Point};
 use crate::shop::{COMMITS, TURNS};
 
 /// Defines a list of the names of an enum's variants and a function from variant to name. It is exhaustive because the
@@ -115,6 +115,17 @@ const DAMAGES: &[&str] = &[
     "machine lost",
 ];
 
+/// When disks are wounded, and what follows. Each place and manner has a count, too.
+const DECAY: &[&str] = &[
+    "while it runs",
+    "while it is stopped",
+    "votes again",
+    "seeds with a damaged majority",
+    "seeds with a destroyed unit",
+    "loss reported",
+    "saved from memory",
+];
+
 /// The steps by which members and groups change.
 const GROWTH: &[&str] = &[
     "change ordered",
@@ -205,6 +216,8 @@ pub enum Kind {
     Wire,
     /// Damage to disks, and the consequences.
     Damage,
+    /// Damage that nodes must repair.
+    Decay,
     /// Transitions of two-phase commit at apply, on every replica.
     Row,
     /// Transitions of inquiries and takeovers.
@@ -261,11 +274,12 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 30] = [
+    pub const ALL: [Kind; 31] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
         Kind::Damage,
+        Kind::Decay,
         Kind::Row,
         Kind::Recovery,
         Kind::Paxos,
@@ -301,6 +315,7 @@ impl Kind {
             Kind::Point => "crash points",
             Kind::Wire => "frames and connections",
             Kind::Damage => "damage to disks",
+            Kind::Decay => "damage to be repaired",
             Kind::Row => "rows at apply",
             Kind::Recovery => "rows of recovery",
             Kind::Paxos => "messages within a group",
@@ -338,6 +353,7 @@ impl Kind {
             Kind::Point => Point::all().into_iter().map(Point::name).collect(),
             Kind::Wire => WIRES.to_vec(),
             Kind::Damage => DAMAGES.to_vec(),
+            Kind::Decay => [&Place::ALL.map(|it| it.1)[..], &Manner::ALL.map(|it| it.1), DECAY].concat(),
             Kind::Row => Row::ALL.iter().map(|row| row.name()).collect(),
             Kind::Recovery => RECOVERY_ROWS.to_vec(),
             Kind::Paxos => first(PaxosMessage::KINDS),

@@ -7,9 +7,11 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
+use drachma_protocol::lsm::RowFile;
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
+use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::{DiskUse, Measurement};
 use drachma_protocol::message::operator::LeaderStatus;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
@@ -21,12 +23,10 @@ use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wal::record::Recovered;
 
 use crate::clock::{Clock, NOMINAL};
-use crate::disk::{Disk, Refusal};
+use crate::disk::device::File;
+use crate::disk::wounds::{Loss, Spot, Wound};
+use crate::disk::{Disk, Refusal, rows};
 use crate::shape::Shape;
-
-/// The number of parts of a ledger's tables. A run has few rows, and a thousand empty parts would cost more at each
-/// start of a replica than they save.
-pub const PARTS: usize = 1;
 
 /// A role that the simulator runs.
 pub trait Hosted: Role {
@@ -62,6 +62,11 @@ pub trait Hosted: Role {
 
     /// Corrupts the replicated state, if this role has it, as faulty memory does.
     fn damage(&mut self) {}
+
+    /// The damage that it knows of, if this is a replica.
+    fn holes(&self) -> DamageStatus {
+        DamageStatus::default()
+    }
 
     /// A summary of its state.
     fn shown(&self) -> Summary {
@@ -113,6 +118,11 @@ pub trait Assembly {
 
     /// The initial state of a group, if it has ledgers.
     fn genesis(&self, group: GroupId) -> Option<Genesis>;
+
+    /// The number of parts of a ledger's tables.
+    fn parts(&self) -> usize {
+        1
+    }
 
     /// The role that processes a client's request.
     fn takes(&self, request: &Request) -> RoleKind;
@@ -172,6 +182,8 @@ pub struct Node {
     pub damaged: bool,
     /// Its disk has wrong bytes that nothing may have detected yet.
     pub rotten: bool,
+    /// Wounds may have taken what it has acknowledged. Unlike a damaged node, it must notice, and needs no operator.
+    pub is_at_risk: bool,
     /// Its data is unusable, so it cannot start again in this run.
     pub lost: bool,
     /// The id of its data directory.
@@ -234,6 +246,7 @@ impl Node {
             paused: false,
             damaged: false,
             rotten: false,
+            is_at_risk: false,
             lost: false,
             directory,
             disk: Disk::new(id, directory, &shape.replicas_on(id), shape.cluster()),
@@ -261,6 +274,49 @@ impl Node {
         self.up
     }
 
+    /// Whether its votes may not be what it has acknowledged.
+    pub fn is_unsure(&self) -> bool {
+        self.damaged || self.is_at_risk
+    }
+
+    /// The states of its running full replicas.
+    pub fn ledgers(&self) -> impl Iterator<Item = (GroupId, &Ledger)> {
+        self.role_slots.iter().filter_map(|it| Some((it.address.group, it.role.ledger()?)))
+    }
+
+    /// What its replica of a group reports as damaged; nothing while it is down.
+    pub fn damage(&self, group: GroupId) -> DamageStatus {
+        let replica = self.role_slot_of(Address { node: self.id, group, role: RoleKind::Replica });
+        replica.map(|it| self.role_slots[it].role.holes()).unwrap_or_default()
+    }
+
+    /// The history files of a group that its ledger uses or a snapshot links, by their numbers.
+    pub fn history_files(&self, group: GroupId) -> BTreeMap<u64, rows::File> {
+        let (files, ledgers) = (self.disk.history(), self.ledgers().filter(|(of, _)| *of == group));
+        let used = ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, it)| files.get(it.number));
+        // Other links are left over from abandoned snapshots, and no start uses them.
+        let (device, start) = (self.disk.device(), self.disk.acknowledged(group).map_or(Slot(0), |it| it.start));
+        let is_whole = |slot: Slot| device.wounds_of(File::Snapshot(group, slot)).is_some();
+        let links = device.links(group).filter(|(slot, _)| *slot == start || *slot > start && is_whole(*slot));
+        let all = used.chain(links.map(|(_, file)| file.clone()));
+        all.map(|file| (file.number(), file)).collect()
+    }
+
+    /// The wounds that are not repaired, or not durably.
+    pub fn wounds(&self) -> Vec<(Spot, Wound)> {
+        let (mut wounds, mut used) = (self.disk.wounds(), None);
+        let numbers = || Vec::from_iter(self.disk.hosted().keys().flat_map(|it| self.history_files(*it).into_keys()));
+        wounds.retain(|(spot, _)| match spot {
+            Spot::History(number) => used.get_or_insert_with(numbers).contains(number),
+            Spot::File(_) => true,
+        });
+        wounds
+    }
+
+    fn has_lost_state(&self, group: GroupId) -> bool {
+        self.wounds().iter().any(|(_, wound)| matches!(wound.loss, Loss::State(of, _) if of == group))
+    }
+
     /// Its own clock.
     pub fn clock(&self, now: u64) -> Time {
         self.clocks.now(now)
@@ -282,11 +338,12 @@ impl Node {
             let seed = self.rng.next_u64();
             let has_snapshot = recovered.start > Slot(0) && !recovered.incarnation.is_witness();
             let genesis = assembly.genesis(group).filter(|_| has_snapshot);
-            let ledger = match genesis.map(|genesis| self.disk.load(recovered.start, seed, &genesis, PARTS)) {
+            let ledger = match genesis.map(|genesis| self.disk.load(recovered.start, seed, &genesis, assembly.parts()))
+            {
                 Some(Ok(ledger)) => Some(Box::new(ledger)),
                 None => None,
                 // The other nodes have what is lost here. But a disk that works correctly must never lose a snapshot.
-                Some(Err(Refusal::Unusable(_))) if self.damaged => None,
+                Some(Err(Refusal::Unusable(_))) if self.damaged || self.has_lost_state(group) => None,
                 Some(Err(refusal)) => return Err(refusal),
             };
             inits.push(RoleInit {

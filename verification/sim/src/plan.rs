@@ -12,7 +12,7 @@ use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::rng::Rng;
 
 use crate::draw::pick;
-use crate::faults::{FaultKind, Swarm};
+use crate::faults::{DecayOptions, FaultKind, Manner, Place, Swarm};
 
 /// Everything that determines a run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -46,6 +46,10 @@ impl Plan {
         let mut own = Rng::new(self.seed ^ 0x6d65_6d6f_7279);
         swarm.shape.holds = pick(&mut own, &[0, 0, 0, 0, 0, 0, 2, 8]);
         swarm.shape.lacks_memory = if swarm.kinds.is_empty() { 0 } else { pick(&mut own, &[0, 0, 0, 0, 0, 0, 10, 30]) };
+        let mut own = Rng::new(self.seed ^ 0x0064_6563_6179);
+        swarm.decay = DecayOptions::draw(&mut own);
+        swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || own.chance(50));
+        swarm.shape.parts = pick(&mut own, &[1, 1, 1, 2, 4]);
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
@@ -108,6 +112,10 @@ const KNOBS: &[Knob] = &[
     knob("straggler", 1000, |s| s.network.straggler, |s, n| s.network.straggler = n),
     knob("slow", 1000, |s| s.disk.slow, |s, n| s.disk.slow = n),
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
+    knob("damage", 3_600_000_000, |s| s.decay.gap.unwrap_or(0), |s, n| s.decay.gap = (n > 0).then_some(n)),
+    knob("destroy", 1, |s| s.decay.destroys.into(), |s, n| s.decay.destroys = n > 0),
+    knob("scrub", 3_600_000_000, |s| s.decay.scrub_every, |s, n| s.decay.scrub_every = n).at_least(1),
+    knob("pages", 64, |s| s.shape.parts as u64, |s, n| s.shape.parts = n.next_power_of_two() as usize).at_least(1),
     knob("broken-links", 3_600_000_000, |s| s.broken_links.unwrap_or(0), |s, n| s.broken_links = (n > 0).then_some(n)),
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
     knob("stream", 3_600_000_000, |s| s.stream.unwrap_or(0), |s, n| s.stream = (n > 0).then_some(n)),
@@ -158,6 +166,8 @@ const LONGEST: u64 = 3_600_000_000;
 pub struct Overrides {
     numbers: BTreeMap<&'static str, u64>,
     kinds: Option<BTreeSet<FaultKind>>,
+    places: Option<BTreeSet<Place>>,
+    manners: Option<BTreeSet<Manner>>,
     skip: BTreeSet<u64>,
     safety: Option<u64>,
     liveness: Option<u64>,
@@ -170,6 +180,9 @@ clients=N operations=N (of each) in-flight=N batch=N; groups=N replicas=N (at mo
 kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, counted from 0); safety=DURATION (of faults and load) liveness=DURATION (to come \
 to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
+damage=N (microseconds between two strikes that damage any replicas of a group; 0 for none) \
+damage-in=PLACE+PLACE damage-by=MANNER+MANNER destroy=N (1 to destroy every copy of a unit) \
+scrub=N (microseconds in which a scrubber reads everything) pages=N (in a file of rows; a power of two) \
 broken-links=N (microseconds for which a single link stays broken, in runs with partitions; 0 for none) \
 moves=N (microseconds between two leader transfers; 0 for none) \
 audits=N (microseconds between two questions about cuts; 0 for none) \
@@ -266,6 +279,8 @@ vary=N (other draws within the same run)";
         if let Some(kinds) = &self.kinds {
             swarm.withheld.kinds = FaultKind::ALL.into_iter().filter(|kind| !kinds.contains(kind)).collect();
         }
+        swarm.decay.places = self.places.clone().unwrap_or_else(|| swarm.decay.places.clone());
+        swarm.decay.manners = self.manners.clone().unwrap_or_else(|| swarm.decay.manners.clone());
         swarm.withheld.numbers.extend(&self.skip);
         swarm.safety = self.safety.unwrap_or(swarm.safety);
         swarm.liveness = self.liveness.or(swarm.liveness);
@@ -273,7 +288,7 @@ vary=N (other draws within the same run)";
 }
 
 /// The name of a kind in a list: that of the type, in lower case with hyphens.
-pub fn kind_name(kind: FaultKind) -> String {
+pub fn kind_name(kind: impl fmt::Debug) -> String {
     let mut name = String::new();
     for letter in format!("{kind:?}").chars() {
         if letter.is_uppercase() && !name.is_empty() {
@@ -297,6 +312,8 @@ impl fmt::Display for Overrides {
             Some(kinds) => parts.push(format!("kinds={}", join(kinds.iter().map(|kind| kind_name(*kind))))),
             None => {}
         }
+        parts.extend(self.places.iter().map(|places| format!("damage-in={}", join(places.iter().map(kind_name)))));
+        parts.extend(self.manners.iter().map(|manners| format!("damage-by={}", join(manners.iter().map(kind_name)))));
         if !self.skip.is_empty() {
             parts.push(format!("skip={}", join(self.skip.iter().map(u64::to_string))));
         }
@@ -320,7 +337,14 @@ impl FromStr for Overrides {
                 return Err(format!("`{part}` is not NAME=VALUE; there are: {}", Overrides::HELP));
             };
             with = match name {
-                "kinds" => with.only(parse_kinds(value)?),
+                "kinds" if value == "none" => with.only(BTreeSet::new()),
+                "kinds" => with.only(parse_list(value, "kind of fault", &FaultKind::ALL)?),
+                "damage-in" => {
+                    Overrides { places: Some(parse_list(value, "place", &Place::ALL.map(|it| it.0))?), ..with }
+                }
+                "damage-by" => {
+                    Overrides { manners: Some(parse_list(value, "manner", &Manner::ALL.map(|it| it.0))?), ..with }
+                }
                 "skip" => value.split('+').try_fold(with, |with, one| Ok::<_, String>(with.without(number(one)?)))?,
                 "safety" => with.safety(duration(value)?),
                 "liveness" => with.liveness(Some(duration(value)?)),
@@ -338,15 +362,12 @@ fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("`{text}` is not a number"))
 }
 
-fn parse_kinds(text: &str) -> Result<BTreeSet<FaultKind>, String> {
-    if text == "none" {
-        return Ok(BTreeSet::new());
-    }
-    let known = |name: &str| FaultKind::ALL.into_iter().find(|kind| kind_name(*kind) == name);
+fn parse_list<T: Copy + Ord + fmt::Debug>(text: &str, what: &str, all: &[T]) -> Result<BTreeSet<T>, String> {
+    let known = |name: &str| all.iter().copied().find(|kind| kind_name(*kind) == name);
     text.split('+')
         .map(|name| {
-            let all = || join(FaultKind::ALL.into_iter().map(kind_name));
-            known(name).ok_or_else(|| format!("there is no kind of fault `{name}`; there are: {}", all()))
+            let all = || join(all.iter().map(kind_name));
+            known(name).ok_or_else(|| format!("there is no {what} `{name}`; there are: {}", all()))
         })
         .collect()
 }
@@ -377,6 +398,7 @@ mod tests {
             "clients=1,operations=5,faults=2,kinds=kill+pause,safety=1.2s",
             "in-flight=1,batch=1,groups=1,replicas=3,loss=0,duplicate=0,straggler=0,slow=0,torn=0,vary=17",
             "kinds=none",
+            "damage=500000,damage-in=rows+log,damage-by=read-error",
             "kinds=one-way+client-cut+power-loss,skip=0+3+12,safety=0.000015s,liveness=100s",
         ] {
             let with: Overrides = text.parse().expect("it is allowed");
@@ -398,6 +420,7 @@ mod tests {
             ("colour=3", "there is no `colour`; there are: clients=N"),
             ("colour=red", "there is no `colour`; there are: clients=N"),
             ("kinds=kill+fire", "there is no kind of fault `fire`; there are: partition+one-way"),
+            ("damage-in=roof", "there is no place `roof`; there are: rows+indexes"),
             ("skip=1-2", "`1-2` is not a number"),
             ("safety=5", "`5` is not a duration"),
             ("safety=1.2us", "not a duration"),

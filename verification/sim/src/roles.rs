@@ -5,6 +5,7 @@ use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::command::Capacity;
+use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::{DiskUse, Measurement};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorCall};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
@@ -17,7 +18,7 @@ use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 
 use crate::checkers::Checkers;
 use crate::faults::Swarm;
-use crate::node::{Assembly, Hosted, PARTS, RoleInit};
+use crate::node::{Assembly, Hosted, RoleInit};
 use crate::run::Simulation;
 use crate::shape::Shape;
 
@@ -43,6 +44,10 @@ impl Hosted for Replica {
         Replica::corrupt(self);
     }
 
+    fn holes(&self) -> DamageStatus {
+        Replica::damage(self)
+    }
+
     fn shown(&self) -> Summary {
         Replica::shown(self)
     }
@@ -64,6 +69,10 @@ impl Role for Witness {
 impl Hosted for Witness {
     fn may_vote(&self) -> bool {
         self.0.may_vote()
+    }
+
+    fn holes(&self) -> DamageStatus {
+        self.0.damage()
     }
 
     fn shown(&self) -> Summary {
@@ -165,7 +174,7 @@ impl Assembly for RealRoles {
             incarnation,
             genesis,
             snapshot_every,
-            parts: PARTS,
+            parts: self.shape.parts,
             known_level,
             seed,
         };
@@ -196,6 +205,10 @@ impl Assembly for RealRoles {
 
     fn genesis(&self, group: GroupId) -> Option<Genesis> {
         Some(self.shape.genesis(group))
+    }
+
+    fn parts(&self) -> usize {
+        self.shape.parts
     }
 
     fn takes(&self, request: &Request) -> RoleKind {

@@ -334,6 +334,9 @@ impl fmt::Display for Summary {
         writeln!(f, "{} transfers ({} committed), {} reads", self.transfers, self.committed, self.reads)?;
         let seeds = COMMITS.iter().map(|name| format!("{name} {}", self.coverage.count(Kind::PaymentSeeds, name)));
         writeln!(f, "{} {}", Kind::PaymentSeeds.title(), Vec::from_iter(seeds).join(", "))?;
+        let [majority, destroyed] = ["seeds with a damaged majority", "seeds with a destroyed unit"]
+            .map(|it| self.coverage.count(Kind::Decay, it));
+        writeln!(f, "{majority} seeds damaged a majority of a group's replicas at once, {destroyed} destroyed a unit")?;
         let (rest, seed) = self.longest_rest;
         write!(f, "longest time to come to rest: {:.3} s (seed {seed}), ", rest as f64 / 1e6)?;
         let (share, seed) = self.tightest_rest;

@@ -207,6 +207,8 @@ impl Search<'_> {
         steps.extend(self.shorter(&swarm).map(Step::Safety));
         steps.extend(self.calmer(&swarm));
         for trouble in [
+            "destroy",
+            "damage",
             "members",
             "new-groups",
             "upgrade",

@@ -10,6 +10,7 @@ mod auditor;
 mod balancing;
 mod census;
 mod damage;
+mod decay;
 mod disaster;
 mod effects;
 mod events;
@@ -353,6 +354,7 @@ impl<'a> World<'a> {
         self.at(self.now + self.swarm.safety, Event::Heal);
         self.at(self.now + SAMPLE_EVERY, Event::BreakLink);
         self.schedule_fault();
+        decay::begin(self);
         while self.violation.is_none() && self.trace.events() < self.patience {
             let Some((at, event)) = self.queue.pop() else { break };
             self.now = at;
@@ -468,6 +470,8 @@ impl<'a> World<'a> {
             }
             Event::Link { node, boot, peer, change } if self.is_current(node, boot) => self.on_link(node, peer, change),
             Event::Fault => self.on_fault(),
+            Event::Decay => decay::strike(self),
+            Event::Inspect => decay::inspect(self),
             Event::BreakLink => self.break_link(),
             Event::Mend(links) => self.mend(&links),
             Event::Clear(links, weather) if !self.healed => self.network.end_weather(&links, weather),

@@ -130,6 +130,8 @@ struct Content {
     /// Content as the process sees it.
     cache: Vec<u8>,
     dirty: Vec<Dirty>,
+    /// The bytes of the file that it has replaced.
+    previous: Option<Vec<u8>>,
     /// Damage that reads see.
     wounds: Wounds,
     /// The file of the history, if this is a link to one. It has the bytes and the wounds.
@@ -206,9 +208,14 @@ impl Device {
         self.files.get_mut(&file).map(|content| &mut content.wounds)
     }
 
-    /// Every file with its wounds.
-    pub fn wounds(&self) -> impl Iterator<Item = (File, &Wounds)> {
-        self.files.iter().map(|(file, content)| (*file, &content.wounds))
+    /// The wounds of a file, also while a crash may bring it back.
+    pub fn wounds_of(&self, file: File) -> Option<&Wounds> {
+        self.files.get(&file).or_else(|| self.removed.get(&file)).map(|content| &content.wounds)
+    }
+
+    /// The bytes of a file before a rename last replaced it.
+    pub fn previous(&self, file: File) -> Option<&[u8]> {
+        self.files.get(&file)?.previous.as_deref()
     }
 
     /// The files of the history that a group's snapshots link, each with the slot of the snapshot.
@@ -233,6 +240,20 @@ impl Device {
         let is_clean = |content: &Content| content.dirty.is_empty() || matches!(file, File::Segment(_));
         let content = self.files.get(&file).filter(|it| it.made && it.named && is_clean(it) && !is_changing)?;
         Some(&content.durable)
+    }
+
+    /// The bytes of a file that have reached the disk, whatever is queued.
+    pub fn on_disk(&self, file: File) -> &[u8] {
+        self.files.get(&file).map_or(&[], |content| &content.durable)
+    }
+
+    /// Deletes the snapshots of a group that has left, also those that its log never recorded.
+    pub(super) fn remove_group(&mut self, group: GroupId) {
+        let is_own = |file: &File| matches!(file, File::Snapshot(of, _) | File::Twin(of, _) | File::Linked(of, ..) if *of == group);
+        for file in Vec::from_iter(self.files.keys().copied().filter(is_own)) {
+            self.note(Op::Remove(file));
+        }
+        self.note(Op::SyncNames);
     }
 
     /// A copy without wounds. Reading it changes nothing here.
@@ -333,6 +354,12 @@ impl Device {
             self.trouble = None;
         }
         self.files.retain(|_, content| content.made);
+        // A node deletes the links of unfinished snapshots when it starts.
+        let whole = Vec::from_iter(self.files.keys().filter_map(|file| match file {
+            File::Snapshot(group, slot) | File::Twin(group, slot) => Some((*group, *slot)),
+            _ => None,
+        }));
+        self.files.retain(|file, _| !matches!(file, File::Linked(group, slot, _) if !whole.contains(&(*group, *slot))));
         self.files.values_mut().for_each(Content::refresh);
     }
 
@@ -392,7 +419,8 @@ impl Device {
             }
             Op::Replace(file, bytes) => {
                 let content = self.files.entry(file).or_default();
-                (content.durable, content.made, content.named) = (bytes, true, true);
+                let previous = std::mem::replace(&mut content.durable, bytes);
+                (content.previous, content.made, content.named) = (content.made.then_some(previous), true, true);
             }
             Op::Sync(file) => {
                 let Some(content) = self.files.get_mut(&file) else { return };
@@ -416,11 +444,12 @@ impl Device {
             }
             Op::Rename(from, to) => {
                 if let Some(content) = self.files.remove(&from) {
+                    let previous = self.files.get(&to).map(|old| old.durable.clone());
                     let replaced = self
                         .files
                         .remove(&to)
                         .and_then(|old| if old.named { Some(Box::new(old)) } else { old.replaced });
-                    self.files.insert(to, Content { named: false, replaced, ..content });
+                    self.files.insert(to, Content { named: false, replaced, previous, ..content });
                 }
             }
             Op::SyncNames => {

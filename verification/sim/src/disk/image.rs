@@ -14,7 +14,7 @@ pub(super) struct Image {
     /// Earlier entries are in a snapshot on the disk; this reference keeps them.
     pub(super) start: Slot,
     pub(super) log: Vec<Bytes>,
-    /// The entries in the last snapshot that was begun.
+    /// The entries in the longest snapshot that was begun.
     pub(super) snapshotted: Vec<Bytes>,
 }
 

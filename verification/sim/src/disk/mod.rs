@@ -7,6 +7,7 @@
 //! The disk also keeps a reference state, [`image`]: the sum of all records. Reads must match it, and a node must
 //! recover everything that was acknowledged, or report that the tail of its log may be truncated.
 
+mod anatomy;
 pub mod device;
 mod image;
 mod own_files;
@@ -120,6 +121,10 @@ pub struct Disk {
     maybe_truncated: bool,
     /// The size of each group's last snapshot, if known since the start.
     sizes: BTreeMap<GroupId, u64>,
+    /// What the log had after each commit.
+    marks: Vec<anatomy::Mark>,
+    /// The number of each wound, and its file.
+    wounded: Vec<(u64, wounds::Spot)>,
 }
 
 impl Disk {
@@ -139,6 +144,8 @@ impl Disk {
             acknowledged: BTreeMap::new(),
             maybe_truncated: false,
             sizes: BTreeMap::new(),
+            marks: Vec::new(),
+            wounded: Vec::new(),
         };
         disk.device_mut().history = rows::Files::new(directory.0 as u64);
         disk.format(directory, replicas);
@@ -159,6 +166,8 @@ impl Disk {
             images: self.images.clone(),
             acknowledged: self.acknowledged.clone(),
             sizes: BTreeMap::new(),
+            marks: self.marks.clone(),
+            wounded: self.wounded.clone(),
             ..*self
         }
     }
@@ -173,7 +182,8 @@ impl Disk {
 
     /// A snapshot of the first entries, which are `chosen`, is being written. After damage, a start may begin there without its record.
     pub fn expect_snapshot(&mut self, group: GroupId, slot: Slot, chosen: &[Bytes]) {
-        self.images.entry(group).or_default().snapshotted = chosen.iter().take(slot.0 as usize).cloned().collect();
+        let known = &mut self.images.entry(group).or_default().snapshotted;
+        known.extend(chosen.iter().take(slot.0 as usize).skip(known.len()).cloned());
     }
 
     /// Writes records of a group. They are durable after the next commit.
@@ -228,6 +238,7 @@ impl Disk {
             self.acknowledged = states(store);
             self.hosted = incarnations(&self.acknowledged);
         }
+        self.mark();
     }
 
     /// Calls the log of a running node between two commits, and completes all that is queued.
@@ -271,7 +282,9 @@ impl Disk {
     /// If the device fails: the node stops at once.
     pub fn enter(&mut self, group: GroupId, incarnation: Incarnation) -> Result<(), Refusal> {
         let State::Up(store) = &mut self.state else { return Ok(()) };
-        self.images.remove(&group);
+        // A crash may have kept a snapshot of the former replica, at which a start on a damaged disk begins.
+        let snapshotted = self.images.remove(&group).map(|image| image.snapshotted).unwrap_or_default();
+        self.images.entry(group).or_default().snapshotted = snapshotted;
         store.enter(&[(group, incarnation)]).map_err(|error| Refusal::Failed(error.to_string()))
     }
 
@@ -284,7 +297,9 @@ impl Disk {
         self.queued.retain(|(other, _)| *other != group);
         self.sizes.remove(&group);
         store.device_mut().settle_snapshot(group);
-        store.leave(group).map_err(|error| Refusal::Failed(error.to_string()))
+        store.leave(group).map_err(|error| Refusal::Failed(error.to_string()))?;
+        store.device_mut().remove_group(group);
+        Ok(())
     }
 
     /// The replicas on the disk.
@@ -409,6 +424,7 @@ impl Disk {
         self.maybe_truncated = found.values().any(|recovered| recovered.maybe_truncated);
         self.acknowledged.clone_from(&found);
         self.hosted = incarnations(&found);
+        self.mark();
         Ok(found)
     }
 
@@ -488,6 +504,7 @@ impl Disk {
         self.images.clear();
         self.acknowledged.clear();
         self.hosted.clear();
+        self.marks.clear();
         (self.formatted, self.maybe_truncated) = (false, false);
     }
 

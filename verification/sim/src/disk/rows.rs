@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ledger::snapshot::Log;
 use drachma_protocol::lsm::{RowDevice, RowFile};
 use drachma_protocol::rng::Rng;
 
@@ -23,6 +25,35 @@ pub struct Content {
     pub bytes: Vec<u8>,
     /// What has happened to it since.
     pub wounds: Wounds,
+    /// What it is, once the simulator has seen it in a ledger.
+    pub label: Option<Label>,
+}
+
+/// What a file of the history has.
+#[derive(Clone, Debug)]
+pub struct Label {
+    /// The group.
+    pub group: GroupId,
+    /// The log.
+    pub log: Log,
+    /// The position of its first row; nothing for an index.
+    pub first: Option<u64>,
+    /// The end of each page, in bytes.
+    pub ends: Vec<u64>,
+    /// A slot by which its rows existed.
+    pub slot: Slot,
+    /// Whether it has replaced another file, after a repair or a sweep.
+    pub is_rewritten: bool,
+}
+
+/// The rows of a page.
+pub const PAGE: u64 = 64;
+
+impl Label {
+    /// Whether it has a row.
+    pub fn has(&self, log: Log, position: u64) -> bool {
+        self.log == log && self.first.is_some_and(|it| (it..it + PAGE * self.ends.len() as u64).contains(&position))
+    }
 }
 
 impl File {

@@ -3,11 +3,32 @@
 //! A file keeps what was written to it, and its wounds change what a read returns. So the simulator always knows what is damaged
 //! and what was there. A wound ends with its file, or when its bytes are written again.
 
+use std::fmt;
 use std::ops::Range;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Log;
 use drachma_protocol::wal::device::fill_unreadable;
+
+use super::device::File;
+
+/// A file that can be wounded.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Spot {
+    /// One with a name of its own.
+    File(File),
+    /// A file of the history, by its number.
+    History(u64),
+}
+
+impl fmt::Display for Spot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Spot::File(file) => write!(f, "{file:?}"),
+            Spot::History(number) => write!(f, "history file {number:016x}"),
+        }
+    }
+}
 
 /// What a wound does to its file.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -20,6 +41,8 @@ pub enum Change {
     Cut(usize),
     /// The file has no name any more.
     Missing,
+    /// The file is still the one that it should have replaced.
+    Stale(Vec<u8>),
 }
 
 impl Change {
@@ -29,7 +52,20 @@ impl Change {
             Change::Bytes(offset, bytes) => *offset..offset + bytes.len(),
             Change::Unreadable(range) => range.clone(),
             Change::Cut(left) => *left..size,
-            Change::Missing => 0..size,
+            Change::Missing | Change::Stale(_) => 0..size,
+        }
+    }
+
+    /// The same change without the bytes at its ends that are as `written`; nothing if all are.
+    pub fn narrowed(self, written: &[u8]) -> Option<Change> {
+        match self {
+            Change::Bytes(at, bytes) => {
+                let differing = || (0..bytes.len()).filter(|n| bytes[*n] != written[at + n]);
+                let (first, last) = (differing().next()?, differing().next_back()?);
+                Some(Change::Bytes(at + first, bytes[first..=last].to_vec()))
+            }
+            Change::Stale(bytes) if bytes == written => None,
+            other => Some(other),
         }
     }
 }
@@ -47,6 +83,8 @@ pub enum Loss {
     State(GroupId, Slot),
     /// A second copy of a promise.
     Promise,
+    /// The last copy of its map or identity.
+    Node,
 }
 
 /// What a wound may do to the votes of its node at the next start.
@@ -73,6 +111,20 @@ pub struct Wound {
     pub risk: Risk,
     /// Whether the node has read it.
     pub is_read: bool,
+}
+
+impl fmt::Display for Wound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.change {
+            Change::Bytes(at, bytes) if bytes.iter().all(|byte| *byte == 0) => {
+                write!(f, "{} zeros at {at}", bytes.len())
+            }
+            Change::Bytes(at, bytes) => write!(f, "{} other bytes at {at}", bytes.len()),
+            Change::Stale(_) => write!(f, "Stale"),
+            other => write!(f, "{other:?}"),
+        }?;
+        write!(f, ", may lose {:?}, risk {:?}", self.loss, self.risk)
+    }
 }
 
 /// The result of reading a file.
@@ -102,12 +154,21 @@ impl Wounds {
 
     /// The size of a file that was written with `size` bytes.
     pub fn size(&self, size: usize) -> usize {
-        let left = |wound: &Wound| if let Change::Cut(left) = wound.change { left } else { size };
-        self.0.iter().map(left).fold(size, usize::min)
+        self.0.iter().fold(size, |size, wound| match &wound.change {
+            Change::Cut(left) => size.min(*left),
+            Change::Stale(bytes) => bytes.len(),
+            _ => size,
+        })
     }
 
     /// Reads from `offset` on in a file to which `written` was written.
     pub fn read(&mut self, written: &[u8], offset: usize, into: &mut [u8]) -> Read {
+        let stale = self
+            .0
+            .iter()
+            .rev()
+            .find_map(|it| if let Change::Stale(bytes) = &it.change { Some(bytes.clone()) } else { None });
+        let written = stale.as_deref().unwrap_or(written);
         let rest = written[..self.size(written.len())].get(offset..).unwrap_or_default();
         let mut read = Read { count: rest.len().min(into.len()), has_failed: false };
         into[..read.count].copy_from_slice(&rest[..read.count]);
@@ -125,9 +186,7 @@ impl Wounds {
                     read.has_failed = true;
                     true
                 }
-                Change::Missing => false,
-                // A reader that stops at other damage has found the file, too.
-                _ => matches!(wound.change, Change::Cut(_)),
+                other => matches!(other, Change::Cut(_) | Change::Stale(_)),
             };
         }
         read
@@ -153,7 +212,9 @@ impl Wounds {
                     Change::Bytes(at, bytes) => Change::Bytes(part.start, bytes[part.start - at..part.end - at].into()),
                     Change::Unreadable(_) => Change::Unreadable(part.clone()),
                     // A write beyond the end leaves zeros before it.
-                    Change::Cut(_) | Change::Missing => Change::Bytes(part.start, vec![0; part.len()]),
+                    Change::Cut(_) | Change::Missing | Change::Stale(_) => {
+                        Change::Bytes(part.start, vec![0; part.len()])
+                    }
                 };
                 if !matches!(&change, Change::Bytes(_, bytes) if *bytes == written[part]) {
                     self.0.push(Wound { change, ..wound.clone() });

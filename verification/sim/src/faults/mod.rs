@@ -3,8 +3,10 @@
 //!
 //! The [`Swarm`] has the kinds, and the [`Injector`] draws the faults. Both only decide; the [`world`](crate::world) carries out.
 
+mod decay;
 mod injector;
 
+pub use decay::{DecayOptions, Manner, Place};
 pub use injector::{Act, Fall, Harm, Injector, Seen};
 pub(crate) use injector::{between_sides, bridge, swizzle};
 
@@ -308,6 +310,8 @@ pub struct Swarm {
     pub network: NetworkOptions,
     /// The disks.
     pub disk: DiskOptions,
+    /// Their damage. Only a [`Plan`](crate::plan::Plan) draws it.
+    pub decay: DecayOptions,
     /// The kinds of faults in this run.
     pub kinds: Vec<FaultKind>,
     /// The faults that are left out.
@@ -418,6 +422,7 @@ impl Swarm {
                 slow: pick(rng, &[0, 0, 2, 20]),
                 torn: pick(rng, &[0, 0, 500, 1000]),
             },
+            decay: DecayOptions::default(),
             kinds,
             withheld: Withheld::default(),
             mean_gap: pick(rng, &mean_gaps),
@@ -552,7 +557,9 @@ impl Swarm {
         let members = if self.clients.changing { CHANGE + 2 * election + 2 * request } else { 0 };
         // Old nodes restart, and moves wait until all groups are raised.
         let upgrade = if self.upgrade.is_some() { UPGRADE + election } else { 0 };
-        late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
+        // The scrubber finds the damage, and a repair may need an election, a peer's snapshot and then an own one.
+        let decay = if self.decay.gap.is_some() { 2 * self.decay.scrub_every + election + REPAIR } else { 0 };
+        decay + late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
     }
 }
 
@@ -565,6 +572,8 @@ const TOLD_AGAIN: u64 = 10_000_000;
 const MOVE: u64 = 14_000_000;
 /// The longest time for the maps to spread before and after a change of members, and for the new ones to catch up.
 const CHANGE: u64 = 10_000_000;
+/// The longest time for a replica to ask each peer for what it lacks, and to replace the damaged files.
+const REPAIR: u64 = 10_000_000;
 /// The longest time for raising all groups: an order that finds a replica down, another one, and the next offer of a move.
 const UPGRADE: u64 = 10_000_000;
 

@@ -62,5 +62,6 @@ pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: 
         inquire_after: Span::from_millis(300),
         // So small that every run takes, sends and reads snapshots.
         snapshot_every: 64 << 10,
+        parts: 1,
     }
 }

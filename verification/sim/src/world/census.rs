@@ -173,10 +173,15 @@ impl Group {
 
     /// The nodes of each set of voters that may decide, now or later.
     fn sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
+        self.deciding().map(nodes).chain(self.wanted())
+    }
+
+    /// The nodes of the present voters, and of each set that it may end up with.
+    pub(super) fn wanted(&self) -> impl Iterator<Item = Vec<NodeId>> {
         let logged = self.members.iter().chain(&self.proposed);
         let wanted = logged.map(|members| changed(members, members.change.joining(), &members.change.remove));
         let ordered = self.ordered.iter().map(|(_, nodes)| nodes.clone());
-        [self.voters()].into_iter().chain(self.deciding().map(nodes)).chain(wanted).chain(ordered)
+        [self.voters()].into_iter().chain(wanted).chain(ordered)
     }
 
     /// The nodes of all these sets.

@@ -1,4 +1,5 @@
-//! Damage to disks, and how much of it a group can tolerate.
+//! Damage that may cost a node its votes or its disk, and how much of it a group can tolerate. [`decay`] does the damage that nodes
+//! repair by themselves. At format level 1 that excludes the log.
 //!
 //! # Which damage is done
 //!
@@ -36,13 +37,14 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::segment::{HEAD, HEADER, claimed_length};
 
 use super::census::Group;
-use super::{Event, World};
+use super::decay::budget;
+use super::{Event, World, decay};
 use crate::checkers::Class;
 use crate::coverage::Kind;
 use crate::disk::device::File;
 use crate::disk::{Crash, Refusal, Trouble};
 use crate::draw::{between, pick};
-use crate::faults::Harm;
+use crate::faults::{Harm, Manner};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
 
@@ -55,14 +57,18 @@ impl World<'_> {
         // Drawn from a separate stream, so that existing seeds change in nothing else.
         let cuts = Rng::new(self.nodes[node].rng.clone().next_u64()).chance(10);
         let harm = if harm == Harm::Rot && cuts && self.scripted.is_none() { Harm::Truncate } else { harm };
+        let heals = self.swarm.decay.gap.is_some() && self.nodes[node].disk.summarised().is_some();
         let done = match harm {
+            Harm::Rot if heals => decay::befall(self, node, Manner::Flip),
+            Harm::Misdirect if heals => decay::befall(self, node, Manner::Misdirected),
+            Harm::Truncate if heals => decay::befall(self, node, Manner::Truncated),
             Harm::Rot => self.may_damage(node) && self.rot(node),
             Harm::Misdirect => self.may_damage(node) && self.misplace(node),
             Harm::Truncate => self.may_damage(node) && self.truncate(node, length),
             Harm::Wipe { formatted } => self.may_damage(node) && self.wipe(node, formatted, length),
             Harm::Misread => self.expect(node, Trouble::Misread),
             Harm::Fill => self.expect(node, |_| Trouble::Full),
-            Harm::FailSync => !self.is_hurt(node) && self.expect(node, |at| Trouble::FailedSync((at % 4) as u32)),
+            Harm::FailSync => may_tear(self, node) && self.expect(node, |at| Trouble::FailedSync((at % 4) as u32)),
         };
         if !done {
             return;
@@ -97,7 +103,7 @@ impl World<'_> {
     }
 
     fn is_damaged(&self, node: NodeId) -> bool {
-        self.nodes.iter().any(|other| other.id == node && other.damaged)
+        self.nodes.iter().any(|other| other.id == node && other.is_unsure())
     }
 
     /// Whether every group of a node keeps a majority of undamaged nodes, none of them in doubt, if this node is
@@ -106,14 +112,15 @@ impl World<'_> {
         let id = self.nodes[node].id;
         self.groups_with(id).all(|group| {
             let (involved, voters) = (group.involved(), group.voters());
-            let is_whole = |other: &&Node| other.id != id && !other.damaged && involved.contains(&other.id);
+            let is_whole = |other: &&Node| other.id != id && !other.is_unsure() && involved.contains(&other.id);
             let whole = || self.nodes.iter().filter(is_whole);
             let begun = whole().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
             let is_bad = |other| other == id || self.is_damaged(other);
             group.tolerates(is_bad)
                 && group.tolerates_while_unaware(is_bad)
                 && begun * 2 > voters.len()
-                && !whole().any(|other| other.disk.is_maybe_truncated())
+                && !whole().any(budget::is_doubtful)
+                && (group.is_closed || budget::keeps_copies(self, group, Some(id)))
         })
     }
 
@@ -126,7 +133,7 @@ impl World<'_> {
     /// The crash without torn writes if a group could not tolerate the resulting doubt.
     pub(super) fn bearable(&self, node: usize, crash: Crash) -> Crash {
         match crash {
-            Crash::PowerLoss { .. } if self.is_hurt(node) => Crash::PowerLoss { torn: 0 },
+            Crash::PowerLoss { .. } if !may_tear(self, node) => Crash::PowerLoss { torn: 0 },
             crash => crash,
         }
     }
@@ -201,7 +208,7 @@ impl World<'_> {
             return false;
         }
         host.disk.wipe();
-        (host.damaged, host.rotten, host.copy) = (true, false, None);
+        (host.damaged, host.rotten, host.is_at_risk, host.copy) = (true, false, false, None);
         host.outdated.clear();
         if formatted {
             host.directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
@@ -223,6 +230,14 @@ impl World<'_> {
         let id = self.nodes[node].id;
         if let Refusal::Broken(text) = refusal {
             return self.fail("durability", Class::Safety, format!("{id}: {text}"));
+        }
+        let host = &self.nodes[node];
+        if !host.disk.device().has_failed() && !host.damaged {
+            return self.fail(
+                decay::checks::NAME,
+                Class::Liveness,
+                format!("{id} exits, but no write has failed: {refusal}"),
+            );
         }
         self.count(Kind::Damage, "stopped by its disk");
         self.trace.event(self.now, b"disk", || TraceEvent::Node(id, "stops", refusal.to_string()));
@@ -270,13 +285,22 @@ impl World<'_> {
                 self.count(Kind::Damage, "refuses its disk");
                 self.lose_for_good(node);
             }
-            _ => self.fail("durability", Class::Safety, format!("{id} was never damaged and refuses: {refusal}")),
+            _ => self.fail(
+                "durability",
+                Class::Safety,
+                format!("{id} has no damage that needs an operator, and refuses: {refusal}"),
+            ),
         }
     }
 }
 
+/// Whether a write of a node may be torn: its groups can tolerate the doubt, and it has both copies of each promise.
+fn may_tear(world: &World<'_>, node: usize) -> bool {
+    !world.is_hurt(node) && !budget::has_single_promise(&world.nodes[node])
+}
+
 /// The offset and length of each record in a segment.
-fn records(bytes: &[u8]) -> Vec<(usize, usize)> {
+pub(super) fn records(bytes: &[u8]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut at = HEADER as usize;
     while let Some(length) = bytes.get(at..).and_then(claimed_length) {

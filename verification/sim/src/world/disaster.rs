@@ -29,7 +29,6 @@ use crate::checkers::Class;
 use crate::checkers::cut::recovery::{Disaster, Stop, Used};
 use crate::coverage::Kind;
 use crate::draw::{exponential, pick, shuffle};
-use crate::node::PARTS;
 
 /// The interval at which it looks for deposed replicas, in microseconds.
 const LOOK_EVERY: u64 = 250_000;
@@ -171,8 +170,7 @@ impl Survivor {
     /// Finds a late chosen entry that writes rows, and a step in it after some of them.
     fn poison(&self, genesis: &Genesis, rng: &mut Rng) -> Option<(Ledger, Step, Stop)> {
         let (known, mut outputs) = (self.recovered.chosen.0, Vec::new());
-        let (from, mut ledger) =
-            (known.saturating_sub(1 + exponential(rng, 20)), Ledger::with_parts(0, genesis, PARTS));
+        let (from, mut ledger) = (known.saturating_sub(1 + exponential(rng, 20)), Ledger::with_parts(0, genesis, 1));
         for (slot, entry) in (0..known).map(Slot).zip(&self.log) {
             let before = (slot.0 >= from).then(|| ledger.clone());
             let (mut end, mut done, mut steps) = (ledger.timeline().end(), 0, Vec::new());
@@ -258,13 +256,13 @@ impl Remains {
         if recovered.incarnation.is_witness() {
             return Ok((None, blocks));
         }
-        let genesis = world.swarm.shape.genesis(*group);
+        let (genesis, parts) = (world.swarm.shape.genesis(*group), world.swarm.shape.parts);
         let mut collector = match self.poisoned.as_ref().filter(|(.., stop)| stop.group == *group) {
             Some((ledger, step, _)) => Collector::new(ledger.clone(), recovered.chosen, Some(*step)),
             None => {
                 let start = Some(recovered.start).filter(|start| (Slot(1)..=recovered.chosen).contains(start));
-                let loaded = start.and_then(|slot| world.nodes[node.0].disk.peek(slot, &genesis, PARTS));
-                let ledger = loaded.unwrap_or_else(|| Ledger::with_parts(0, &genesis, PARTS));
+                let loaded = start.and_then(|slot| world.nodes[node.0].disk.peek(slot, &genesis, parts));
+                let ledger = loaded.unwrap_or_else(|| Ledger::with_parts(0, &genesis, parts));
                 Collector::new(ledger, recovered.chosen, None)
             }
         };

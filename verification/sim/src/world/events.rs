@@ -106,6 +106,10 @@ pub(super) enum Event {
         change: Change,
     },
     Fault,
+    /// Disks are damaged.
+    Decay,
+    /// Their damage is checked.
+    Inspect,
     /// Another single link breaks.
     BreakLink,
     Mend(BTreeSet<Link>),

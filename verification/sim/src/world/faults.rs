@@ -280,7 +280,7 @@ impl World<'_> {
 
     /// Shows the checkers what a node has recovered from its disk.
     pub(super) fn show_start(&mut self, node: usize, found: &[(GroupId, Recovered)]) {
-        let (node, damaged) = (self.nodes[node].id, self.nodes[node].damaged);
+        let (node, damaged) = (self.nodes[node].id, self.nodes[node].is_unsure());
         for (group, recovered) in found {
             let seen = Restarted { node, group: *group, recovered, damaged };
             let verdict = self.checkers.ask(|checker| checker.on_restart(&seen));

@@ -16,6 +16,7 @@ use drachma_protocol::rng::Rng;
 
 use super::World;
 use super::census::Group;
+use super::decay::budget;
 use super::events::Event;
 use super::placing::Logged;
 use super::submitter::Submitter;
@@ -152,7 +153,8 @@ impl World<'_> {
         // Only the present members remember what an old copy of a disk has forgotten.
         let has_old_copy = group.involved().into_iter().any(|node| is(node, &|host| !host.outdated.is_empty()));
         !has_old_copy
-            && group.tolerates(|node| is(node, &|host| host.damaged))
+            && group.tolerates(|node| is(node, &Node::is_unsure))
+            && budget::keeps_copies(self, group, None)
             && (self.swarm.wrong_majority || group.tolerates(|node| is(node, &|host| host.clocks.was_wrong(self.now))))
     }
 
@@ -433,7 +435,7 @@ pub(super) fn draw_change(world: &mut World<'_>, group: GroupId) -> Option<Membe
 /// Whether the faults so far allow a new group on these nodes.
 pub(super) fn may_begin(world: &World<'_>, fact: &GroupFact) -> bool {
     world.is_within_budgets(&Group::new(fact.clone()))
-        && world.nodes.iter().all(|node| !node.damaged || !fact.founders.contains(&node.id))
+        && world.nodes.iter().all(|node| !node.is_unsure() || !fact.founders.contains(&node.id))
 }
 
 /// What has changed in one entry, by its names in the coverage.

@@ -14,6 +14,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Member;
 
 use super::census::Group;
+use super::decay::budget;
 use super::events::{Change, Event};
 use super::wire::REST_OF_FRAME;
 use super::{REST_EVERY, World, paying, upgrade};
@@ -97,8 +98,9 @@ impl World<'_> {
             self.hopeless |= !recovers;
             let mut sure: Vec<NodeId> = members.clone();
             sure.retain(|node| voters.contains(&(*node, id)) && self.admits(id, *node));
-            // A raise needs every replica.
-            let is_quorum_only = self.swarm.quorum_only && !upgrade::is_unfinished(self);
+            // A raise needs every replica, and a repair may need any.
+            let is_quorum_only =
+                self.swarm.quorum_only && !upgrade::is_unfinished(self) && !budget::needs_peers(self, id);
             if is_quorum_only && group.is_steady() && !group.is_closed && 2 * sure.len() > members.len() {
                 shuffle(&mut self.rng, &mut sure);
                 healthy.extend(&sure[..members.len() / 2 + 1]);
@@ -153,7 +155,7 @@ impl World<'_> {
                 let mut role_slots = host.role_slots.iter().filter(|role_slot| role_slot.address.group == *group);
                 role_slots.all(|role_slot| role_slot.role.may_vote())
             };
-            if !host.damaged {
+            if !host.is_unsure() {
                 voters.extend(host.disk.hosted().keys().copied().filter(may).map(|group| (id, group)));
             }
             if !was_up {

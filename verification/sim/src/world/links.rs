@@ -12,6 +12,7 @@ use drachma_protocol::rng::Rng;
 
 use super::World;
 use super::census::Group;
+use super::decay::budget;
 use super::events::{Change, Event};
 use super::watching::unfinished;
 use crate::coverage::{self, Kind, Wire};
@@ -98,10 +99,12 @@ impl World<'_> {
             };
             let has_both = voters.contains(&a) && voters.contains(&b);
             group.is_steady()
+                && !(has_both && budget::needs_peers(self, id))
                 && voters.iter().any(|node| ![a, b].contains(node) && votes(node))
                 && (!has_both || voters.iter().all(votes) && group.fact().witnesses.is_empty())
         };
-        !self.hopeless && self.healthy.contains(&a) && self.healthy.contains(&b) && self.census.open().all(can_do)
+        let is_alive = !self.hopeless && !self.newest.decay.has_destroyed();
+        is_alive && self.healthy.contains(&a) && self.healthy.contains(&b) && self.census.open().all(can_do)
     }
 
     /// What has not recovered while a link is still broken. When there is nothing, repairs the link, and the time for the rest

@@ -19,6 +19,7 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::World;
 use super::auditor::Auditor;
+use super::decay::Decay;
 use super::disaster::Disasters;
 use super::events::Event;
 use super::follower::Follower;
@@ -50,6 +51,7 @@ pub(super) struct Newest {
     pub(super) auditor: Auditor,
     pub(super) follower: Follower,
     pub(super) disasters: Disasters,
+    pub(super) decay: Decay,
     pub(super) upgrade: Upgrade,
     pub(super) restorer: Option<Box<Restorer>>,
     /// The guests that each node knows, by its index and start.
@@ -84,6 +86,7 @@ impl Newest {
             auditor: Auditor::new(Rng::new(rng.clone().next_u64() ^ 0x0061_7564_6974)),
             follower: Follower::new(Rng::new(rng.clone().next_u64() ^ 0x666f_6c6c_6f77)),
             disasters: Disasters::new(swarm.disasters, Rng::new(rng.clone().next_u64() ^ 0x6469_7361_7374)),
+            decay: Decay::new(Rng::new(rng.clone().next_u64() ^ 0x0064_6563_6179)),
             upgrade: Upgrade::new(swarm, Rng::new(rng.clone().next_u64() ^ 0x0072_6169_7365)),
             restorer: None,
             operator: ShardMover::new(swarm, rng.fork()),

@@ -178,7 +178,7 @@ fn next_group(world: &mut World<'_>) -> GroupId {
 fn replace(world: &mut World<'_>, group: GroupId) {
     // Faults have no budget for a closed group, so all its nodes must learn of its end.
     let is_sound =
-        world.nodes.iter().all(|node| node.is_up() && !node.paused && !node.damaged && node.outdated.is_empty());
+        world.nodes.iter().all(|node| node.is_up() && !node.paused && !node.is_unsure() && node.outdated.is_empty());
     if group == GroupId(0) && world.swarm.members.is_some() && is_sound {
         world.trace.event(world.now, b"reset", || TraceEvent::World("RESET", group.to_string()));
         world.count(Kind::Growth, "placement group replaced");

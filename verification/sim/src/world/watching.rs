@@ -15,7 +15,7 @@ use drachma_workload::play::{Play, Rest};
 
 use super::census::Group;
 use super::events::Event;
-use super::{SAMPLE_EVERY, World, follower, placing, restorer, upgrade};
+use super::{SAMPLE_EVERY, World, decay, follower, placing, restorer, upgrade};
 use crate::checkers::rows::Stored;
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
@@ -165,6 +165,11 @@ impl World<'_> {
             // The diagnosis of a broken link stays.
             stuck = stuck.filter(|first| *first != unrest).or(Some(unexcused));
         }
+        // The checkers of the end read all rows, so none may have a hole.
+        decay::checks::at_end(self, stuck.as_deref());
+        if self.violation.is_some() {
+            return true;
+        }
         let parts = self.parts();
         let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
         for (node, ledger, group) in self.healthy_replicas() {
@@ -270,7 +275,8 @@ pub(super) fn waiting_moves(world: &World<'_>, group: GroupId, may_wait: MayWait
 
 /// As [`World::unrest`], apart from the moves that may wait.
 pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
-    if let Some(waiting) = world.waiting_client() {
+    // Everything else may wait for a repair.
+    if let Some(waiting) = decay::checks::unrest(world).or_else(|| world.waiting_client()) {
         return Some(waiting);
     }
     if let Some(down) = world.nodes.iter().find(|node| world.healthy.contains(&node.id) && !node.is_up()) {

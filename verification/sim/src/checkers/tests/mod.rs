@@ -53,6 +53,7 @@ fn swarm() -> Swarm {
         probe_after: Span(1),
         inquire_after: Span(1),
         snapshot_every: u64::MAX,
+        parts: 1,
     };
     swarm.kinds.clear();
     swarm.change_members(None);

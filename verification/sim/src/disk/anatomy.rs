@@ -1,0 +1,152 @@
+//! What the simulator knows about the files of a disk, to wound them and to say what is lost.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ledger::snapshot::Log;
+use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::summary::Summary;
+
+use super::device::File;
+use super::wounds::{Change, Loss, Spot, Wound, Wounds};
+use super::{Disk, State};
+
+/// The end of the log after a commit, with each group's slots that were not known to be chosen then.
+pub(super) type Mark = (Position, Vec<(GroupId, Range<Slot>)>);
+
+impl Disk {
+    /// Notes what the log has up to its present end.
+    pub(super) fn mark(&mut self) {
+        let State::Up(store) = &self.state else { return };
+        let (end, states) = (store.position(), self.acknowledged.iter());
+        let open = states.map(|(group, state)| (*group, state.chosen..state.chosen.plus(state.tail.len())));
+        self.marks.truncate(self.marks.partition_point(|(before, _)| *before < end));
+        self.marks.push((end, open.collect()));
+    }
+
+    /// The entries that need a part of the log: those in it, and those that it shows chosen. Also whether no later commit proves that
+    /// the part was synced.
+    pub fn entries_between(&self, from: Position, until: Position) -> (Vec<(GroupId, Range<Slot>)>, bool) {
+        let first = self.marks.partition_point(|(end, _)| *end <= from);
+        let last = self.marks.partition_point(|(end, _)| *end < until);
+        let marks = &self.marks[first.min(last)..self.marks.len().min(last + 1)];
+        let of = |mark: &Mark, group| mark.1.iter().find(|(other, _)| *other == group).map(|(_, open)| open.clone());
+        let entries = self.hosted.keys().filter_map(|group| {
+            let before = first.checked_sub(1).and_then(|before| of(&self.marks[before], *group));
+            let length = marks.iter().filter_map(|mark| Some(of(mark, *group)?.end)).max()?;
+            Some((*group, before.map_or(Slot(0), |open| open.start)..length)).filter(|(_, slots)| !slots.is_empty())
+        });
+        (entries.collect(), last + 1 >= self.marks.len())
+    }
+
+    /// The position of the log's summary, if one is durable.
+    pub fn summarised(&self) -> Option<Position> {
+        Summary::decode(self.owner, self.device().on_disk(File::Summary)).ok().map(|summary| summary.position)
+    }
+
+    /// Whether the log ends in a segment, or may.
+    pub fn is_last(&self, segment: u32) -> bool {
+        self.marks.last().is_none_or(|(end, _)| segment >= end.segment)
+    }
+
+    /// Whether a replica is in doubt by the records that are durable.
+    pub fn is_in_doubt(&self) -> bool {
+        self.acknowledged.values().any(|state| state.maybe_truncated)
+    }
+
+    /// The durable bytes of a file, without its wounds.
+    pub fn written(&self, spot: Spot) -> Vec<u8> {
+        match spot {
+            Spot::File(file) => self.device().durable(file).unwrap_or_default().to_vec(),
+            Spot::History(number) => self.history().get(number).map_or_else(Vec::new, |it| it.content().bytes.clone()),
+        }
+    }
+
+    /// The bytes of a small file before it was last replaced.
+    pub fn previous(&self, spot: Spot) -> Option<&[u8]> {
+        let Spot::File(file @ (File::Summary | File::Map(_))) = spot else { return None };
+        self.device().previous(file)
+    }
+
+    /// Whether one file durably has the bytes of another, and only wounds that are `harmless`.
+    pub fn is_copy(&self, copy: File, original: File, harmless: impl Fn(&Change) -> bool) -> bool {
+        let device = self.device();
+        let mut wounds = device.wounds_of(copy).into_iter().flat_map(|wounds| &wounds.0);
+        device.durable(copy).is_some_and(|bytes| Some(bytes) == device.durable(original))
+            && wounds.all(|wound| harmless(&wound.change))
+    }
+
+    /// Whether the snapshot at which a group's log begins links a file with this row.
+    pub fn links_rows(&self, group: GroupId, log: Log, position: u64) -> bool {
+        let start = self.acknowledged(group).map(|state| state.start);
+        let mut links = self.device().links(group).filter(|(slot, _)| Some(*slot) == start);
+        links.any(|(_, file)| file.content().label.as_ref().is_some_and(|label| label.has(log, position)))
+    }
+
+    /// Whether the next start reads a file.
+    pub fn is_needed(&self, spot: Spot) -> bool {
+        let is_start = |group, slot| self.acknowledged(group).is_some_and(|state| state.start == slot);
+        match spot {
+            Spot::File(File::Snapshot(group, slot) | File::Twin(group, slot)) => is_start(group, slot),
+            Spot::File(_) => true,
+            Spot::History(number) => self
+                .acknowledged
+                .iter()
+                .any(|(group, state)| self.device().durable(File::Linked(*group, state.start, number)).is_some()),
+        }
+    }
+
+    fn with_wounds(&mut self, spot: Spot, change: impl FnOnce(&mut Wounds)) {
+        match spot {
+            Spot::File(file) => self.device_mut().wounds_mut(file).map(change),
+            Spot::History(number) => self.history().get(number).map(|it| change(&mut it.content().wounds)),
+        };
+    }
+
+    /// Wounds a file.
+    pub fn wound(&mut self, spot: Spot, wound: Wound) {
+        self.wounded.push((wound.id, spot));
+        self.with_wounds(spot, |wounds| wounds.0.push(wound));
+    }
+
+    /// Takes a wound back.
+    pub fn undo(&mut self, id: u64) {
+        if let Some(place) = self.wounded.iter().position(|(other, _)| *other == id) {
+            let (_, spot) = self.wounded.remove(place);
+            self.with_wounds(spot, |wounds| wounds.0.retain(|wound| wound.id != id));
+        }
+    }
+
+    /// The wounds of the files that exist, or should. Some files of the history may be in no use any more.
+    pub fn wounds(&self) -> Vec<(Spot, Wound)> {
+        let (mut found, history) = (Vec::new(), self.history());
+        for (id, spot) in &self.wounded {
+            let own = |wounds: &Wounds| {
+                Vec::from_iter(wounds.0.iter().filter(|it| it.id == *id).map(|it| (*spot, it.clone())))
+            };
+            found.extend(
+                match spot {
+                    Spot::File(file) => self.device().wounds_of(*file).map(own),
+                    Spot::History(number) => history.get(*number).map(|file| own(&file.content().wounds)),
+                }
+                .unwrap_or_default(),
+            );
+        }
+        found.retain(|(spot, wound)| wound.change != Change::Missing || self.is_missed(*spot, wound));
+        found
+    }
+
+    /// Whether a missing file is still wanted. A node cannot delete it when it no longer is.
+    fn is_missed(&self, spot: Spot, wound: &Wound) -> bool {
+        let is_wanted =
+            |(group, slots): &(GroupId, Range<Slot>)| self.acknowledged(*group).is_some_and(|it| it.start < slots.end);
+        match (spot, &wound.loss) {
+            (Spot::File(File::Segment(segment)), Loss::Entries(all)) => {
+                self.is_last(segment) || all.iter().any(is_wanted)
+            }
+            (Spot::File(File::Promise(group)), _) => self.hosted.contains_key(&group),
+            (Spot::File(_), _) => self.is_needed(spot),
+            (Spot::History(_), _) => true,
+        }
+    }
+}

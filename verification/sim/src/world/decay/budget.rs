@@ -1,0 +1,160 @@
+//! The damage that the promise covers: every unit keeps a good copy.
+//!
+//! A wound says what its node may have lost, at most. For each such unit, a full voter must *hold* it: it has the unit on its disk,
+//! whether or not it restarts. A copy counts again when the wounded file is gone, so when its repair is durable. Wiped disks and changes
+//! of members have to leave a holder, too.
+//!
+//! Losses that take a node's votes keep the budget of [`damage`](super::super::damage): a minority.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::ledger::snapshot::Log;
+
+use super::super::World;
+use super::super::census::Group;
+use crate::disk::device::File;
+use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound};
+use crate::node::Node;
+
+/// What a replica may lack.
+#[derive(Debug, Default)]
+struct Lacks {
+    /// With the slot by which they existed.
+    rows: Vec<(Log, Range<u64>, Slot)>,
+    entries: Vec<Range<Slot>>,
+    /// The slot of its snapshot, if that is lost.
+    state: Option<Slot>,
+}
+
+fn overlap<T: Ord>(one: &Range<T>, other: &Range<T>) -> bool {
+    one.start < other.end && other.start < one.end
+}
+
+impl Lacks {
+    fn of(host: &Node, group: GroupId) -> Lacks {
+        let (mut lacks, start) = (Lacks::default(), host.disk.acknowledged(group).map_or(Slot(0), |it| it.start));
+        for (_, wound) in host.wounds() {
+            match wound.loss {
+                Loss::Rows(of, log, rows, slot) if of == group => lacks.rows.push((log, rows, slot)),
+                Loss::Entries(all) => {
+                    let own = all.into_iter().filter(|(of, slots)| *of == group && slots.end > start);
+                    lacks.entries.extend(own.map(|(_, slots)| slots.start.max(start)..slots.end));
+                }
+                Loss::State(of, slot) if of == group && slot >= start => lacks.state = Some(slot),
+                _ => {}
+            }
+        }
+        lacks.entries.extend(lacks.state.map(|slot| Slot(0)..slot));
+        lacks
+    }
+
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.entries.is_empty()
+    }
+
+    fn spares_rows(&self, log: Log, rows: &Range<u64>) -> bool {
+        self.state.is_none() && !self.rows.iter().any(|(own, lost, _)| *own == log && overlap(lost, rows))
+    }
+
+    fn spares_entries(&self, slots: &Range<Slot>) -> bool {
+        !self.entries.iter().any(|lost| overlap(lost, slots))
+    }
+}
+
+/// Whether a wound that was just added to a node is within the budget.
+pub(super) fn allows(world: &World<'_>, node: usize, wound: &Wound) -> bool {
+    let (host, wounds) = (&world.nodes[node], world.nodes[node].wounds());
+    let has = |wanted: &dyn Fn(&Wound) -> bool| wounds.iter().any(|(_, other)| other.id != wound.id && wanted(other));
+    // Promises have no copy elsewhere, so the log must have a sure end while one is damaged (hazard S27).
+    let keeps_promises = match wound.loss {
+        Loss::Promise => !is_doubtful(host) && !host.is_at_risk && !host.disk.device().may_tear(),
+        _ => wound.risk == Risk::None || !has(&|other| other.loss == Loss::Promise),
+    };
+    let keeps_votes = match wound.risk {
+        Risk::None => true,
+        // An election may then need every replica.
+        Risk::Doubt => !world.is_hurt(node),
+        Risk::Loss => !host.is_at_risk && world.may_damage(node) && leaves_a_trace(host, wound, &wounds),
+    };
+    // The floor of such a node may be older than it seems.
+    let is_log = matches!(wound.loss, Loss::Entries(_));
+    let keeps_copies =
+        || world.census.open().filter(|it| concerns(wound, it.id())).all(|it| keeps_copies(world, it, None));
+    wound.loss != Loss::Node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
+}
+
+/// Writes after the last summary that vanish without a trace look like writes never made.
+fn leaves_a_trace(host: &Node, wound: &Wound, wounds: &[(Spot, Wound)]) -> bool {
+    let Some((spot, _)) = wounds.iter().find(|(_, other)| other.id == wound.id) else { return false };
+    match (spot, &wound.change) {
+        (Spot::File(File::Segment(_)), Change::Bytes(at, bytes)) => {
+            let mut after = host.disk.written(*spot).into_iter().skip(at + bytes.len());
+            bytes.last() != Some(&0) || after.any(|byte| byte != 0)
+        }
+        // An older summary makes older records the last ones.
+        (_, Change::Stale(_)) => !wounds.iter().any(|(_, other)| matches!(other.loss, Loss::Entries(_))),
+        _ => true,
+    }
+}
+
+pub(super) fn concerns(wound: &Wound, group: GroupId) -> bool {
+    match &wound.loss {
+        Loss::Rows(of, ..) | Loss::State(of, _) => *of == group,
+        Loss::Entries(all) => all.iter().any(|(of, _)| *of == group),
+        Loss::Nothing | Loss::Promise | Loss::Node => false,
+    }
+}
+
+/// Whether a node's replicas are in doubt, or may be after its next start.
+pub(in crate::world) fn is_doubtful(host: &Node) -> bool {
+    host.disk.is_maybe_truncated() || host.wounds().iter().any(|(_, wound)| wound.risk > Risk::None)
+}
+
+/// Whether a torn write could take the other copy of a promise.
+pub(in crate::world) fn has_single_promise(host: &Node) -> bool {
+    host.wounds().iter().any(|(_, wound)| wound.loss == Loss::Promise)
+}
+
+/// Whether a replica of a group may need another one for a repair.
+pub(in crate::world) fn needs_peers(world: &World<'_>, group: GroupId) -> bool {
+    world.nodes.iter().any(|host| !Lacks::of(host, group).is_empty() || host.damage(group).open > 0)
+}
+
+/// Whether each unit that a replica of a group may lack has a holder, also without the node that is `gone`, and whichever voters the
+/// group ends up with.
+pub(in crate::world) fn keeps_copies(world: &World<'_>, group: &Group, gone: Option<NodeId>) -> bool {
+    let id = group.id();
+    let hosts = world.nodes.iter().filter(|host| host.disk.incarnation(id).is_some());
+    let replicas = Vec::from_iter(hosts.map(|host| (host, Lacks::of(host, id))));
+    let is_sound = |host: &Node| Some(host.id) != gone && !host.damaged && !host.is_at_risk && !host.lost;
+    let is_full = |host: &Node| host.disk.incarnation(id).is_some_and(|it| !it.is_witness());
+    let chosen = |host: &Node| host.disk.acknowledged(id).map_or(Slot(0), |it| it.chosen);
+    let voters = group.voters();
+    let is_held = |spares: &dyn Fn(&Lacks) -> bool, has: &dyn Fn(&Node, &Lacks) -> bool| {
+        let may_hold = |host: &Node| is_sound(host) && is_full(host) && world.admits(id, host.id);
+        let holders = replicas.iter().filter(|(host, lacks)| may_hold(host) && spares(lacks) && has(host, lacks));
+        let holders = Vec::from_iter(holders.map(|(host, _)| host.id));
+        // A full replica is only admitted once it has caught up, so it can take the place of a holder.
+        let will_hold = |node: &NodeId| {
+            let is_spared = replicas.iter().all(|(host, lacks)| host.id != *node || spares(lacks));
+            is_spared && world.index_of(*node).is_some_and(|it| is_sound(&world.nodes[it]))
+        };
+        let is_exchange = |set: &[NodeId]| {
+            let mut new = set.iter().filter(|node| !voters.contains(node));
+            !world.swarm.witnesses && set.len() >= voters.len() && new.all(will_hold)
+        };
+        !holders.is_empty()
+            && group.wanted().all(|set| set.iter().any(|node| holders.contains(node)) || is_exchange(&set))
+    };
+    let has_rows = |(log, rows, slot): &(Log, Range<u64>, Slot)| {
+        // Without a link it needs the log to get them back, and perhaps earlier rows to apply it.
+        let has = |host: &Node, lacks: &Lacks| {
+            host.disk.links_rows(id, *log, rows.start) || lacks.is_empty() && chosen(host) >= *slot
+        };
+        is_held(&|lacks| lacks.spares_rows(*log, rows), &has)
+    };
+    let has_entries =
+        |slots: &Range<Slot>| is_held(&|lacks| lacks.spares_entries(slots), &|host, _| chosen(host) >= slots.end);
+    replicas.iter().all(|(_, lacks)| lacks.rows.iter().all(has_rows) && lacks.entries.iter().all(has_entries))
+}

@@ -1,0 +1,131 @@
+//! What damage within the budget must lead to: it is found in time, never called lost, and repaired without an operator.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::lsm::readable;
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::role::Input;
+
+use super::super::World;
+use super::destroy;
+use crate::checkers::Class;
+use crate::coverage::Kind;
+use crate::disk::device::File;
+use crate::disk::wounds::{Risk, Spot};
+use crate::node::Node;
+
+/// The name of these checks in reports.
+pub(in crate::world) const NAME: &str = "healing";
+
+/// Runs the checks; the last time was `passed` microseconds ago.
+pub(super) fn on_turn(world: &mut World<'_>, passed: u64) {
+    for node in 0..world.nodes.len() {
+        forgive(world, node);
+        read_unlinked(world, node);
+    }
+    if let Some(text) = false_alarm(world) {
+        world.fail(NAME, Class::Safety, text);
+    }
+    if let Some(text) = overlooked(world, passed) {
+        world.fail(NAME, Class::Liveness, text);
+    }
+}
+
+/// A node that may have lost the end of its log is as good as any once its groups have synchronised it.
+fn forgive(world: &mut World<'_>, node: usize) {
+    let host = &mut world.nodes[node];
+    let is_whole = |host: &Node| {
+        let is_synchronised = host.role_slots.iter().all(|it| it.role.may_vote()) && !host.disk.is_in_doubt();
+        is_synchronised && host.wounds().iter().all(|(_, wound)| wound.risk != Risk::Loss)
+    };
+    if host.is_at_risk && host.is_up() && is_whole(host) {
+        host.is_at_risk = false;
+        world.count(Kind::Decay, "votes again");
+    }
+}
+
+/// The scrubber reads only the history files that a snapshot links, since a start drops all others. In the end the checkers will read
+/// those, too, so their replica is told as by a reader.
+fn read_unlinked(world: &mut World<'_>, node: usize) {
+    let host = &mut world.nodes[node];
+    if !world.healed || !host.is_up() {
+        return;
+    }
+    for (spot, _) in host.wounds() {
+        let Spot::History(file) = spot else { continue };
+        let label = host.disk.history().get(file).and_then(|file| file.content().label.clone());
+        if let Some(label) = label.filter(|_| !host.disk.is_needed(spot)) {
+            let replica = Address { node: host.id, group: label.group, role: RoleKind::Replica };
+            host.put(replica, Input::HistoryDamaged { file });
+        }
+    }
+    world.run_node(node);
+}
+
+/// A replica that reports `data_lost` for a unit that has a good copy.
+fn false_alarm(world: &World<'_>) -> Option<String> {
+    world.nodes.iter().filter(|host| !host.damaged).find_map(|host| {
+        host.disk.hosted().keys().filter(|group| is_covered(world, **group)).find_map(|group| {
+            let mut lost = host.damage(*group).holes.into_iter().filter(|hole| hole.is_lost);
+            let hole = lost.find(|hole| !destroy::covers(world, *group, hole))?;
+            Some(format!("{group} on {} reports {hole} as lost, but there is a good copy", host.id))
+        })
+    })
+}
+
+/// Whether the budget holds for a group. The replicas of a closed one are deleted in any order.
+fn is_covered(world: &World<'_>, group: GroupId) -> bool {
+    world.census.get(group).is_some_and(|group| !group.is_closed)
+}
+
+/// A wound that its node has not read in more than two periods of running: the pass in which it came, and the next.
+fn overlooked(world: &mut World<'_>, passed: u64) -> Option<String> {
+    let (before, mut unread) = (std::mem::take(&mut world.newest.decay.unread), BTreeMap::new());
+    let (limit, mut late) = (2 * world.swarm.decay.scrub_every + 4 * passed, None);
+    for host in world.nodes.iter().filter(|host| host.is_up() && !host.paused && !host.damaged) {
+        // A file is replaced as a whole, and a snapshot with its twin. So its first wound is enough.
+        let wounds = host.wounds();
+        let is_found = |spot: Spot| wounds.iter().any(|(other, it)| it.is_read && unit(*other) == unit(spot));
+        for (spot, wound) in wounds.iter().filter(|(spot, _)| !is_found(*spot) && host.disk.is_needed(*spot)) {
+            let known = before.get(&wound.id).filter(|(boot, _)| *boot == host.boot);
+            let age = known.map_or(0, |(_, age)| age + passed);
+            unread.insert(wound.id, (host.boot, age));
+            if age > limit {
+                late = Some(format!("{} has run for {age} us without reading its damage in {spot}: {wound}", host.id));
+            }
+        }
+    }
+    world.newest.decay.unread = unread;
+    late
+}
+
+fn unit(spot: Spot) -> Spot {
+    if let Spot::File(File::Twin(group, slot)) = spot { Spot::File(File::Snapshot(group, slot)) } else { spot }
+}
+
+/// The first healed node whose disk is not clean, or that still reports a hole.
+pub(in crate::world) fn unrest(world: &World<'_>) -> Option<String> {
+    let is_healed = |host: &&Node| world.healthy.contains(&host.id) && !host.damaged && world.is_inside(host.id);
+    let unclean = |host: &Node| {
+        if let Some((spot, wound)) = host.wounds().first() {
+            return Some(format!("{} has not repaired {spot}: {wound}", host.id));
+        }
+        let (group, damage) = host.disk.hosted().keys().map(|it| (it, host.damage(*it))).find(|(_, it)| it.open > 0)?;
+        Some(format!("{group} on {} still reports damage: {damage:?}", host.id))
+    };
+    world.swarm.decay.gap?;
+    destroy::unrest(world).or_else(|| world.nodes.iter().filter(is_healed).find_map(unclean))
+}
+
+/// Checks at the end that the disks are clean, and that the rows of every replica add up to the sums that it has kept since it applied
+/// them. `stuck` says what has not come to rest.
+pub(in crate::world) fn at_end(world: &mut World<'_>, stuck: Option<&str>) {
+    if let Some(stuck) = stuck.filter(|_| unrest(world).is_some()) {
+        return world.fail(NAME, Class::Liveness, stuck.to_owned());
+    }
+    let wrong = world.healthy_replicas().find(|(_, ledger, _)| !readable(|| ledger.files().add_up()).unwrap_or(false));
+    if let Some(text) = wrong.map(|(host, _, group)| format!("the rows of {group} on {} do not add up", host.id)) {
+        world.fail(NAME, Class::Safety, text);
+    }
+}

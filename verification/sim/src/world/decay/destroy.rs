@@ -1,0 +1,185 @@
+//! Destroys every copy of one unit: a page of rows, a chosen entry, or all snapshots of a group.
+//!
+//! The group may stop, but every answer must still be right, and it must report exactly that unit as lost. When it has, after the
+//! healing, the bytes come back and the nodes restart. The cluster must then recover completely, so that the checkers of the end can
+//! judge all answers that were given in between.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::message::damage::Hole;
+use drachma_protocol::rng::Rng;
+
+use super::super::World;
+use super::super::census::Group;
+use super::super::damage::RETRY;
+use super::targets::{self, Target};
+use super::{add, budget, hosts, show};
+use crate::coverage::Kind;
+use crate::disk::Crash;
+use crate::disk::wounds::{Change, Loss, Risk, Wound};
+use crate::draw::{between, pick};
+use crate::faults::Place;
+use crate::node::Node;
+use crate::trace_event::TraceEvent;
+
+/// A unit without a good copy.
+#[derive(Debug)]
+pub(super) struct Destroyed {
+    group: GroupId,
+    /// A row or slot that is lost on all replicas; nothing for the snapshots.
+    position: Option<u64>,
+    /// The rows or slots that may be lost with it.
+    around: Range<u64>,
+    /// The wounds, each with its node.
+    wounds: Vec<(usize, u64)>,
+}
+
+/// Where to flip a bit on each node.
+type Flips = Vec<(usize, Target, usize)>;
+
+/// Destroys a unit when it is time, and brings it back when its loss was reported.
+pub(super) fn on_turn(world: &mut World<'_>) {
+    let decay = &mut world.newest.decay;
+    if decay.destroys_at.is_some_and(|at| at <= world.now) && !world.healed {
+        let rng = &mut decay.rng.fork();
+        return destroy(world, rng);
+    }
+    let Some(destroyed) = &world.newest.decay.destroyed else { return };
+    // A replica may still have had the unit in memory.
+    let is_open = |(node, id): &(usize, u64)| world.nodes[*node].wounds().iter().any(|(_, wound)| wound.id == *id);
+    let is_named = world.healed && is_named(world, destroyed);
+    if is_named || !destroyed.wounds.iter().all(is_open) {
+        world.count(Kind::Decay, if is_named { "loss reported" } else { "saved from memory" });
+        revive(world);
+    }
+}
+
+fn destroy(world: &mut World<'_>, rng: &mut Rng) {
+    let groups = Vec::from_iter(world.census.data().filter(|it| it.is_steady()).map(Group::id));
+    if groups.is_empty() {
+        return;
+    }
+    let (group, place) = (pick(rng, &groups), pick(rng, &[Place::Rows, Place::Rows, Place::Log, Place::Snapshots]));
+    let nodes = hosts(world, group);
+    let is_bad = |node: &usize| world.is_hurt(*node) || world.nodes[*node].damaged;
+    if !world.swarm.decay.places.contains(&place) || nodes.iter().any(is_bad) || budget::needs_peers(world, group) {
+        return;
+    }
+    let found = match place {
+        Place::Rows => a_page(world, group, rng).map(|(position, flips)| (Some(position), flips)),
+        Place::Log => an_entry(world, group, rng).map(|(slot, flips)| (Some(slot.0), flips)),
+        _ => all_snapshots(world, group).map(|flips| (None, flips)),
+    };
+    let Some((position, flips)) = found else { return };
+    let mut wounds = Vec::new();
+    for (node, target, at) in &flips {
+        let change = Change::Bytes(*at, vec![!world.nodes[*node].disk.written(target.spot)[*at]]);
+        wounds.push((*node, add(world, *node, target, change)));
+    }
+    let is_spared = |other: &Group| other.id() == group || budget::keeps_copies(world, other, None);
+    if wounds.iter().any(|(_, wound)| wound.risk > Risk::None) || !world.census.open().all(is_spared) {
+        return wounds.into_iter().for_each(|(node, wound)| world.nodes[node].disk.undo(wound.id));
+    }
+    flips.iter().zip(&wounds).for_each(|((node, target, _), (_, wound))| show(world, *node, target, wound));
+    let around = wounds.iter().filter_map(|(_, wound)| extent(wound, group));
+    let around = around.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)).unwrap_or(0..0);
+    let wounds = wounds.into_iter().map(|(node, wound)| (node, wound.id)).collect();
+    let destroyed = Destroyed { group, position, around, wounds };
+    world.trace.event(world.now, b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
+    (world.newest.decay.destroys_at, world.newest.decay.destroyed) = (None, Some(destroyed));
+    world.count(Kind::Decay, "seeds with a destroyed unit");
+    // A running replica has its state in memory.
+    if place != Place::Rows {
+        nodes.into_iter().for_each(|node| world.crash(node, Crash::Kill, RETRY));
+    }
+}
+
+/// The rows or slots of a group that a wound may take.
+fn extent(wound: &Wound, group: GroupId) -> Option<Range<u64>> {
+    match &wound.loss {
+        Loss::Rows(_, _, rows, _) => Some(rows.clone()),
+        Loss::Entries(all) => all.iter().find(|(of, _)| *of == group).map(|(_, slots)| slots.start.0..slots.end.0),
+        Loss::State(_, slot) => Some(0..slot.0),
+        Loss::Nothing | Loss::Promise | Loss::Node => None,
+    }
+}
+
+fn full_replicas<'a>(world: &'a World<'_>, group: GroupId) -> impl Iterator<Item = (usize, &'a Node)> {
+    let is_full = move |host: &Node| host.disk.incarnation(group).is_some_and(|it| !it.is_witness());
+    world.nodes.iter().enumerate().filter(move |(_, host)| is_full(host))
+}
+
+/// The first page of a batch that the snapshots of all full replicas link.
+fn a_page(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips)> {
+    let own = targets::find(full_replicas(world, group).next()?.1, group, Place::Rows);
+    let label = own.get(rng.below(own.len().max(1) as u64) as usize)?.label.as_ref()?;
+    let (log, first, mut flips) = (label.log, label.first?, Vec::new());
+    for (node, host) in full_replicas(world, group) {
+        let is_it = |it: &Target| it.label.as_ref().is_some_and(|it| (it.log, it.first) == (log, Some(first)));
+        host.disk.links_rows(group, log, first).then_some(())?;
+        flips.extend(targets::find(host, group, Place::Rows).into_iter().filter(is_it).map(|it| (node, it, 0)));
+    }
+    Some((first, flips))
+}
+
+/// Every copy of an entry that all replicas know to be chosen, and that no snapshot has.
+fn an_entry(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(Slot, Flips)> {
+    let nodes = hosts(world, group);
+    let states = || nodes.iter().filter_map(|node| world.nodes[*node].disk.acknowledged(group));
+    let (from, until) = (states().map(|it| it.start).max()?, states().map(|it| it.chosen).min()?);
+    let slot = (from < until).then(|| between(rng, from.0, until.0 - 1))?;
+    let (entry, mut flips) = (world.chosen.get(&group)?.get(slot as usize)?, Vec::new());
+    for node in nodes {
+        let (host, before) = (&world.nodes[node], flips.len());
+        for target in [Place::Log, Place::Tail].into_iter().flat_map(|place| targets::find(host, group, place)) {
+            let written = host.disk.written(target.spot);
+            let find = |part: &Range<usize>| {
+                Some(part.start + written[part.clone()].windows(entry.len()).position(|bytes| bytes == entry)?)
+            };
+            flips.extend(target.parts.iter().filter_map(find).map(|at| (node, target.clone(), at)));
+        }
+        (flips.len() > before).then_some(())?;
+    }
+    Some((Slot(slot), flips))
+}
+
+/// The first chunk in both files of each snapshot, if no replica has its log from the beginning.
+fn all_snapshots(world: &World<'_>, group: GroupId) -> Option<Flips> {
+    let has_begun_later =
+        |node: &usize| world.nodes[*node].disk.acknowledged(group).is_some_and(|it| it.start > Slot(0));
+    let mut flips = hosts(world, group).iter().all(has_begun_later).then(Vec::new)?;
+    for (node, host) in full_replicas(world, group) {
+        let targets = Some(targets::find(host, group, Place::Snapshots)).filter(|it| it.len() == 2)?;
+        flips.extend(targets.into_iter().map(|it| (it.parts[1].start, it)).map(|(at, it)| (node, it, at)));
+    }
+    Some(flips)
+}
+
+/// Whether a hole that a replica of a group calls lost is a part of what was destroyed.
+pub(super) fn covers(world: &World<'_>, group: GroupId, hole: &Hole) -> bool {
+    let is_within =
+        |it: &Destroyed| it.position.is_none() || it.around.start <= hole.start && hole.end <= it.around.end;
+    world.newest.decay.destroyed.as_ref().is_some_and(|it| it.group == group && is_within(it))
+}
+
+fn is_named(world: &World<'_>, destroyed: &Destroyed) -> bool {
+    let mut holes = world.nodes.iter().flat_map(|host| host.damage(destroyed.group).holes);
+    holes.any(|hole| hole.is_lost && destroyed.position.is_none_or(|it| (hole.start..hole.end).contains(&it)))
+}
+
+/// The destroyed unit, which no replica has reported yet.
+pub(super) fn unrest(world: &World<'_>) -> Option<String> {
+    let destroyed = world.newest.decay.destroyed.as_ref()?;
+    let holes = Vec::from_iter(world.nodes.iter().flat_map(|host| host.damage(destroyed.group).holes));
+    Some(format!("no replica reports as lost {destroyed:?}, only {holes:?}"))
+}
+
+/// Brings the bytes back. The time for the recovery begins again.
+fn revive(world: &mut World<'_>) {
+    let Some(Destroyed { group, wounds, .. }) = world.newest.decay.destroyed.take() else { return };
+    world.trace.event(world.now, b"revive", || TraceEvent::World("MENDED", format!("the destroyed unit of {group}")));
+    wounds.into_iter().for_each(|(node, id)| world.nodes[node].disk.undo(id));
+    hosts(world, group).into_iter().for_each(|node| world.crash(node, Crash::Kill, RETRY));
+    world.grace = world.grace.max(world.now.saturating_sub(world.since + world.swarm.safety));
+}
