@@ -443,6 +443,7 @@ fn sink(registry: MailboxRegistry) -> Sink {
             LogEvent::SnapshotAbandoned(group) => (group, Input::SnapshotAbandoned),
             LogEvent::SnapshotDue(group) => (group, Input::SnapshotDue),
             LogEvent::LogDamaged(group, damage) => (group, Input::LogDamaged(damage)),
+            LogEvent::HistoryDamaged(group, file) => (group, Input::HistoryDamaged { file }),
             LogEvent::TaskDone(group) => (group, Input::TaskDone),
             LogEvent::SnapshotRead { group, slot, offset, piece } => {
                 (group, Input::SnapshotRead { slot, offset, piece })

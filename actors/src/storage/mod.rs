@@ -146,6 +146,8 @@ pub enum LogEvent {
     SnapshotDue(GroupId),
     /// A file of the snapshot of this slot is damaged or missing.
     SnapshotDamaged(GroupId, Slot),
+    /// The history file with this number is damaged or missing.
+    HistoryDamaged(GroupId, u64),
     /// The snapshot of this group was not written, because some of its rows could not be read.
     SnapshotAbandoned(GroupId),
     /// The log is damaged where the group needs it.

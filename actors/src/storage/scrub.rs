@@ -50,7 +50,7 @@ pub(super) fn path(layout: &Layout, file: DataFile) -> PathBuf {
 
 impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
     fn inventory(&mut self) -> Result<Inventory, Busy> {
-        let small_files = vec!["identity", "twins/identity", "map", "twins/map"];
+        let small_files = vec!["identity", "twins/identity", "map", "twins/map", "access", "twins/access"];
         Ok(Inventory { small_files, ..(self.inventory)().ok_or(Busy)? })
     }
 
@@ -195,6 +195,6 @@ fn report(finding: &Finding, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
             finding.of_log().into_iter().for_each(|file| log.report(file))
         }
-        DataFile::History(..) => {}
+        DataFile::History(group, _, number) => sink(LogEvent::HistoryDamaged(group, number)),
     }
 }
