@@ -119,6 +119,7 @@ const DAMAGES: &[&str] = &[
 const DECAY: &[&str] = &[
     "while it runs",
     "while it is stopped",
+    "found by a scrubber",
     "votes again",
     "seeds with a damaged majority",
     "seeds with a destroyed unit",

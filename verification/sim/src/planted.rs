@@ -239,6 +239,9 @@ fn overrides(bug: Bug) -> Overrides {
             "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")
         }
         // A new placer must find exactly one node down, and a spare free.
+        Bug::ScrubSkipsLast => {
+            "damage=300000,damage-in=indexes+snapshots,destroy=0,scrub=1000000".parse().expect("it is a valid list")
+        }
         Bug::SilenceInherited => {
             "placement=1,policies=200000,members=10000000,zones=0,moves=200000,shard-moves=0,loss=0"
                 .parse()

@@ -471,6 +471,7 @@ impl<'a> World<'a> {
             Event::Link { node, boot, peer, change } if self.is_current(node, boot) => self.on_link(node, peer, change),
             Event::Fault => self.on_fault(),
             Event::Decay => decay::strike(self),
+            Event::Scrub => decay::scrubbers::on_turn(self),
             Event::Inspect => decay::inspect(self),
             Event::BreakLink => self.break_link(),
             Event::Mend(links) => self.mend(&links),

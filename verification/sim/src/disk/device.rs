@@ -172,6 +172,8 @@ pub struct Device {
     writing: BTreeMap<GroupId, Vec<(Side, File)>>,
     /// Whether a read for a peer has met damage in a snapshot, and the replica does not know yet.
     pub has_read_around: bool,
+    /// The scrubber's cursor.
+    pub cursor: Vec<u8>,
     trouble: Option<Trouble>,
     /// It has failed; any further call is a bug.
     failed: bool,
@@ -503,6 +505,26 @@ impl Device {
     fn read_part(&mut self, file: File, offset: u64, into: &mut [u8]) -> Result<Read, DeviceError> {
         let Content { cache, wounds, .. } = self.seen(file)?;
         Ok(wounds.read(cache, usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len()), into))
+    }
+
+    /// Replaces the contents of `into` by at most `length` bytes of any file, and also returns its size; `None` if it is missing.
+    pub(super) fn read_up_to(
+        &mut self,
+        file: File,
+        offset: u64,
+        length: usize,
+        into: &mut Vec<u8>,
+    ) -> Option<(usize, Read)> {
+        let mut read = |bytes: &[u8], wounds: &mut Wounds| {
+            let size = wounds.size(bytes.len());
+            let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(size);
+            into.resize(length.min(size - offset), 0);
+            wounds.look_up().then(|| (size, wounds.read(bytes, offset, into)))
+        };
+        let Content { cache, wounds, linked, .. } = self.seen(file).ok()?;
+        let Some(linked) = linked else { return read(cache, wounds) };
+        let rows::Content { bytes, wounds, .. } = &mut *linked.content();
+        read(bytes, wounds)
     }
 
     /// Reads a whole file, with its wounds.

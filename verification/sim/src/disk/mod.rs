@@ -12,6 +12,7 @@ pub mod device;
 mod image;
 mod own_files;
 pub mod rows;
+mod scrub;
 #[cfg(test)]
 mod tests;
 pub mod wounds;

@@ -45,8 +45,13 @@ impl Disk {
 
     /// The copies that differ from what the node has in memory.
     pub fn damaged_own_files(&mut self) -> Vec<File> {
-        let copies = (0..=u8::from(self.has_new_files())).flat_map(|copy| [File::Identity(copy), File::Map(copy)]);
-        copies.filter(|file| self.device_mut().read_copy(*file) != Some(self.own_bytes(*file))).collect()
+        let copies = [0, 1].into_iter().flat_map(|copy| [File::Identity(copy), File::Map(copy)]);
+        copies.filter(|file| self.is_own_file_damaged(*file)).collect()
+    }
+
+    pub(super) fn is_own_file_damaged(&mut self, file: File) -> bool {
+        let is_expected = self.has_new_files() || matches!(file, File::Identity(0) | File::Map(0));
+        is_expected && self.device_mut().read_copy(file) != Some(self.own_bytes(file))
     }
 
     /// Reads both files at a start, and rewrites their bad copies.

@@ -284,7 +284,7 @@ impl World<'_> {
         if self.nodes[node].syncing {
             return;
         }
-        match self.begin_duty(node) {
+        match super::decay::scrubbers::tell_log(self, node).and_then(|()| self.begin_duty(node)) {
             Ok(true) => {}
             Ok(false) if self.nodes[node].unsynced.is_empty() => return,
             Ok(false) => {

@@ -110,6 +110,8 @@ pub(super) enum Event {
     Decay,
     /// Their damage is checked.
     Inspect,
+    /// Their scrubbers read.
+    Scrub,
     /// Another single link breaks.
     BreakLink,
     Mend(BTreeSet<Link>),

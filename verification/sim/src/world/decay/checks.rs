@@ -111,6 +111,9 @@ pub(in crate::world) fn unrest(world: &World<'_>) -> Option<String> {
         if let Some((spot, wound)) = host.wounds().first() {
             return Some(format!("{} has not repaired {spot}: {wound}", host.id));
         }
+        if let Some(flaw) = world.index_of(host.id).and_then(|node| world.newest.decay.scrubbers.flaw_of(node)) {
+            return Some(format!("the disk of {} is not clean: {flaw}", host.id));
+        }
         let (group, damage) = host.disk.hosted().keys().map(|it| (it, host.damage(*it))).find(|(_, it)| it.open > 0)?;
         Some(format!("{group} on {} still reports damage: {damage:?}", host.id))
     };

@@ -7,6 +7,7 @@
 pub(super) mod budget;
 pub(super) mod checks;
 mod destroy;
+pub(super) mod scrubbers;
 mod targets;
 
 use std::collections::BTreeMap;
@@ -44,11 +45,20 @@ pub(super) struct Decay {
     unread: BTreeMap<u64, (u32, u64)>,
     /// Whether a majority of some group has been damaged at one time.
     has_hit_majority: bool,
+    scrubbers: scrubbers::Scrubbers,
 }
 
 impl Decay {
     pub(super) fn new(rng: Rng) -> Decay {
-        Decay { rng, wounds: 0, destroys_at: None, destroyed: None, unread: BTreeMap::new(), has_hit_majority: false }
+        Decay {
+            rng,
+            wounds: 0,
+            destroys_at: None,
+            destroyed: None,
+            unread: BTreeMap::new(),
+            has_hit_majority: false,
+            scrubbers: scrubbers::Scrubbers::default(),
+        }
     }
 
     /// Whether some unit has no good copy.
@@ -64,6 +74,7 @@ pub(super) fn begin(world: &mut World<'_>) {
     let (first, at) = (exponential(&mut decay.rng, gap), swarm.safety / 2 + decay.rng.below(swarm.safety / 3 + 1));
     decay.destroys_at = swarm.decay.destroys.then_some(now + at);
     world.at(now + first, Event::Decay);
+    world.at(now + scrubbers::TURN_EVERY, Event::Scrub);
     world.at(now + LOOK_EVERY, Event::Inspect);
 }
 

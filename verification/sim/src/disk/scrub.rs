@@ -1,0 +1,49 @@
+//! The simulated disk as the scrubber reads it.
+
+use drachma_protocol::scrub::{Busy, DataFile, Inventory, ReadError, ScrubDevice};
+
+use super::device::File;
+use super::{Disk, State};
+
+/// The small files, by their names on a real node.
+const SMALL: [(&str, File); 4] = [
+    ("identity", File::Identity(0)),
+    ("twins/identity", File::Identity(1)),
+    ("map", File::Map(0)),
+    ("twins/map", File::Map(1)),
+];
+
+impl Disk {
+    /// Whether any of its files has ever had a wound.
+    pub fn was_wounded(&self) -> bool {
+        !self.wounded.is_empty()
+    }
+}
+
+impl ScrubDevice for Disk {
+    fn inventory(&mut self) -> Result<Inventory, Busy> {
+        let State::Up(store) = &self.state else { return Err(Busy) };
+        Ok(Inventory { small_files: SMALL.map(|(name, _)| name).to_vec(), ..Inventory::of(store, self.owner) })
+    }
+
+    fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
+        let file = match file {
+            DataFile::Small(_) => unreachable!("the disk checks its small files itself"),
+            DataFile::Promise(group) => File::Promise(group),
+            DataFile::Summary => File::Summary,
+            DataFile::Segment(number) => File::Segment(number),
+            DataFile::Snapshot(group, slot, side) => File::of_snapshot(group, slot, side),
+            DataFile::History(group, slot, number) => File::Linked(group, slot, number),
+        };
+        let (size, read) = self.device_mut().read_up_to(file, offset, length, into).ok_or(ReadError::Missing)?;
+        if read.has_failed { Err(ReadError::Unreadable) } else { Ok(size as u64) }
+    }
+
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy> {
+        Ok(SMALL.iter().all(|(of, file)| *of != name || !self.is_own_file_damaged(*file)))
+    }
+
+    fn save_cursor(&mut self, bytes: &[u8]) {
+        self.device_mut().cursor = bytes.to_vec();
+    }
+}
