@@ -7,6 +7,7 @@ use drachma_config::Settings;
 use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::Ledger;
+use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -44,8 +45,6 @@ pub struct Survivor {
     pub founded: Settings,
     /// Its replicas of data groups.
     pub replicas: Vec<ReplicaLog>,
-    /// The parts of its tables. Only tests with `small_tables` need to change it.
-    pub table_parts: usize,
     log: LogReader,
     known_level: u8,
     _lock: File,
@@ -55,7 +54,8 @@ impl Survivor {
     /// Locks a directory, and checks its log.
     ///
     /// # Errors
-    /// If it is not a data directory or is in use, or its identity, map or log is damaged or above `known_level`.
+    /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_level`; if its log is
+    /// damaged and has the format of level 1.
     pub fn open(data: &Path, known_level: u8) -> Result<Survivor, StorageError> {
         let (layout, path) = (Layout::new(data), data.to_owned());
         let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;
@@ -74,7 +74,7 @@ impl Survivor {
             Some(replica)
         };
         let replicas = map.data_groups().filter_map(|fact| replica(fact.group)).collect();
-        Ok(Survivor { path, identity, map, founded, replicas, table_parts: PARTS, log, known_level, _lock: lock })
+        Ok(Survivor { path, identity, map, founded, replicas, log, known_level, _lock: lock })
     }
 
     /// The state of its cluster before the first change.
@@ -94,42 +94,58 @@ impl Survivor {
         HistoryFiles::new(layout).clear()
     }
 
-    /// Applies the whole log of a replica to its snapshot, or all of it before the first step that panics (hazard B18). `reached`
-    /// gets the part that is done, from 0 to 1.
+    /// Applies the whole log of a replica to its snapshot, or all of it before the first step that panics (hazard B18) or meets a
+    /// hole. `reached` gets the part that is done, from 0 to 1.
     ///
     /// # Errors
     /// If the snapshot or the log cannot be read.
     pub fn replay(&mut self, replica: &ReplicaLog, mut reached: impl FnMut(f64)) -> Result<Collector, StorageError> {
         let &ReplicaLog { group, chosen, length, .. } = replica;
-        let (genesis, log) = (self.founded.genesis(group), Layout::new(&self.path).log());
-        let broken = |what: String| StorageError::Io { path: log.clone(), error: std::io::Error::other(what) };
+        let log = Layout::new(&self.path).log();
         let start = self.log.groups().get(&group).map_or(Slot(0), |log| log.start());
-        let name = SnapshotName { cluster: self.identity.cluster, group, slot: start };
-        let mut stop = None;
-        // A panic leaves the state half changed, so the replay begins again, and then stops before that step.
+        let (mut stop, mut is_at_hole) = (None, false);
+        // A panic or a lost row leaves the state half changed, so the replay begins again, and then stops before that step.
         'replay: loop {
-            let ledger = match start {
-                Slot(0) => Ledger::with_parts(factory::seed(), &genesis, self.table_parts),
-                _ => super::load(&self.path, name, (factory::seed(), &genesis, self.table_parts), self.known_level)?,
-            };
-            let mut collector = Collector::new(ledger, chosen, stop);
+            let mut collector = Collector::new(self.load(group, start)?, chosen, stop);
             while let Some(slot) = collector.wants().filter(|slot| *slot < length) {
                 reached(slot.0.saturating_sub(start.0) as f64 / length.0.saturating_sub(start.0).max(1) as f64);
                 let entries = self.log.entries(group, (slot, length))?;
+                is_at_hole |= entries.is_empty();
                 if entries.is_empty() {
-                    return Err(broken(format!("{group} lacks slot {slot}")));
+                    break;
                 }
                 for entry in entries {
-                    if collector.wants().is_some() && !panics::survives(|| collector.apply(entry)) {
-                        if stop.is_some_and(|stop| stop <= collector.step()) {
-                            return Err(broken(format!("the replay of {group} panics even before the failing step")));
-                        }
-                        stop = Some(collector.step());
-                        continue 'replay;
+                    let has_failed = collector.wants().is_some() && !panics::survives(|| collector.apply(entry));
+                    if !has_failed && !collector.is_at_hole() {
+                        continue;
                     }
+                    if stop.is_some_and(|stop| stop <= collector.step()) {
+                        let what = format!("the replay of {group} panics even before the failing step");
+                        return Err(StorageError::Io { path: log, error: std::io::Error::other(what) });
+                    }
+                    (stop, is_at_hole) = (Some(collector.step()), collector.is_at_hole());
+                    continue 'replay;
                 }
             }
+            if is_at_hole {
+                collector.stop_at_hole();
+            }
             return Ok(collector);
+        }
+    }
+
+    /// The state at which a log begins.
+    fn load(&self, group: GroupId, slot: Slot) -> Result<Ledger, StorageError> {
+        let (genesis, name) =
+            (self.founded.genesis(group), SnapshotName { cluster: self.identity.cluster, group, slot });
+        let load = |parts| super::load(&self.path, name, (factory::seed(), &genesis, parts), self.known_level);
+        if slot == Slot(0) {
+            return Ok(Ledger::with_parts(factory::seed(), &genesis, PARTS));
+        }
+        match load(PARTS) {
+            // The directory does not record `[chaos] small_tables`.
+            Err(StorageError::SnapshotUnusable { error: SnapshotDecodeError::Shape("tables"), .. }) => load(1),
+            loaded => loaded,
         }
     }
 }

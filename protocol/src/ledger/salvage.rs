@@ -3,11 +3,13 @@
 use crate::ids::{AccountId, Attempt, MoveId, ShardId, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::commit::Participation;
+use crate::ledger::history::linked::Log;
 use crate::ledger::query::changes::{of_outcome, of_posted, of_transition};
 use crate::ledger::shards::copy::ShardView;
 use crate::ledger::shards::evaluate::{evaluate_prepared, swapped};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Indexed;
+use crate::lsm::readable;
 use crate::lsm::row_log::{RowLog, Scan};
 use crate::message::command::{Bundle, Verdict};
 use crate::message::moves::{CopyState, DeparturePhase, HistoryCursor};
@@ -107,6 +109,20 @@ fn committed(record: &Coordinated) -> Doubt {
     }
 }
 
+/// Adjacent rows of a history that cannot be read.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct LostRows {
+    /// What they are, such as `postings`.
+    pub what: String,
+    /// Their number.
+    pub count: u64,
+    /// The lowest timestamp that they may have.
+    pub from: Timestamp,
+    /// The greatest one.
+    pub to: Timestamp,
+}
+wire_struct!(LostRows { what, count, from, to });
+
 /// The keys of a shard in one state.
 pub(crate) struct KeyTable {
     pub(crate) shard: ShardId,
@@ -166,7 +182,7 @@ impl<'a> Remains<'a> {
 
     /// Passes on every row that is still on the disk, whether it counts or not: a row that a move has left behind may be the only
     /// one that survives. Each comes with the number of the stay that has brought it, and whether this group has written it at or
-    /// after `from`.
+    /// after `from`. Returns the rows that cannot be read.
     ///
     /// # Errors
     /// Those of `each`.
@@ -174,29 +190,48 @@ impl<'a> Remains<'a> {
         self,
         from: HistoryCursor,
         mut each: impl FnMut(Change, u64, bool) -> Result<(), E>,
-    ) -> Result<(), E> {
+    ) -> Result<Vec<LostRows>, E> {
         let (state, history) = (self.0, &self.0.history);
-        for (position, row) in all(history.posted()) {
-            each(of_posted(state, &row, row.posted), row.stay, row.stay == 0 && position >= from.posted)?;
-        }
-        for (position, row) in all(history.transitions()) {
-            each(
-                of_transition(state, &row, row.transition.clone()),
-                row.stay,
-                row.stay == 0 && position >= from.transitions,
-            )?;
-        }
-        // A participant's note of a commit proves it. That of a rejection does not: the id may have had another outcome at home.
-        let outcomes = all(history.outcomes()).filter(|(_, (_, it))| !it.is_pinned || it.outcome == Outcome::Committed);
-        // An id outside all ranges is not in the stream either: it can never commit, and any group may have rejected it.
-        for (position, (id, row)) in outcomes.filter(|(_, (id, _))| state.shards.map().shard_of(id.first).is_some()) {
-            each(of_outcome(state, position, id, &row), row.stay, row.stay == 0 && position >= from.outcomes)?;
-        }
-        Ok(())
+        let mut lost = all(Log::Posted, history.posted(), from.posted, &mut each, |_, row| {
+            Some((of_posted(state, &row, row.posted), row.stay))
+        })?;
+        lost.extend(all(Log::Transitions, history.transitions(), from.transitions, &mut each, |_, row| {
+            Some((of_transition(state, &row, row.transition.clone()), row.stay))
+        })?);
+        lost.extend(all(Log::Ids, history.outcomes(), from.outcomes, &mut each, |position, (id, row)| {
+            // A participant's note of a commit proves it. That of a rejection does not: the id may have had another outcome at home.
+            let is_proof = !row.is_pinned || row.outcome == Outcome::Committed;
+            // An id outside all ranges is not in the stream either: it can never commit, and any group may have rejected it.
+            let counts = is_proof && state.shards.map().shard_of(id.first).is_some();
+            counts.then(|| (of_outcome(state, position, id, &row), row.stay))
+        })?);
+        Ok(lost)
     }
 }
 
-fn all<T: Clone + Decode + Encode + Indexed>(log: &RowLog<T>) -> impl Iterator<Item = (u64, T)> {
-    let mut scan = Scan::<T>::new(log.stored());
-    (0..log.len()).filter_map(move |position| Some((position, scan.at(position)?)))
+/// Passes on the changes and stays that `convert` makes of a log's rows. An outcome whose record is unreadable is lost with it.
+fn all<T: Clone + Decode + Encode + Indexed, E>(
+    name: Log,
+    log: &RowLog<T>,
+    from: u64,
+    each: &mut impl FnMut(Change, u64, bool) -> Result<(), E>,
+    convert: impl Fn(u64, T) -> Option<(Change, u64)>,
+) -> Result<Vec<LostRows>, E> {
+    let (mut scan, mut holes) = (Scan::<T>::new(log.stored()), Vec::<LostRows>::new());
+    let mut last_lost = None;
+    for position in 0..log.len() {
+        let mut known = None;
+        let read = readable(|| convert(position, scan.once(position).inspect(|row| known = row.timestamp())?));
+        if let Ok(change) = read {
+            change.map_or(Ok(()), |(change, stay)| each(change, stay, stay == 0 && position >= from))?;
+            continue;
+        }
+        let (from, to) = known.map_or_else(|| log.index().timestamps_of(position), |at| (at, at));
+        let follows = last_lost.replace(position).is_some_and(|last| last + 1 == position);
+        match holes.last_mut().filter(|_| follows) {
+            Some(last) => (last.count, last.from, last.to) = (last.count + 1, last.from.min(from), last.to.max(to)),
+            None => holes.push(LostRows { what: name.name().to_owned(), count: 1, from, to }),
+        }
+    }
+    Ok(holes)
 }

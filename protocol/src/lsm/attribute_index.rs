@@ -277,6 +277,12 @@ impl AttributeIndex {
         first..=last
     }
 
+    /// The lowest and the greatest timestamp that a flushed row may have.
+    pub(crate) fn timestamps_of(&self, position: u64) -> (Timestamp, Timestamp) {
+        let Spans { all, len } = &self.dates[position as usize / self.run].timestamps;
+        (all[0].0, all[len.saturating_sub(1)].1)
+    }
+
     /// Removes the entries of the newest run, which is not full.
     pub(super) fn drop_open_run(&mut self) {
         self.open.clear();

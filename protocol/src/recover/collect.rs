@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
-use crate::ledger::salvage::{KeyTable, Remains, Stage};
+use crate::ledger::salvage::{KeyTable, LostRows, Remains, Stage};
 use crate::lsm::file::MemoryDevice;
 use crate::message::changes::{PAGE_BYTES, StreamOrigin};
 use crate::message::moves::HistoryCursor;
@@ -84,8 +84,12 @@ pub struct Contents {
     /// For each shard, the older first: its keys before the tail, and after it if they differ.
     pub(super) keys: Vec<KeyCopy>,
     pub(super) accounts: Vec<u64>,
+    /// Whether it has stopped because that entry, or a row that the entry needs, is damaged.
+    pub is_at_hole: bool,
+    /// The rows that could not be read.
+    pub lost: Vec<LostRows>,
 }
-wire_struct!(Contents { stopped, chosen, accepted, rows, keys, accounts });
+wire_struct!(Contents { stopped, chosen, accepted, rows, keys, accounts; is_at_hole, lost });
 
 /// Describes a [`Block::Rows`].
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -244,6 +248,11 @@ pub struct Collector {
     stop: Option<Step>,
     step: Step,
     has_stopped: bool,
+    is_at_hole: bool,
+    /// Above the timestamps of all rows in files.
+    files_end: Timestamp,
+    /// Takes the indexes that are rebuilt.
+    device: MemoryDevice,
     before: Option<BeforeTail>,
     /// The changes of keys in the tail, and for each shard and queue the number of its next one.
     key_changes: Vec<Change>,
@@ -255,7 +264,21 @@ impl Collector {
     pub fn new(ledger: Ledger, chosen: Slot, stop: Option<Step>) -> Collector {
         let (step, key_changes, seen) = (Step { slot: ledger.applied(), done: 0 }, Vec::new(), BTreeMap::new());
         let chosen = stop.map_or(chosen, |stop| chosen.min(stop.slot));
-        Collector { ledger, chosen, stop, step, has_stopped: false, before: None, key_changes, seen }
+        let (files_end, device) = (ledger.timeline().next().timestamp, MemoryDevice::default());
+        let (has_stopped, is_at_hole, before) = (false, false, None);
+        Collector { ledger, chosen, stop, step, has_stopped, is_at_hole, files_end, device, before, key_changes, seen }
+    }
+
+    /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::wants), or its stop is the step at
+    /// which another collector was [at a hole](Collector::is_at_hole).
+    pub fn stop_at_hole(&mut self) {
+        (self.has_stopped, self.is_at_hole) = (true, true);
+    }
+
+    /// Whether damage has stopped it. If [`apply`](Collector::apply) has met an unreadable row, begin again as after a panic: to guess
+    /// whether the row has the entry's id could pay twice.
+    pub fn is_at_hole(&self) -> bool {
+        self.is_at_hole
     }
 
     /// The state after the steps that it has applied.
@@ -304,15 +327,28 @@ impl Collector {
                 self.step = Step { slot: self.step.slot.next(), done: 0 };
                 return;
             }
-            if self.ledger.is_reading() {
-                // The task of reading pages comes first. Rows are not flushed.
-                self.ledger.next_task().iter().for_each(|task| _ = task.carry_out(&mut MemoryDevice::default()));
-            }
             self.has_stopped = stop == Some(self.step);
             if self.has_stopped {
                 return;
             }
+            if self.ledger.is_reading() && !self.read_pages() {
+                return self.stop_at_hole();
+            }
         }
+    }
+
+    /// Reads the pages that the entry waits for, or rebuilds their index. Returns false if they are lost.
+    fn read_pages(&mut self) -> bool {
+        if self.ledger.files().awaited().is_none() {
+            // The task of reading pages comes first. Rows are not flushed.
+            self.ledger.next_task().iter().for_each(|task| _ = task.carry_out(&mut self.device));
+        }
+        while self.ledger.files().awaited().is_some() {
+            let Some(task) = self.ledger.repairs().next_rebuild() else { return false };
+            _ = task.carry_out(&mut self.device);
+            self.ledger.collect_finished();
+        }
+        true
     }
 
     /// Runs after each step of the tail, because a later step may drop the changes.
@@ -335,16 +371,16 @@ impl Collector {
     ///
     /// # Errors
     /// Those of `emit`.
-    ///
-    /// # Panics
-    /// If a file of the history is damaged.
     pub fn finish<E>(self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
         let BeforeTail { stage, end, mut keys, key_changes } =
             self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
         let (remains, mut writer) = (Remains::of(&self.ledger), Writer::default());
         (writer.contents.chosen, writer.contents.accepted) = (stage, remains.stage());
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
-        remains.rows(end, |row, stay, is_tail| writer.row(row, stay, is_tail, &mut emit))?;
+        let mut lost = remains.rows(end, |row, stay, is_tail| writer.row(row, stay, is_tail, &mut emit))?;
+        // Their index may be lost, too.
+        lost.iter_mut().for_each(|rows| rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1))));
+        (writer.contents.is_at_hole, writer.contents.lost) = (self.is_at_hole, lost);
         key_changes.into_iter().try_for_each(|row| writer.row(row, 0, false, &mut emit))?;
         self.key_changes.into_iter().try_for_each(|row| writer.row(row, 0, true, &mut emit))?;
         let mut accounts = remains.accounts().peekable();

@@ -45,6 +45,9 @@ pub enum MergeError {
     /// A salvage, by its index, was not made by a collector.
     #[error("the collected data is invalid; collect it again")]
     Invalid(usize),
+    /// Rows of this group are unreadable, and no backup has all changes up to this timestamp.
+    #[error("rows of {0} are lost, and no backup has them")]
+    LostRows(GroupId, Timestamp),
     /// The rows contradict each other.
     #[error("the collected data contradicts itself: {0}")]
     Books(#[from] ReplayError),
@@ -180,7 +183,8 @@ impl<'a> Merge<'a> {
     /// Plans the merge. `suspense` has the suspense account of each ledger; one that does not exist is created when it is needed.
     ///
     /// # Errors
-    /// If the salvages are of different clusters, or none has a state; if a suspense account has an impossible number.
+    /// If the salvages are of different clusters, or none has a state; if a suspense account has an impossible number;
+    /// if rows are lost that no backup has.
     pub fn new(salvages: &'a [Salvage], suspense: BTreeMap<u32, AccountId>) -> Result<Merge<'a>, MergeError> {
         Merge::after_going_back(salvages, suspense, &[])
     }
@@ -208,6 +212,11 @@ impl<'a> Merge<'a> {
             return Err(MergeError::Suspense(*id, "is reserved, or outside the ranges of the layout"));
         }
         let (plan, sources) = plan(layout, salvages, went_back);
+        let backups = sources.iter().filter(|it| it.group.is_none()).map(|it| it.certain().mark.timestamp);
+        let lost = plan.groups.iter().flat_map(|it| it.lost.iter().map(|rows| (rows.to, it.group)));
+        if let Some((to, group)) = lost.max().filter(|(to, _)| backups.max().is_none_or(|end| end <= *to)) {
+            return Err(MergeError::LostRows(group, to));
+        }
         let (owners, end) = (Owners::new(layout, &sources), end_of(&sources).timestamp);
         let (keys, journal) = (Keys::new(layout, &sources, &owners), Journal::new(origin, suspense, end));
         let (cluster, (contest, doubts, open, unsettled, pending)) = (*cluster, Default::default());
@@ -382,7 +391,8 @@ impl<'a> Merge<'a> {
 
     /// Merges the rows of one transaction.
     fn settle(&mut self, mut found: Vec<Found>) -> Result<(), MergeError> {
-        found.sort_by_key(|it| (it.evidence, it.source, it.block));
+        // The first source gives the rows that have no identity, so one that may lack some comes last.
+        found.sort_by_key(|it| (it.evidence, !self.sources[it.source].contents.lost.is_empty(), it.source, it.block));
         let (evidence, Change { at, txn, .. }) = (found[0].evidence, &found[0].row);
         let (at, txn) = (*at, *txn);
         if found.iter().any(|it| it.evidence != evidence) {

@@ -18,6 +18,8 @@
 //! 5. No guess may take the room that a certain change needs. If an account's totals may come near 2^128, none of its changes is
 //!    adopted, and its holds whose ends may be lost are released before it overflows or gets funds.
 //! 6. The keys of a shard come from its newest copy, with the writes of the transactions that were completed.
+//! 7. Damage is never guessed at. A replica counts up to its first hole in the log, or the first entry that needs a lost row. Its
+//!    unreadable rows must be in a backup.
 //!
 //! So nothing that a healthy group has is lost, every ledger balances, and every limit holds. Below [`Plan::exact_until`], the
 //! history is that of the old cluster. Every use of the rules 2 to 5 is a [`Finding`].
@@ -31,6 +33,7 @@ mod merge;
 mod plan;
 mod room;
 
+pub use crate::ledger::salvage::LostRows;
 pub use collect::{BackupCollector, Block, Collector, Contents, ReplicaLog, Salvage, Step};
 pub use merge::{Finding, Merge, MergeError, Merged, Repair};
 pub use plan::{GroupPlan, Plan};

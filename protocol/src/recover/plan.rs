@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::collect::{Contents, ReplicaLog, Salvage};
 use crate::ids::{AccountId, GroupId, NodeId, ShardId, Slot};
-use crate::ledger::salvage::{Holding, Stage};
+use crate::ledger::salvage::{Holding, LostRows, Stage};
 use crate::model::{Members, Subject};
 use crate::placement::layout::Layout;
 use crate::quorum::Quorum;
@@ -28,7 +28,7 @@ pub struct Plan {
 }
 
 /// What is left of a group.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct GroupPlan {
     /// The group.
     pub group: GroupId,
@@ -46,6 +46,10 @@ pub struct GroupPlan {
     pub stopped: Option<Slot>,
     /// Up to here, the state is certain and complete.
     pub mark: Moment,
+    /// Whether damage is the reason why it has stopped.
+    pub is_at_hole: bool,
+    /// The rows that the state lacks, and that a backup must have.
+    pub lost: Vec<LostRows>,
 }
 
 /// A salvage that is used.
@@ -101,23 +105,24 @@ fn choose(group: GroupId, salvages: &[Salvage], went_back: bool) -> (GroupPlan, 
             && old.into_iter().chain(new).all(|members| is_electable(log, &logs, members))
             && logs.iter().all(|other| other.chosen <= log.length)
     };
-    let elected = usable.clone().filter(is_healthy).max_by_key(|(_, log, _)| (log.accepted, log.length));
+    let elected =
+        usable.clone().filter(is_healthy).max_by_key(|(_, log, it)| (it.lost.is_empty(), log.accepted, log.length));
     // Without a majority, a higher ballot does not show that a log has what another replica knows to be chosen.
     let best = elected.or_else(|| {
         usable.max_by_key(|(_, log, it)| {
             let reach = it.stopped.unwrap_or(log.length);
-            (log.chosen.min(reach), log.accepted, reach, it.stopped.is_some())
+            (log.chosen.min(reach), log.accepted, reach, it.stopped.is_some(), !it.is_at_hole, it.lost.is_empty())
         })
     });
     let nodes = BTreeSet::from_iter(logs.iter().map(|log| log.node)).into_iter().collect();
-    let mark = Moment::default();
-    let plan = GroupPlan { group, nodes, voters: 0, chosen: None, is_healthy: false, went_back, stopped: None, mark };
+    let plan = GroupPlan { group, nodes, went_back, ..GroupPlan::default() };
     let Some((salvage, log, contents)) = best else { return (plan, None) };
     let is_healthy = elected.is_some() && !went_back;
     let is_tail_chosen = elected.is_some() || contents.stopped.is_some_and(|slot| slot < log.chosen);
     let source = Source { salvage, group: Some(group), is_healthy, is_tail_chosen, contents };
     let (voters, mark) = (contents.accepted.members.as_ref().map_or(0, |it| it.voters.len()), source.certain().mark);
-    (GroupPlan { voters, chosen: Some(log.node), is_healthy, stopped: contents.stopped, mark, ..plan }, Some(source))
+    let (stopped, is_at_hole, lost) = (contents.stopped, contents.is_at_hole, contents.lost.clone());
+    (GroupPlan { voters, chosen: Some(log.node), is_healthy, stopped, mark, is_at_hole, lost, ..plan }, Some(source))
 }
 
 /// The shards of which some of the sources do not have everything. A copy only counts if the record of its commit survives: after

@@ -7,10 +7,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use drachma_actors::storage::{self, StorageError, Survivor};
 use drachma_config::LogSettings;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::recover::Salvage;
+use drachma_protocol::recover::{Contents, LostRows, Salvage};
 use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};
+use super::report::shown;
 use super::{Bar, at, begin_file, finish, occupy, unfinished};
 use crate::commands::version::known_level;
 use crate::commands::{node, up};
@@ -111,7 +112,7 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
         up::confirm(&format!("this saves the data of {nodes} in {}; these nodes then refuse to start", out.display()))?;
     }
     let _lock = occupy(out)?;
-    // A damaged page of the history ends the process, and is only reported in the log.
+    // A failure of a disk that is no damage ends the process, and is only reported in the log.
     node::start_logging(&LogSettings { level: "error".to_owned(), json: format == Format::Json })?;
     survivors.iter().try_for_each(Survivor::mark).map_err(Failure::usage)?;
     for survivor in survivors {
@@ -120,6 +121,22 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
         output::remark(format!("Wrote {}", path.display()));
     }
     Ok(())
+}
+
+/// Says what a replica has not given.
+fn remark_losses(contents: &Contents, name: &str) {
+    /// The most ranges of rows that the terminal gets. The report of the merge has all.
+    const RANGES: usize = 20;
+    if let Some(slot) = contents.stopped {
+        let why = if contents.is_at_hole { "is damaged, or needs a damaged row" } else { "cannot be applied" };
+        output::remark(format!("The entry at slot {slot} of {name} {why}; saved all before its failing step"));
+    }
+    for LostRows { what, count, from, to } in contents.lost.iter().take(RANGES) {
+        output::remark(format!("{name} has lost {count} rows of {what}, from {} to {}", shown(*from), shown(*to)));
+    }
+    if contents.lost.len() > RANGES {
+        output::remark(format!("{name} has lost {} more ranges of rows", contents.lost.len() - RANGES));
+    }
 }
 
 fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
@@ -141,11 +158,7 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
             None => None,
         };
         drop(bar);
-        if let Some(slot) = contents.as_ref().and_then(|it| it.stopped) {
-            output::remark(format!(
-                "The entry at slot {slot} of {name} cannot be applied; saved all before its failing step"
-            ));
-        }
+        contents.iter().for_each(|contents| remark_losses(contents, &name));
         let (cluster, origin) = (survivor.identity.cluster, survivor.origin());
         file.add(Salvage { cluster, origin, replica: Some(replica), contents });
     }

@@ -26,6 +26,11 @@ impl From<MergeError> for Failure {
     fn from(error: MergeError) -> Failure {
         match error {
             MergeError::NoSuspense(_) => Failure::usage(error),
+            MergeError::LostRows(_, to) => Failure::usage(error).hint(format!(
+                "pass --backup with one that has all changes up to {}. Or let the surviving nodes repair each other, and collect \
+                 them again; see docs/guides/recover.md",
+                super::report::shown(to)
+            )),
             MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
                 .hint(
                 "if any node has run since another was collected, stop all nodes, and collect them again. If a group was ever set \

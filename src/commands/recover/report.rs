@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use drachma_backup::Verified;
 use drachma_formats::date;
 use drachma_protocol::model::Outcome;
-use drachma_protocol::recover::{Finding, GroupPlan, Plan, Repair};
+use drachma_protocol::recover::{Finding, GroupPlan, LostRows, Plan, Repair};
+use drachma_protocol::time::Timestamp;
 use serde_json::json;
 
 use super::{at, begin_file, unfinished};
@@ -55,6 +56,10 @@ impl Report {
                 output::line(format!("{what}: {}{rest}", output::list(shards.iter().take(SHARDS))))?;
             }
         }
+        for GroupPlan { group, lost, .. } in groups.iter().filter(|it| !it.lost.is_empty()) {
+            let count: u64 = lost.iter().fold(0, |sum, it| sum.saturating_add(it.count));
+            output::line(format!("The backup stands in for {count} damaged rows of {group}."))?;
+        }
         if !awaited.is_empty() {
             output::line(format!("Lost groups that transactions in doubt wait for: {}", output::list(awaited)))?;
         }
@@ -94,6 +99,10 @@ impl Report {
     /// Writes and shows the summary.
     pub(super) fn end(mut self, verified: &Verified, format: Format) -> Result<(), Failure> {
         let Plan { groups, damaged, missing, awaited, exact_until } = &self.plan;
+        let lost = groups.iter().flat_map(|it| it.lost.iter().map(|rows| (it.group, rows)));
+        let lost = Vec::from_iter(lost.map(|(group, LostRows { what, count, from, to })| {
+            json!({ "group": group.to_string(), "what": what, "count": count, "from": shown(*from), "to": shown(*to) })
+        }));
         let groups = groups.iter().map(|group| Object(GROUPS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| Vec::from_iter(all.iter().map(ToString::to_string)));
         let counts = BTreeMap::from_iter(self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)));
@@ -101,7 +110,7 @@ impl Report {
         let resend = exact_until.map(|it| it.date.0);
         let summary = json!({
             "kind": "summary", "resend_from": resend.map(date::show), "resend_from_us": resend,
-            "groups": Vec::from_iter(groups), "damaged_shards": damaged, "missing_shards": missing,
+            "groups": Vec::from_iter(groups), "damaged_shards": damaged, "missing_shards": missing, "lost_rows": lost,
             "awaited_groups": Vec::from_iter(awaited.iter().map(ToString::to_string)),
             "transactions": verified.transactions, "findings": counts, "suspense": sums, "warnings": self.warnings,
         });
@@ -122,9 +131,15 @@ impl Report {
     }
 }
 
+/// The date of a timestamp, rounded up.
+pub(super) fn shown(timestamp: Timestamp) -> String {
+    date::show(timestamp.0.div_ceil(1000))
+}
+
 fn group_row(group: &GroupPlan) -> Vec<Cell> {
     let state = match group {
         GroupPlan { chosen: None, .. } => "no usable replica",
+        GroupPlan { is_at_hole: true, .. } => "stopped at damage",
         GroupPlan { stopped: Some(_), .. } => "an entry cannot be applied",
         GroupPlan { went_back: true, .. } => "went back in time",
         GroupPlan { is_healthy: true, .. } => "healthy",

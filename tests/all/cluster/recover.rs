@@ -1,15 +1,15 @@
 //! `drachma recover` on real processes. `examples/recover.sh` covers several groups under load.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use drachma::local::{LocalCluster, LocalOptions, data};
-use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client, CursorError};
+use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client, CursorError, Status};
 use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 
 use super::quarantine::poison;
-use crate::rig::{BINARY, PATIENCE, Rig, configuration, content};
+use crate::rig::{BINARY, PATIENCE, Rig, configuration, content, transfer, until};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -114,4 +114,97 @@ fn b18_a_recovery_keeps_everything_before_an_entry_that_panics() {
     assert!(groups[0]["stopped_at"] == slot.0 && groups[1]["state"] == "healthy", "{groups}");
     let changes = rig.says(0, "changes --backup out/backup --output json");
     assert!([0xa1, 0xa2].iter().all(|id| changes.contains(&format!("{id:032x}"))), "{changes}");
+}
+
+/// With small tables, 64 transfers make a file of rows, one of attributes, and one of ids.
+const SMALL: &str = r#"
+node = [{ id = "n1" }]
+group = [{ id = "g1", nodes = ["n1"] }]
+data_set = { accounts = 10, initial_balance = 1000 }
+storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }
+chaos = { allowed = true, small_tables = true }
+"#;
+
+fn flip(path: &Path, offset: usize) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[offset] ^= 4;
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_lost_rows() {
+    let mut rig = Rig::start("recover_damaged", SMALL);
+    let pay = |rig: &Rig, ids: std::ops::Range<u128>| {
+        let sent = Vec::from_iter(ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)));
+        assert!(
+            rig.block_on(rig.client.transfers(&sent, Some(PATIENCE))).iter().all(|it| it.status == Status::Committed)
+        );
+    };
+    pay(&rig, 1..11);
+    rig.says(0, "backup early");
+    pay(&rig, 11..81);
+    rig.says(0, "backup late");
+    let directory = data::directory(rig.cluster.data(), NODES[0]);
+    until("the rows are in files", || std::fs::read_dir(directory.join("history")).unwrap().count() >= 3);
+    // Enough for one snapshot, and not for a second.
+    (0..18).for_each(|_| _ = rig.says(0, &format!("put padding {}", "x".repeat(60_000))));
+    until("the log begins at a snapshot", || rig.replica(NODES[0], 1).start.0 > 0);
+    pay(&rig, 81..91);
+    // The hole also takes the entry that only the damaged record shows as chosen.
+    rig.says(0, "put marker before");
+    rig.says(0, "put marker amid-the-log");
+    pay(&rig, 91..96);
+    // A retry, whose first outcome is in the files.
+    pay(&rig, 5..6);
+    pay(&rig, 96..101);
+    rig.settled();
+    rig.cluster.stop(&NODES[..1]).unwrap();
+
+    let mut runs = 0;
+    let mut collect = || {
+        runs += 1;
+        (format!("out{runs}"), rig.says(0, &format!("recover collect --data data/n1 out{runs} --yes")))
+    };
+    let payments = |out: &str, options: &str| {
+        rig.says(0, &format!("recover merge {out}{options} --yes"));
+        let changes = rig.says(0, &format!("changes --backup {out}/backup --output json"));
+        (1..=100u128).filter(|id| changes.contains(&format!("\"{:032x}\"", 1000 + id * 77 % 211))).count()
+    };
+    let files = |extension: &str| -> Vec<PathBuf> {
+        content(&directory).into_keys().filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+    };
+    let mut history = files("rows");
+    history.retain(|path| path.starts_with(directory.join("snapshots")));
+    let mut lost = Vec::new();
+    for path in &history {
+        flip(path, 9);
+        let (out, said) = collect();
+        match said.contains("g1 on n1 has lost 64 rows of postings, from 20") {
+            true => lost.push((out, said)),
+            false => assert_eq!(payments(&out, ""), 100, "an index is rebuilt: {said}"),
+        }
+        flip(path, 9);
+    }
+    let [(out, said)] = &lost[..] else { panic!("one of {history:?} has the rows: {lost:?}") };
+    assert!(history.len() >= 3 && said.contains("needs a damaged row"), "{said}");
+    for options in ["", " --backup early"] {
+        rig.expect(2, &format!("recover merge {out}{options} --yes"), "rows of g1 are lost, and no backup has them");
+    }
+    assert_eq!(payments(out, " --backup late"), 95, "everything before the retry");
+    let report = summary(&rig.scratch.0.join(out));
+    assert!(report["lost_rows"][0]["count"] == 64 && report["groups"][0]["state"] == "stopped at damage", "{report}");
+
+    // Without the dates of the index, the backup must reach the snapshot.
+    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() as usize - 12));
+    rig.expect(2, &format!("recover merge {} --backup late --yes", collect().0), "no backup has them");
+    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() as usize - 12));
+
+    let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");
+    let segments = files("log");
+    let (segment, offset) = segments.iter().find_map(|path| Some((path, marker(path)?))).unwrap();
+    flip(segment, offset);
+    let (out, said) = collect();
+    assert!(said.contains("of g1 on n1 is damaged"), "{said}");
+    assert_eq!(payments(&out, ""), 90, "everything before the hole");
+    assert!(summary(&rig.scratch.0.join(out))["resend_from_us"].is_u64());
 }

@@ -18,7 +18,6 @@ pub(super) fn replayed(release: &Release) -> String {
     for entry in fs::read_dir(scratch.0.join("data")).unwrap().map(Result::unwrap) {
         let Ok(node) = entry.file_name().to_string_lossy().parse::<NodeId>() else { continue };
         let mut survivor = Survivor::open(&entry.path(), FORMAT).unwrap();
-        survivor.table_parts = 1;
         // The survivor's own list lacks the placement group.
         let logs = LogReader::open(&entry.path(), FORMAT).unwrap();
         for (group, log) in logs.groups() {
