@@ -322,7 +322,8 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
 #[cfg(test)]
 mod tests {
     use super::super::attribute_index::Wanted;
-    use super::super::file::MemoryDevice;
+    use super::super::file::{MemoryDevice, MemoryFile};
+    use super::super::repair::Use;
     use super::*;
     use crate::ids::{AccountId, TransferId, TxnId};
     use crate::rng::Rng;
@@ -385,7 +386,7 @@ mod tests {
 
     /// Loads a snapshot of `log` into a log that has its first rows.
     fn fetched(log: &RowLog<Row>, known: u64) -> RowLog<Row> {
-        let (mut other, snapshot) = (RowLog::new(2, 1), log.snapshot());
+        let (mut other, snapshot) = (RowLog::new(2, log.kept.chunk / super::super::ROWS_PER_PART), log.snapshot());
         (0..known).for_each(|_| push(&mut other));
         other.keep_full_chunks();
         let mut open = |number| snapshot.files.iter().find(|file| file.number() == number).cloned();
@@ -435,6 +436,51 @@ mod tests {
                     assert_eq!(fetched(&log, known).sums(), log.sums(), "seed {seed}, {known} rows known");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn d5_a_swept_chunk_comes_whole_from_one_replica_and_any_other_page_by_page() {
+        // A chunk has two pages. Each log lacks one of the first chunk's, or none.
+        let log = |is_removed: fn(u64) -> bool, hole: Option<usize>| {
+            let (mut log, mut rng, mut device) = (RowLog::new(1, 32), Rng::new(1), MemoryDevice::default());
+            (0..2_049).for_each(|_| push(&mut log));
+            log.next_task().unwrap().carry_out(&mut device).unwrap();
+            log.collect_finished();
+            sweep(&mut log, is_removed, &mut rng, &mut device);
+            let pages = &log.kept.flushed[0];
+            let mut file = MemoryFile { number: pages.file().number(), bytes: vec![0; pages.bytes() as usize] };
+            pages.file().read(0, &mut file.bytes);
+            hole.into_iter().for_each(|page| file.bytes[pages.ends()[page] as usize - 1] ^= 1);
+            log.kept.flushed[0] = Arc::new(Pages::open::<u64>(Arc::new(file)).unwrap().0);
+            log
+        };
+        let [kept, swept, other]: [fn(u64) -> bool; 3] = [|_| false, |at| at % 3 == 0, |at| at % 4 == 1];
+        for (case, (own, peer, expected)) in [
+            (log(kept, Some(1)), log(kept, Some(0)), Use::Filled),
+            (log(swept, Some(1)), log(kept, None), Use::Filled),
+            (log(kept, Some(1)), log(swept, None), Use::Filled),
+            (log(swept, Some(0)), log(other, None), Use::Filled),
+            (log(swept, Some(1)), log(kept, Some(0)), Use::Damaged),
+            (log(kept, Some(0)), log(swept, Some(1)), Use::Damaged),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let (mut own, mut device) = (own, MemoryDevice::after(100));
+            let ((read, patch), (lend, copy)) = (own.begin_repair(0), peer.stored().lend(0));
+            [read, lend].iter().for_each(|task| task.carry_out(&mut device).unwrap());
+            let (mut patch, copy) = (patch.get().unwrap().clone().unwrap(), copy.get().unwrap().clone().unwrap());
+            let swapped = [copy[1].clone(), copy[0].clone()];
+            assert!(case != 2 || patch.offer(0, &swapped, true) == Some(Use::Invalid), "other rows are refused");
+            assert_eq!(patch.offer(0, &copy, true), Some(expected), "case {case}");
+            let Some((task, patching)) = patch.finish(&BTreeSet::new()) else {
+                assert_eq!(expected, Use::Damaged, "case {case}");
+                continue;
+            };
+            task.carry_out(&mut device).unwrap();
+            own.end_repair(patching);
+            assert_eq!(fetched(&own, 0).sums(), own.sums(), "case {case}");
         }
     }
 

@@ -3,6 +3,7 @@
 //! Only [`record`] writes such a folder, and only once. If a test here fails, the change would break users: fix the change,
 //! not the folder. Tests take from the folders whatever may differ between releases, so one set of tests serves them all.
 
+mod damaged;
 mod hostile;
 mod misleading;
 mod openapi;

@@ -11,6 +11,7 @@ mod costs;
 mod creations;
 mod handover;
 mod hazards;
+mod holes;
 mod homes;
 pub(super) mod keys;
 mod levels;

@@ -1,0 +1,392 @@
+//! Tests holes in the history: what readers get, and how replicas repair them.
+
+mod group;
+
+use group::{Disk, Group, PARTS};
+
+use super::keys::of;
+use super::lists::ALL;
+use super::moving::{Moving, S0, move_quickly};
+use super::*;
+use crate::ids::{Incarnation, NodeId};
+use crate::ledger::snapshot::Log;
+use crate::ledger::{Export, Pass};
+use crate::lsm::{Part, Priority, RowFile};
+use crate::message::PaxosMessage;
+use crate::message::changes::{ChangesCall, RowsQuestion};
+use crate::message::client::{Call, Response, Why};
+use crate::message::level::ReplicaReadCall;
+use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, Pull};
+use crate::message::operator::{OperatorCall, PageCall};
+use crate::message::paxos::{ChosenEntries, FetchRows, HistoryRows};
+use crate::model::{ChangeFilter, Member, Operation};
+use crate::role::Input;
+use crate::time::{Time, Timestamp};
+
+/// Enough for eight runs of ids, which are merged.
+const ROWS: u128 = 1_050;
+/// The entries up to the one with these rows; the next one retries them all.
+const PAID: usize = 2;
+const RETRIED: usize = 3;
+
+/// The transfer at a position. The ids are out of order.
+fn payment(position: u128) -> Transfer {
+    move_money(position * 389 % 1_051 + 1, 1 + position % 2, 2 - position % 2, 1)
+}
+
+/// A group of three members that has paid, and retried.
+fn world() -> World {
+    let ledger = Ledger::with_parts(7, &genesis(G1, Limits::default()), PARTS);
+    let mut world = World { ledger, time: 1, log: Vec::new() };
+    let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
+    let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some((1..=3).map(member).collect()));
+    world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
+    let all = transfers(&Vec::from_iter((0..ROWS).map(payment)));
+    world.one(all.clone());
+    world.one(all);
+    world
+}
+
+/// Replicas that have paid, and taken a snapshot.
+fn paid(world: &World) -> Group {
+    let mut group = Group::new(world);
+    group.choose(0..3, PAID);
+    (0..3).for_each(|node| group.give(node, Input::SnapshotDue));
+    group
+}
+
+fn rows(batch: usize) -> impl Fn(Part) -> bool {
+    move |part| part == Part::Rows(batch)
+}
+
+fn is_run(part: Part) -> bool {
+    matches!(part, Part::Run(_))
+}
+
+fn read(operation: Operation) -> Call {
+    let (operations, deadline) = (vec![operation], Span(0));
+    Call::ReplicaRead(ReplicaReadCall { operations, after: Slot(0), settled: true, deadline, epoch: Epoch(1) })
+}
+
+fn stream(ledger: &Ledger) -> Call {
+    let (since, until, filter) = (Timestamp(0), ledger.timeline().mark().timestamp, ChangeFilter::LEDGER);
+    let question = RowsQuestion { epoch: Epoch(1), since, until, filter, position: None, needs_all_rights: false };
+    Call::Changes(ChangesCall::Rows(question))
+}
+
+#[test]
+fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
+    let world = world();
+    let mut group = paid(&world);
+    for (node, page) in [0, 1, 0].into_iter().enumerate() {
+        group.flip(node, rows(3 + node / 2), page);
+        (group.nodes[node].is_cut_off, group.nodes[node].holds) = (true, &["ids", "sweep"]);
+    }
+    group.choose(0..3, RETRIED);
+    group.run(1_000);
+    assert!((0..3).all(|node| group.ledger(node).is_busy() && group.ledger(node).files().awaited().is_some()));
+    assert_eq!(group.holes(1), ["rows of postings 448 to 511"], "silent replicas may have them");
+    (0..3).for_each(|node| group.nodes[node].is_cut_off = false);
+    group.run(2_000);
+    let counts = group.nodes[0].replica.damage();
+    assert_eq!((counts.found, counts.repaired, counts.relapses), (1, 1, 0));
+    let copied: usize = group.sent.iter().map(|(_, bytes)| bytes).sum();
+    assert!(copied < 3 * 64 * 60, "one page for each, not {copied} bytes");
+    group.assert_healed(&world);
+}
+
+#[test]
+fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
+    let world = world();
+    let mut group = paid(&world);
+    let (page, txn) = (PageCall { from: 0, limit: 100 }, TxnId::from(&payment(5)));
+    let calls = [
+        read(Operation::Outcome(txn)),
+        read(Operation::List(ALL)),
+        stream(group.ledger(0)),
+        Call::Operator(OperatorCall::Posted(page)),
+        Call::Operator(OperatorCall::PostedDigest(page)),
+    ];
+    group.flip(0, rows(0), 0);
+    group.nodes[0].is_cut_off = true;
+    calls.iter().for_each(|call| assert_eq!(group.ask(0, call.clone()), Response::refused(Why::Lagging), "{call:?}"));
+    let elsewhere = read(Operation::Outcome(TxnId::from(&payment(64))));
+    assert_eq!(group.ask(0, elsewhere.clone()), group.ask(1, elsewhere));
+    group.nodes[0].is_cut_off = false;
+    group.run(1_000);
+    calls.iter().for_each(|call| assert_eq!(group.ask(0, call.clone()), group.ask(1, call.clone()), "{call:?}"));
+    // The scrubber finds the new file damaged, too, although all of its pages can be read.
+    let file = group.file(0, rows(0)).number;
+    group.give(0, Input::HistoryDamaged { file });
+    let counts = group.nodes[0].replica.damage();
+    assert_eq!((counts.found, counts.repaired, counts.relapses), (2, 2, 1));
+    assert_ne!(group.file(0, rows(0)).number, file);
+}
+
+#[test]
+fn d2_an_operation_never_meets_a_hole_whenever_the_disk_fails() {
+    let mut world = World::found(FORMAT, Ledger::with_parts(7, &genesis(G1, Limits::default()), 1));
+    world.one(transfers(&Vec::from_iter((0..200).map(payment))));
+    // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
+    let (in_doubt, late) = (move_money(5_000, 3, 11, 10), move_money(5_001, 3, 4, 1));
+    world.begin(in_doubt, 1, 1);
+    world.transact(&of(5_002, &[Operation::Transfer(late)]));
+    let mut batch = vec![Transfer { amount: 0, ..late }];
+    batch.extend((0..140).flat_map(|at| [payment(200 + at), payment(at * 37 % 200)]));
+    let commands = vec![transfers(&batch), decide(in_doubt, 1, Verdict::Abort)];
+    let (before, expected) = (world.ledger.clone(), world.run(commands));
+    let (mut waits, entry) = (0, world.log.last().unwrap());
+    for last_good in (0..).step_by(7) {
+        let (mut ledger, mut disk, mut outputs) = (before.clone(), Disk::default(), Vec::new());
+        ledger.begin(ledger.applied(), entry.clone());
+        let ended = (0..).find(|step| {
+            while let Some(task) = ledger.next_task() {
+                task.carry_out(&mut disk).unwrap();
+                ledger.collect_finished();
+            }
+            disk.files.values().filter(|_| *step >= last_good).for_each(|file| file.overwrite(&[]));
+            ledger.files().awaited().is_some() || ledger.apply(1, &mut outputs)
+        });
+        assert!(expected.starts_with(&outputs), "after {last_good} steps");
+        waits += usize::from(ledger.is_busy());
+        if ended < Some(last_good) {
+            break;
+        }
+    }
+    assert!(waits > 30, "{waits}");
+}
+
+/// The same group after its shard has left.
+fn moved() -> World {
+    let mut world = world();
+    move_quickly(S0, &mut world, &mut World::new(G2));
+    world
+}
+
+#[test]
+fn d3_a_replica_that_needs_swept_rows_installs_a_snapshot_and_repairs_then() {
+    let world = moved();
+    let mut group = paid(&world);
+    group.choose(1..3, world.log.len());
+    group.run(5_000);
+    assert!(group.ledger(1).view().posted_page(&PageCall { from: 0, limit: 100 }).rows.is_empty());
+    group.flip(0, rows(2), 1);
+    group.choose(0..1, world.log.len());
+    assert_eq!((group.ledger(0).applied(), group.holes(0).len()), (Slot(PAID as u64), 1), "the gaps are not used");
+    group.run(5_000);
+    assert!(group.sent.iter().any(|(kind, _)| *kind == "FetchSnapshot"));
+    group.assert_healed(&world);
+}
+
+#[test]
+fn d4_a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
+    let world = moved();
+    let mut group = paid(&world);
+    group.nodes[0].holds = &["sweep"];
+    group.choose(0..3, world.log.len());
+    let old = group.nodes[0].disk.snapshot.clone();
+    assert_eq!(old.0, Slot(PAID as u64));
+    group.run(5_000);
+    let file = group.flip(0, rows(2), 1);
+    group.give(0, Input::HistoryDamaged { file });
+    assert_eq!(group.holes(0), [""; 0], "it has taken the gaps");
+    // A crash loses the next snapshot, so the retries are applied again.
+    group.release(0);
+    group.nodes[0].disk.snapshot = old;
+    group.restart(0);
+    assert_eq!(group.holes(0), ["rows of postings 320 to 383"]);
+    group.run(5_000);
+    group.assert_healed(&world);
+}
+
+#[test]
+fn d7_rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
+    let world = world();
+    let mut group = paid(&world);
+    let (number, call) = (group.file(0, |part| part == Part::Attributes(0)).number, stream(group.ledger(0)));
+    group.nodes[0].disk.files.remove(&number);
+    (group.nodes[0].is_cut_off, group.nodes[0].holds) = (true, &["repair"]);
+    group.restart(0);
+    assert_eq!(group.holes(0), ["an index of attributes of postings"]);
+    assert_eq!(group.ask(0, call.clone()), group.ask(1, call));
+    assert_eq!(group.ask(0, read(Operation::List(ALL))), Response::refused(Why::Lagging));
+    group.release(0);
+    group.restart(1);
+    assert_eq!(group.ask(0, read(Operation::List(ALL))), group.ask(1, read(Operation::List(ALL))));
+    group.choose(0..3, RETRIED);
+    group.assert_healed(&world);
+}
+
+#[test]
+fn d25_runs_are_rebuilt_from_all_rows_or_not_yet() {
+    let world = world();
+    for is_missing in [false, true] {
+        let mut group = paid(&world);
+        group.nodes[0].is_cut_off = true;
+        group.flip(0, rows(6), 0);
+        let run = group.flip(0, is_run, 0);
+        if is_missing {
+            group.nodes[0].disk.files.remove(&run);
+        }
+        group.restart(0);
+        group.choose(0..3, RETRIED);
+        assert_eq!(group.holes(0), ["rows of postings 768 to 831", "the index of ids of postings"]);
+        assert_eq!(group.ledger(0).files().awaited(), Some(run));
+        group.nodes[0].is_cut_off = false;
+        group.run(1_000);
+        group.assert_healed(&world);
+    }
+}
+
+#[test]
+fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
+    let world = world();
+    let mut group = paid(&world);
+    let (file, before) = (group.file(0, is_run).number, group.nodes[0].disk.files.len());
+    group.give(0, Input::HistoryDamaged { file });
+    assert_eq!((group.holes(0).len(), group.nodes[0].disk.files.len()), (0, before + 1));
+
+    let (mut ledger, mut disk) = (world.ledger.clone(), Disk::default());
+    while let Some(task) = ledger.next_task() {
+        if task.priority() == Priority::Background && disk.files.len() == 24 {
+            disk.files.values().next_back().unwrap().overwrite(&[]);
+        }
+        task.carry_out(&mut disk).unwrap();
+        ledger.collect_finished();
+    }
+    assert_eq!((ledger.files().holes().len(), disk.files.len()), (0, 24 + 1 + 8 + 1), "merged, rebuilt, merged");
+    assert!((0..ROWS).all(|at| ledger.view().outcome(TxnId::from(&payment(at))).is_some()));
+}
+
+#[test]
+fn d26_lost_rows_are_named_and_stop_only_what_needs_them() {
+    let mut world = world();
+    world.log.truncate(PAID);
+    world.one(transfers(&[move_money(5_000, 3, 4, 1)]));
+    world.one(transfers(&[payment(130)]));
+    let mut group = paid(&world);
+    let files = [0, 1, 2].map(|node| group.flip(node, rows(1), 0));
+    group.flip(0, rows(1), 1);
+    group.give(0, Input::HistoryDamaged { file: files[0] });
+    group.run(1_000);
+    let lost = ["rows of postings 128 to 191!"];
+    assert!((0..3).all(|node| group.holes(node) == lost), "the other page is repaired: {:?}", group.holes(0));
+    group.choose(0..3, PAID + 1);
+    group.give(0, Input::SnapshotDue);
+    assert_eq!(group.nodes[0].disk.snapshot.0, Slot(PAID as u64 + 1), "the log is still cut");
+    group.restart(0);
+    group.choose(0..3, PAID + 2);
+    group.run(30_000);
+    assert!((0..3).all(|node| group.ledger(node).is_busy() && group.holes(node) == lost), "nothing is guessed");
+    // One disk reads its page again.
+    group.flip(2, rows(1), 0);
+    group.run(10_000);
+    assert!((0..3).all(|node| group.holes(node).is_empty()));
+    assert_eq!(u128::from(group.ledger(0).view().totals().posted), ROWS + 1);
+}
+
+#[test]
+fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
+    let world = world();
+    let mut group = Group::new(&world);
+    (group.nodes[0].is_cut_off, group.nodes[0].holds) = (true, &["ids"]);
+    group.choose(0..3, PAID);
+    let before = group.nodes[0].disk.snapshot.0;
+    group.flip(0, rows(4), 1);
+    (0..3).for_each(|node| group.give(node, Input::SnapshotDue));
+    assert_eq!((group.nodes[0].disk.snapshot.0, group.holes(0).len()), (before, 1));
+    group.nodes[0].is_cut_off = false;
+    group.run(1_000);
+    assert_eq!(group.nodes[0].disk.snapshot.0, Slot(PAID as u64));
+    group.release(0);
+    group.choose(0..3, RETRIED);
+    group.assert_healed(&world);
+}
+
+#[test]
+fn a_new_replica_gets_a_snapshot_although_both_others_have_holes() {
+    let world = world();
+    let mut group = Group::new(&world);
+    group.choose(1..3, RETRIED);
+    for node in 1..3 {
+        group.give(node, Input::SnapshotDue);
+        group.restart(node);
+        group.flip(node, rows(node), 1);
+    }
+    let hint = ChosenEntries { start: Slot(0), entries: Vec::new(), chosen: Slot(RETRIED as u64) };
+    group.receive(0, 1, PaxosMessage::ChosenEntries(hint));
+    group.run(5_000);
+    assert_eq!(group.ledger(0).view().totals(), world.ledger.view().totals());
+    assert!(group.ledger(0).files().add_up() && group.nodes[1].replica.damage().repaired == 1);
+}
+
+#[test]
+fn a_sweep_waits_for_the_repair_of_a_batch() {
+    let world = moved();
+    let mut group = paid(&world);
+    group.choose(0..3, RETRIED);
+    group.flip(0, rows(2), 0);
+    group.nodes[0].is_cut_off = true;
+    group.choose(0..1, world.log.len());
+    group.run(3_000);
+    assert!(group.ledger(0).needs_sweep() && group.holes(0) == ["rows of postings 256 to 319"]);
+    group.nodes[0].is_cut_off = false;
+    group.choose(1..3, world.log.len());
+    group.run(10_000);
+    assert!(!group.ledger(0).needs_sweep());
+    group.assert_healed(&world);
+}
+
+#[test]
+fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
+    let (mut world, mut disk) = (world(), Disk::default());
+    while let Some(task) = world.ledger.next_task() {
+        task.carry_out(&mut disk).unwrap();
+        world.ledger.collect_finished();
+    }
+    let action = MoveAction::Start(Destination::new(G2));
+    world.one(Command::Move(MoveCommand::Order((1, MoveOrder { shard: S0, term: Term(1), action }))));
+    let mut alone = Moving::offered(S0, &world, Default::default());
+    let expected: Vec<u8> = alone.pieces(&mut world).iter().flat_map(|piece| piece.rows.to_vec()).collect();
+    let number = world.ledger.files().layout()[3].1.number;
+    let good = std::mem::take(&mut *disk.files[&number].1.lock().unwrap());
+    let mut export = Export::new(Pull { stream: alone.offer.stream, history: Default::default() }, 1);
+    let (ledger, mut pass, mut sent) = (&mut world.ledger, Pass::default(), Vec::new());
+    ledger.begin_round(&mut export);
+    let ended = (0..1_000).find(|step| {
+        if *step == 100 {
+            disk.files[&number].overwrite(&good);
+            let (task, read) = ledger.files().begin_repair(Log::Posted, 3);
+            task.carry_out(&mut disk).unwrap();
+            let (task, patching) = read.get().unwrap().clone().unwrap().finish(&Default::default()).unwrap();
+            task.carry_out(&mut disk).unwrap();
+            ledger.repairs().end_repair(Log::Posted, patching);
+        }
+        pass.deal(ledger, [export.backlog()].into_iter(), 0);
+        let task = pass.next_task(ledger, [export.backlog()].into_iter(), 1, Time(step * 10_000));
+        task.into_iter().flatten().for_each(|task| task.carry_out(&mut disk).unwrap());
+        sent.extend(export.next_piece(ledger, usize::MAX).into_iter().flat_map(|pulled| pulled.piece.rows));
+        !export.is_in_round()
+    });
+    assert!(ended > Some(100) && sent == expected, "{ended:?}: {} of {} bytes", sent.len(), expected.len());
+}
+
+#[test]
+fn requests_and_responses_that_make_no_sense_change_nothing() {
+    let world = world();
+    let mut group = paid(&world);
+    for (log, first) in [(9, 0), (0, 3), (0, u64::MAX), (0, u64::MAX - 63), (4, 0), (0, 1_024)] {
+        let fetch = FetchRows { log, first, mark: None, snapshot: Some(Slot(u64::MAX)) };
+        group.receive(0, 1, PaxosMessage::FetchRows(fetch));
+    }
+    assert!(group.sent.iter().all(|(_, bytes)| *bytes < 20), "{:?}", group.sent);
+    group.nodes[0].is_cut_off = true;
+    let file = group.flip(0, rows(0), 0);
+    group.give(0, Input::HistoryDamaged { file });
+    let ends = Vec::from_iter((1..=64u16).flat_map(u16::to_be_bytes));
+    for page in [vec![1], vec![0; 128], vec![0xff; 200], [ends.clone(), vec![0xc1; 64]].concat(), ends] {
+        let rows = HistoryRows { log: 0, first: 0, pages: vec![page.into()], swept: Slot(0) };
+        group.receive(0, 2, PaxosMessage::HistoryRows(rows));
+    }
+    assert_eq!(group.holes(0), ["rows of postings 0 to 63"]);
+}
