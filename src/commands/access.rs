@@ -1,14 +1,16 @@
 //! `drachma access`: adopts, exports and replaces the cluster's access list, and shows where it is in force.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
+use drachma_actors::storage::{self, StoredAccess};
 use drachma_admin::access::{self, AccessList, AccessPage, Survey};
 use drachma_admin::{Admin, Error};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::UserRole;
-use drachma_tls::{AccessText, Directory, FileError, LIST};
+use drachma_tls::{AccessText, Denial, Directory, FileError, LIST};
 use tokio::time::sleep;
 
 use super::block_on;
@@ -42,6 +44,9 @@ enum AccessCommand {
         /// Print this node's list [default: the newest]
         #[arg(long, value_name = "NODE")]
         from: Option<NodeId>,
+        /// Read it from a node's data directory; the cluster need not run
+        #[arg(long, value_name = "DIR", value_parser = crate::files::local(), conflicts_with = "from")]
+        offline: Option<PathBuf>,
     },
     /// Replace the access list by an edited export; refused if the list has changed since
     Apply {
@@ -58,12 +63,17 @@ enum AccessCommand {
 /// # Errors
 /// Exit status 1 if a change is refused, 2 if a file is unusable, 3 if the placement group is down.
 pub fn access(args: AccessArgs, globals: &Globals) -> Outcome {
+    if let AccessCommand::Export { offline: Some(data), .. } = &args.command {
+        let StoredAccess { list, denials } = storage::stored_access(data).map_err(Failure::usage)?;
+        let list = list.ok_or_else(|| Failure::failed(format!("{} has no intact access list", data.display())))?;
+        return print(&list, denials);
+    }
     let (_, directory) = users::directory(args.dir, globals)?;
     block_on(async {
         let admin = users::connect(&directory, globals).await?.admin();
         match args.command {
             AccessCommand::Adopt { file } => adopt(&admin, &directory, file.as_deref()).await,
-            AccessCommand::Export { from } => export(&admin, from).await,
+            AccessCommand::Export { from, .. } => export(&admin, from).await,
             AccessCommand::Apply { file } => apply(&Users::of(&directory, admin, globals.output), &file).await,
             AccessCommand::Status => status(&admin, globals.output).await,
         }
@@ -144,7 +154,20 @@ async fn export(admin: &Admin, from: Option<NodeId>) -> Outcome {
         (None, Ok(Some(list))) => list,
         (None, _) => survey.agreed()?,
     };
-    output::value(users::exported(&list).trim_end().as_bytes())?;
+    print(&list, survey.pages().flat_map(|(_, page)| page.denials.clone()))
+}
+
+fn print(list: &AccessList, denials: impl IntoIterator<Item = String>) -> Outcome {
+    output::value(users::exported(list).trim_end().as_bytes())?;
+    // A cluster that begins with this text would admit them again.
+    let is_listed = |denial: &String| match denial.parse() {
+        Ok(Denial::Token(id)) => list.text.contains(&id),
+        Ok(Denial::Certificate(serial)) => !list.text.contains(serial.as_str()),
+        Err(_) => false,
+    };
+    for denial in BTreeSet::from_iter(denials.into_iter().filter(is_listed)) {
+        output::remark(format!("warning: {denial} is only revoked directly, not in this list"));
+    }
     Ok(Exit::Done)
 }
 

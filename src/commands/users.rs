@@ -94,7 +94,7 @@ impl<'a> Users<'a> {
         let (settings, note) = (present(globals, &configured(globals)?), directory.adopted());
         let users = |cluster, is_certain| Users { directory, cluster, is_certain, format: globals.output };
         let has_tls = settings.tls_mode() != TlsMode::Off || !globals.endpoints.is_empty();
-        if !note.exists() && !(has_tls && is_listening(&settings, globals).await) {
+        if !(note.exists() || has_tls && is_listening(&settings, globals).await) {
             return Ok(users(None, !has_tls));
         }
         let hint = format!("the cluster has an access list; if this is another cluster, delete {}", note.display());

@@ -1,6 +1,6 @@
 //! The file with the cluster's access list and the node's denials. It has a twin, and exists once the node has had either.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use drachma_protocol::ids::ClusterId;
@@ -10,6 +10,7 @@ use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::StorageError;
 use super::files::Layout;
+use super::identity::identity;
 use super::twins::TwinFile;
 
 const FORMAT: Format = Format { title: b"Drachma access list\n", version: 1, single_version: None };
@@ -21,6 +22,17 @@ pub struct StoredAccess {
     pub list: Option<Arc<AccessList>>,
     /// The tokens and certificates that this node refuses, as text.
     pub denials: Vec<String>,
+}
+
+/// What a data directory has; nothing if no copy is intact. Changes nothing, so the node may be running.
+///
+/// # Errors
+/// If it is no data directory, or the file has an unknown version.
+pub fn stored_access(data: &Path) -> Result<StoredAccess, StorageError> {
+    let identity = identity(data)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
+    let file = AccessFile::new(&Layout::new(data), identity.cluster);
+    let found = file.file.read(|bytes| file.decode(bytes).map(drop))?;
+    Ok(found.and_then(|found| file.decode(&found.bytes)).unwrap_or_default())
 }
 
 /// The file of a directory.
@@ -56,7 +68,7 @@ impl AccessFile {
     pub(super) fn damaged(
         &self,
         is_expected: bool,
-        mut read: impl FnMut(&std::path::Path) -> Option<Vec<u8>>,
+        mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
     ) -> Result<Vec<PathBuf>, StorageError> {
         // Asked first, because a running node may create the file meanwhile.
         let (paths, is_expected) = (self.file.paths(), is_expected || self.exists());

@@ -72,7 +72,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::record::{LogDamage, Recovered};
 
-pub use access_file::StoredAccess;
+pub use access_file::{StoredAccess, stored_access};
 pub use check::{Checked, check};
 pub use damage::NodeDamage;
 pub use error::StorageError;

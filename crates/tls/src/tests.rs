@@ -66,7 +66,7 @@ fn a_mistake_in_access_toml_is_reported_with_its_line() {
         ("certificate = 'N1.node.drachma'", "4: expected a DNS name"),
         (USER, "5: pay is defined twice"),
         ("[[user]]\nname = 'b'\nroles = ['operator']\nledgers = [2]", "5: b is an operator"),
-        ("[[user]]\nname = 'b'\nroles = ['admin']", "6: expected reader"),
+        ("[[user]]\nname = 'b'\nroles = ['root']", "6: expected reader"),
         ("[[user]]\nname = 'b'\nroles = []\ncertificate = 'pay.user.drachma'", "5: b has the same certificate"),
         ("[[node]]\nid = 'pay'\nrevoked = []", "5: expected a node"),
     ] {

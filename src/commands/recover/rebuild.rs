@@ -66,6 +66,9 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
             "Unless [tls] has a `dir`, first copy the old certificates and access.toml to {}/tls",
             data.display()
         ));
+        output::remark(
+            "If the cluster had an access list, `drachma access export --offline DIR` prints its access.toml",
+        );
     }
     let (config, data, report) = (config.display(), data.display(), into.join(REPORT));
     output::remark(format!(

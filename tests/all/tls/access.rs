@@ -170,6 +170,9 @@ fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied
     let users = fs::read_to_string(&file).unwrap();
     files::write(&file, &format!("{users}[[user]]\nname = 'rescue'\nroles = ['admin']\nrescue = true\n")).unwrap();
     rig.says(0, "cert renew rescue");
+    let offline = format!("access export --offline {}", data::directory(rig.cluster.data(), N2).display());
+    let exported = rig.says(0, &offline);
+    assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
     // An edit of the file would seem to work.
     rig.expect(3, &format!("token revoke {in_file}"), "the cluster has an access list");
 
