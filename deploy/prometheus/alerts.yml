@@ -238,6 +238,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reload its certificate or access.toml"
           runbook: docs/guides/runbook.md#reload_failed
+      - alert: DrachmaAccessStale
+        expr: drachma_problem{kind="access_stale"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} lacks the newest access list, so revocations may not be in force"
+          runbook: docs/guides/runbook.md#access_stale
+      - alert: DrachmaAccessRescue
+        expr: drachma_problem{kind="access_rescue"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} admits a rescue user beside the access list"
+          runbook: docs/guides/runbook.md#access_rescue
       - alert: DrachmaDuplicateId
         expr: drachma_problem{kind="duplicate_id"}
         labels: { severity: critical }
