@@ -1,8 +1,10 @@
 //! The shared context for commands that talk to a running cluster.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use drachma_admin::{Admin, Error};
@@ -232,10 +234,14 @@ pub fn settings(globals: &Globals) -> Result<Settings, Failure> {
     configured(globals).inspect(warn)
 }
 
-/// Prints the warnings of a configuration.
+/// Prints the warnings of a configuration; each once, although a command may read it several times.
 pub(super) fn warn(settings: &Settings) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     for warning in settings.warnings() {
-        output::remark(format!("warning: {}: {warning}", settings.origin()));
+        let line = format!("warning: {}: {warning}", settings.origin());
+        if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(line.clone()) {
+            output::remark(line);
+        }
     }
 }
 
