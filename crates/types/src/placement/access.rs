@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use super::cluster::{ClusterMap, GroupFact};
+use super::cluster::{ClusterMap, GroupFact, GroupStage};
 use crate::format::SECOND;
 use crate::ids::{GroupId, NodeId};
 use crate::planted::{Bug, planted};
@@ -106,6 +106,11 @@ impl ClusterMap {
             && held.is_none_or(|held| version.replaces(held))
     }
 
+    /// The same, or the list is of a group that the node does not know, as if it had missed a `placement reset`.
+    fn may_prefer(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
+        self.prefers(version, held) || self.group(version.group).is_none_or(|fact| fact.stage == GroupStage::Reserved)
+    }
+
     /// Whether the node has stored a newer list than this one.
     fn has_passed(&self, version: AccessVersion) -> bool {
         let is_later = |last: AccessVersion| last.includes(version) || self.prefers(last, Some(version));
@@ -153,7 +158,7 @@ impl AccessKeeper {
         if held.is_none() && map.access.is_some() {
             return Some(AccessLag::Missing);
         }
-        let claim = self.claim.filter(|claim| map.prefers(claim.version, held));
+        let claim = self.claim.filter(|claim| map.may_prefer(claim.version, held));
         let successor =
             map.placement_group().map(|open| open.group).filter(|it| held.is_some_and(|of| of.group != *it));
         claim.map(|claim| AccessLag::Behind(claim.from, claim.version)).or(successor.map(AccessLag::Orphaned))
@@ -195,7 +200,7 @@ impl AccessKeeper {
         if is_source && is_whole {
             self.heard.insert(from);
         }
-        let is_news = |version: &AccessVersion| map.prefers(*version, self.version()) && map.is_in_any_group(from);
+        let is_news = |version: &AccessVersion| map.may_prefer(*version, self.version()) && map.is_in_any_group(from);
         let Some(version) = facts.access.filter(is_news) else { return Vec::new() };
         self.note(map, from, version);
         match is_source {
@@ -234,7 +239,7 @@ impl AccessKeeper {
         self.claim.take_if(|claim| {
             claim.silence = claim.silence.saturating_add(1);
             let is_hearsay = claim.from != node && !map.access_sources().contains(&claim.from);
-            !map.prefers(claim.version, held) || is_hearsay && claim.silence > FORGET_ROUNDS
+            !map.may_prefer(claim.version, held) || is_hearsay && claim.silence > FORGET_ROUNDS
         });
         let is_missing = self.taken.is_none() && map.access.is_some();
         self.has_asked = is_missing || self.claim.is_some_and(|claim| map.prefers(claim.version, self.taken));

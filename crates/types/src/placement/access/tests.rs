@@ -117,6 +117,9 @@ fn d20_a_node_that_has_lost_its_list_takes_no_older_one() {
 fn d21_the_list_of_a_new_placement_group_replaces_any_older_one() {
     let mut node = Node::start(None, Some(list(G0, 5)));
     assert!(!node.takes(1, &list(SUCCESSOR, 1)));
+    assert_eq!(node.hear_of(6, &list(SUCCESSOR, 1)), [], "it has missed the reset, so it can only report this");
+    assert_eq!(node.lag(), Some(AccessLag::Behind(NodeId(6), list(SUCCESSOR, 1).version)));
+    (0..=FORGET_ROUNDS).for_each(|_| drop(node.round()));
     node.0.order(ClusterOrder::AbandonGroup(G0));
     node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
     assert_eq!((node.0.access().held(), node.lag()), (Some(&list(G0, 5)), Some(AccessLag::Orphaned(SUCCESSOR))));
