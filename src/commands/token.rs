@@ -115,10 +115,14 @@ async fn revoke_directly(directory: &Directory, id: &str, globals: &Globals) -> 
     // The newest list may lack it already. A node that has missed the adoption has the tokens of the file.
     let parse = |text: &String| AccessText::parse(text.clone(), Path::new(LIST), directory.domain()).ok();
     let mut lists = survey.pages().filter_map(|(_, page)| parse(&page.text)).chain(directory.read_access());
-    let (user, hash) = lists.find_map(|list| list.access().find_token(id)).ok_or_else(|| {
+    let found = lists.find_map(|list| list.access().find_token(id));
+    // A mistyped id must not look like a success.
+    let hash = found.as_ref().map(|(_, hash)| *hash).or_else(|| id.parse().ok().map(|token: Token| token.digest()));
+    let hash = hash.ok_or_else(|| {
         Failure::usage("no node that responds has such a token").hint("`drachma token list` shows the ids")
     })?;
     let exit = users::deny(&admin, &Denial::Token(hash.id())).await?;
-    output::print(globals.output, &["user", "revoked"], &[row((user, hash))])?;
+    let row = vec![Cell::maybe(found.map(|(user, _)| user)), Cell::text(hash.id())];
+    output::print(globals.output, &["user", "revoked"], &[row])?;
     Ok(exit)
 }

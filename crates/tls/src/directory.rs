@@ -24,7 +24,7 @@ pub const JOIN_DAYS: u16 = 3;
 pub const USER_DAYS: u16 = 365;
 
 const ACCESS_HEADER: &str = "\
-# The users of this cluster; see docs/guides/security.md. Until `drachma access adopt`, every node needs the same file.
+# The users of this cluster; see docs/guides/security.md. Unless it has an access list, every node needs the same file.
 ";
 
 /// The TLS files of a cluster. A node needs only its own identity file and `access.toml`.
