@@ -149,8 +149,20 @@ groups:
         expr: drachma_problem{kind="near_limit"}
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }} has used 80 % of its accounts or key bytes"
+          summary: "{{ $labels.group }} has used 80 % of its accounts, holds or key bytes"
           runbook: docs/guides/runbook.md#near_limit
+      - alert: DrachmaMemoryLow
+        expr: drachma_problem{kind="memory_low"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has little memory left"
+          runbook: docs/guides/runbook.md#memory_low
+      - alert: DrachmaMemoryFull
+        expr: drachma_problem{kind="memory_full"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no memory left, so its groups may refuse payments"
+          runbook: docs/guides/runbook.md#memory_full
       - alert: DrachmaWrongClock
         expr: drachma_problem{kind="wrong_clock"}
         labels: { severity: warning }
