@@ -26,7 +26,7 @@ on_clusters=(tests slow-tests faults examples growth python clients openapi cons
 # They run at the lowest priority, in the time that the others leave idle. The last two hold cargo's lock, which the tests need first.
 computing=(size seeds models scripts lints docs)
 gate=(build "${without_build[@]}" "${on_clusters[@]}" "${computing[@]}")
-after_gate=(generated scenarios disks rot release upgrade containers packages kubernetes compare life cost flood fuzzers many-seeds large-models random-tests planted)
+after_gate=(generated scenarios disks rot release upgrade containers packages kubernetes compare life cost flood memory fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -76,7 +76,7 @@ step_tests() {
 step_slow-tests() {
   build_debug
   # Most of them compute, so each gets a processor.
-  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip disks::
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip disks:: --skip memory::d18
 }
 
 step_docs() {
@@ -309,6 +309,12 @@ step_life() {
 }
 
 step_cost() { bench/cost.sh; }
+
+# Endless holds, keys and accounts, with each node in a cgroup of 512 MiB.
+step_memory() {
+  build_release
+  DRACHMA_NODE=$(realpath "$target/release/drachma") cargo test --workspace --quiet --test all memory::d18 -- --ignored --nocapture
+}
 
 # 10,000 clients that reconnect at once.
 step_flood() { DRACHMA_FLOOD=full cargo test --workspace --quiet --test all clients_that_reconnect_at_once -- --nocapture; }

@@ -13,6 +13,7 @@ mod http;
 mod imports;
 mod large_run;
 mod links;
+mod memory;
 mod releases;
 mod rig;
 mod run;

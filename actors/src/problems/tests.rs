@@ -29,6 +29,11 @@ fn names(problems: Vec<Problem>) -> String {
     problems.into_iter().map(|problem| problem.kind).collect::<Vec<_>>().join(" ")
 }
 
+fn memory(resident: u64, budget: u64, is_full: bool) -> drachma_protocol::message::memory::MemoryStatus {
+    let (resident, budget) = (resident << 20, budget << 20);
+    drachma_protocol::message::memory::MemoryStatus { budget, resident, is_full, derived: Vec::new() }
+}
+
 #[test]
 fn each_fault_is_one_problem() {
     let found = |change: fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
@@ -56,6 +61,12 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
+    assert_eq!(found(|_, _, replica| replica.holds.open = 8), "", "level 1 has no limit");
+    assert_eq!(found(|_, _, replica| (replica.holds.open, replica.holds.limit) = (8, 10)), "near_limit");
+    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(799, 1_000, false))), "");
+    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(800, 1_000, false))), "memory_low");
+    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(1, 511, false))), "memory_low");
+    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(950, 1_000, true))), "memory_full memory_low");
 }
 
 #[test]

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::members::{RaiseCall, RaiseDone, RaiseResult};
-use drachma_protocol::message::memory::is_near;
-use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus};
+use drachma_protocol::message::memory::{MemoryStatus, is_near};
+use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 use tokio::time::{Instant, sleep};
 
 use crate::{Admin, Error, node};
@@ -84,7 +85,8 @@ impl Survey {
             if let (Some(OperatorAnswer::ReplicaStatus(replica)), Some(Some(status))) = (answer, nodes.get(node))
                 && group.level < SECOND
             {
-                group.crowded.extend(near_limits(&replica, status));
+                let used = Capacity { holds: replica.holds.open, ..*replica.used };
+                group.crowded.extend(near_limits(used, *node, &status.memory));
             }
         }
         Ok(Survey { nodes, groups })
@@ -121,14 +123,14 @@ impl Survey {
     }
 }
 
-fn near_limits(replica: &ReplicaStatus, status: &NodeStatus) -> Vec<NearLimit> {
-    let used =
-        [("accounts", replica.used.accounts), ("key_bytes", replica.used.key_bytes), ("holds", replica.holds.open)];
+/// The limits that a node derives from its memory, and that a group with this much data has nearly reached.
+fn near_limits(used: Capacity, node: NodeId, memory: &MemoryStatus) -> Vec<NearLimit> {
+    let used = [("accounts", used.accounts), ("key_bytes", used.key_bytes), ("holds", used.holds)];
     let near = |(setting, limit): &(String, u64)| {
         let (_, used) = used.into_iter().find(|(name, used)| *name == setting.as_str() && is_near(*used, *limit))?;
-        Some(NearLimit { node: status.node, setting: setting.clone(), used, limit: *limit })
+        Some(NearLimit { node, setting: setting.clone(), used, limit: *limit })
     };
-    status.memory.derived.iter().filter_map(near).collect()
+    memory.derived.iter().filter_map(near).collect()
 }
 
 /// Whether a replica's answer shows a snapshot of this level. Its node may respond while the replica hangs, so silence does not.
@@ -191,6 +193,21 @@ async fn raise(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_group_near_a_derived_limit_is_not_raised() {
+        let check = |holds| {
+            let memory = MemoryStatus { derived: vec![("holds".to_owned(), 100)], ..MemoryStatus::default() };
+            let crowded = near_limits(Capacity { accounts: 1 << 30, holds, ..Capacity::ZERO }, NodeId(2), &memory);
+            let groups = [(GroupId(1), GroupLevel { level: 1, behind: Vec::new(), crowded })].into();
+            Survey { nodes: BTreeMap::new(), groups }.check_limits().map_err(|error| error.to_string())
+        };
+        assert_eq!(check(79), Ok(()));
+        assert_eq!(
+            check(80).unwrap_err(),
+            "g1 has 80, and by the memory of n2 format level 2 would set [limits] holds to 100"
+        );
+    }
 
     #[test]
     fn a_replica_without_a_status_is_behind() {

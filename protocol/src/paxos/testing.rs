@@ -251,7 +251,10 @@ impl Group {
 
     fn local(&mut self, me: Address, to: Address, message: Message) {
         match (&message, to.role) {
-            (Message::Local(LocalMessage::Room(u64::MAX) | LocalMessage::Catalog(_)), _) => {}
+            (
+                Message::Local(LocalMessage::Room(u64::MAX) | LocalMessage::Catalog(_) | LocalMessage::MemoryFull(_)),
+                _,
+            ) => {}
             (Message::Local(LocalMessage::Room(room)), _) => {
                 self.say(&format!("  {} takes copies of {room} bytes", me.node))
             }

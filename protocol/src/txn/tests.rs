@@ -7,6 +7,7 @@
 //! transaction `ID@DEBIT`, an attempt `BALLOT#NUMBER`.
 
 mod bundles;
+mod memory;
 mod model;
 mod parse;
 mod paths;

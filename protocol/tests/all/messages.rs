@@ -33,6 +33,7 @@ use drachma_protocol::message::members::{
     AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
     MembersDone, MembersResult, RaiseCall, RaiseDone, RaiseResult,
 };
+use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus};
 use drachma_protocol::message::moves::{
     AccountMove, AccountOrder, CancelReason, Destination, MoveAction, MoveOrder, OrderResult, Skip,
 };
@@ -227,7 +228,7 @@ fn every_definition_is_the_codes() {
         MovesPage, MoveStatus,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
         WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ProblemsPage, Problem, DamageStatus, Hole, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
+        HoldsStatus, MemoryStatus, ProblemsPage, Problem, DamageStatus, Hole, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
@@ -254,7 +255,7 @@ fn every_definition_is_the_codes() {
     records!(definitions, checked: CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion, RowsPage);
     records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
     choices!(definitions, checked, named, ALL: PostingKind, RaiseResult);
-    for pair in ["Moment", "Ancestor", "Creation", "KeyChange"] {
+    for pair in ["DerivedLimit", "Moment", "Ancestor", "Creation", "KeyChange"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }

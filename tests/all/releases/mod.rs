@@ -5,6 +5,7 @@
 
 mod damaged;
 mod hostile;
+mod limits;
 mod misleading;
 mod openapi;
 mod record;

@@ -1,10 +1,17 @@
 //! Tests the capacity limits for in-memory data, which the leader's configuration sets.
 
 use super::keys::{Over, key_of, of, pair, pay, put, voted};
+use super::moving::{Moving, progress, reloaded};
+use super::phases::{pend, post, void};
 use super::*;
+use crate::format::FIRST;
+use crate::ids::ShardId;
+use crate::message::memory::HoldsStatus;
+use crate::message::moves::{CopyState, MoveCommand};
 use crate::model::{CreateResult, Key, Operation, Put, Swap, Transaction, Value};
 
 const ACCOUNTS_LIMIT: TransferResult = rejected(Reason::AccountsLimit);
+const HOLDS_LIMIT: TransferResult = rejected(Reason::HoldsLimit);
 const KEY_BYTES_LIMIT: TransferResult = rejected(Reason::KeyBytesLimit);
 
 fn new(id: u128) -> NewAccount {
@@ -74,4 +81,65 @@ fn across_groups_each_group_checks_its_own_capacity() {
     }
     assert_eq!(g1.ledger.view().capacity(), Capacity::default());
     assert_eq!(result(&mut g1, &of(9, &[long(&here, 200)])), COMMITTED);
+}
+
+fn with_holds(holds: u64) -> Capacity {
+    Capacity { holds, ..Capacity::default() }
+}
+
+#[test]
+fn d18_a_full_group_rejects_new_holds_and_ends_old_ones() {
+    let mut world = World::new(G1);
+    world.lead_with(2, with_holds(3));
+    let results = [1, 2, 3, 4].map(|id| result(&mut world, &pend(id, id, 9, 2, None)));
+    assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
+    assert_eq!(world.ledger.view().holds(), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
+    world.lead_with(3, with_holds(1));
+    let exchange = [void(6, (1, 1, 9)), pend(7, 1, 9, 1, None)].map(|it| it.operations[0].clone());
+    for passes in [of(5, &exchange), post(8, (2, 2, 9), Some(1)), void(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])] {
+        assert_eq!(result(&mut world, &passes), COMMITTED, "{passes:?}");
+    }
+    assert_eq!(result(&mut world, &pend(11, 1, 9, 1, None)), HOLDS_LIMIT);
+    world.one(Command::Capacity(with_holds(2)));
+    assert_eq!([11, 12].map(|id| result(&mut world, &pend(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
+}
+
+#[test]
+fn d17_a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
+    let (_, mut g2) = pair();
+    g2.lead_with(2, with_holds(1));
+    let mut other = World { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };
+    other.ledger.limit_backlog(0);
+    let holds = [1, 2, 3, 4].map(|id| Over::new(pend(id.into(), 1, 10 + u128::from(id), 1, None), id));
+    let full = VoteKind::No(Reason::HoldsLimit.into());
+    for world in [&mut g2, &mut other] {
+        let vote = |world: &mut World, index: usize| voted(&world.one(holds[index].prepare())).0;
+        assert_eq!([0, 1].map(|index| vote(world, index)), [VoteKind::Yes; 2], "each counts half");
+        world.one(holds[0].resolve(Verdict::Commit, Vec::new()));
+        world.ledger = reloaded(world);
+        assert_eq!(vote(world, 2), full);
+        world.one(holds[1].resolve(Verdict::Abort, Vec::new()));
+        assert_eq!(vote(world, 3), VoteKind::Yes);
+    }
+}
+
+#[test]
+fn holds_have_no_limit_at_level_1() {
+    let mut world = World::at_level(FIRST, G1, Limits::default());
+    world.one(Command::Capacity(with_holds(1)));
+    assert_eq!([1, 2].map(|id| result(&mut world, &pend(id, 1, 2, 1, None))), [COMMITTED; 2]);
+    assert_eq!(world.ledger.view().capacity(), Capacity::default());
+}
+
+#[test]
+fn a_shard_takes_its_holds_along_if_the_target_has_room() {
+    let (mut g1, mut g2) = pair();
+    (1..=2).for_each(|id| drop(g1.committed(&pend(id, 1, 2, 1, None))));
+    g1.lead_with(2, with_holds(1));
+    g2.lead_with(2, with_holds(1));
+    let moving = Moving::start(ShardId(0), &mut g1, &mut g2);
+    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|it| it.state), Some(CopyState::NoRoom));
+    g2.lead_with(3, with_holds(2));
+    Moving::resume(ShardId(0), &g1, &mut g2).finish(&mut g1, &mut g2);
+    assert_eq!([&g1, &g2].map(|world| world.ledger.view().holds().open), [0, 2]);
 }

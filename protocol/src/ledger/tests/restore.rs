@@ -102,6 +102,8 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
 
     let mut new = [G1, G2].map(|group| founded(group, [G1, G2, G2], true));
+    // One shard has more holds than that.
+    new[0].0.lead_with(2, Capacity { holds: 1, ..Capacity::default() });
     let owner = |shard: ShardId| usize::from(shard.0 > 0);
     for piece in restore.pieces() {
         let shard = piece.stream.id.shard;

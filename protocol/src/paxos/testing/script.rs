@@ -14,6 +14,7 @@
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `forks` | shows the nodes that report a fork |
 //! | `space NODE FREE RESERVE`, `lacks NODE` | sets the free bytes of its disk; shows how many its replica lacks |
+//! | `memory NODE full`, `memory NODE free` | its node lacks memory, or has some again |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
 //! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
@@ -63,7 +64,7 @@ use crate::message::members::{MembersCall, RaiseCall};
 use crate::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall, ReplaceDiskCall};
 use crate::model::{Action, Grant, Members, Operation, Transfer};
 use crate::placement::cluster::GroupFact;
-use crate::role::{FreeSpace, Input};
+use crate::role::{FreeSpace, Input, MemoryState};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
 
@@ -168,6 +169,7 @@ impl Group {
             }
             "voters" => self.say(&format!("  {}", self.members(words.node(1)))),
             "space" => self.set_space(words.node(1), FreeSpace { free: words.get(2), reserve: words.get(3) }),
+            "memory" => self.set_memory(words.node(1), words.0[2] == "full"),
             "lacks" => self.say(&format!("  {} bytes", self.nodes[&words.node(1)].replica.status().lacks_space)),
             "forks" => self.forks(),
             "damage" => self.damage = true,
@@ -183,6 +185,10 @@ impl Group {
 impl Group {
     fn set_space(&mut self, node: NodeId, space: FreeSpace) {
         self.step(node, RoleKind::Replica, Input::Space(space));
+    }
+
+    fn set_memory(&mut self, node: NodeId, is_full: bool) {
+        self.step(node, RoleKind::Replica, Input::Memory(MemoryState { is_full, backlog: u64::MAX }));
     }
 
     fn forks(&mut self) {

@@ -78,3 +78,42 @@ impl Thinned {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{AccountId, Epoch, TransferId};
+    use crate::model::{Key, Operation, Outcome, Pend, PostPending, Put, Transfer, Value};
+    use crate::time::Span;
+    use crate::wire::codec::to_vec;
+
+    #[test]
+    fn d18_captures_and_deletions_pass_even_in_a_batch_with_new_holds() {
+        let (key, debit, credit) = (Key::new("a").unwrap(), AccountId(1), AccountId(2));
+        let transfer = Transfer { id: TransferId(2), debit, credit, amount: 1, ..Transfer::default() };
+        let hold = Operation::Pend(Pend { transfer, timeout: None });
+        let (id, pending) = (TransferId(3), TransferId(4));
+        let capture = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
+        let put = Operation::Put(Put { key: key.clone(), value: Value::new("b").unwrap() });
+        let delete = Operation::Delete(key);
+        let batch = [vec![&hold], vec![&capture, &put], vec![&delete, &put], vec![&delete], vec![&capture, &hold]];
+        let batch = batch.map(|it| Transaction::new(TransferId(1), Vec::new(), it.into_iter().cloned().collect()));
+        let (kind, body) = (CommandKind::TransactionsAtOnce, to_vec(&batch.to_vec()).into());
+        let mut command =
+            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 5, body };
+        assert!(matches!(sift(&mut ClientCommand { count: 4, ..command.clone() }), Passing::Nothing));
+        let Passing::Part(thinned) = sift(&mut command) else { panic!("a part passes") };
+        assert_eq!((command.count, from_slice(&command.body)), (2, Ok(vec![batch[1].clone(), batch[3].clone()])));
+        assert!(matches!(sift(&mut command), Passing::All));
+
+        let item = |index, result: TransferResult| TransactionItem { index, done: result.into() };
+        let (retry, committed) = (TransferResult::Retry, TransferResult::Done(Outcome::Committed));
+        let mut results = [
+            CommandResult::Transactions(vec![item(1, TransferResult::Waiting)]),
+            CommandResult::Late(item(1, committed)),
+        ];
+        results.iter_mut().for_each(|result| thinned.restore(result));
+        let first = vec![item(0, retry), item(2, retry), item(3, TransferResult::Waiting), item(4, retry)];
+        assert_eq!(results, [CommandResult::Transactions(first), CommandResult::Late(item(3, committed))]);
+    }
+}
