@@ -11,8 +11,9 @@ use drachma_protocol::model::Transfer;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::to_vec;
 
+use super::balance::has_line;
 use crate::rig::load::{Load, Plan, outcomes};
-use crate::rig::{PATIENCE, Rig, setting, text, transfer};
+use crate::rig::{PATIENCE, Rig, setting, text, transfer, until};
 
 const G1: GroupId = GroupId(1);
 
@@ -223,15 +224,16 @@ fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
 
 #[test]
 fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_at_a_start() {
-    let mut rig = start("damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_at_a_start");
-    let (mut batches, nodes) = (Batches::new(&mut rig), rig.members(G1));
-    let status = |rig: &Rig, node| match rig.try_ask(node, G1, OperatorCall::ReplicaStatus(NoArguments {})) {
-        Some(OperatorAnswer::ReplicaStatus(status)) => Some(status),
-        _ => None,
-    };
-    while !nodes.iter().all(|node| status(&rig, *node).is_some_and(|it| it.start.0 > 0)) {
-        batches.fill(&rig, 1 << 18);
-    }
+    let text = "node = [{ id = \"n1\" }, { id = \"n2\" }, { id = \"n3\" }]\n\
+        group = [{ id = \"g1\", nodes = [\"n1\", \"n2\", \"n3\"] }]\n\
+        data_set = { accounts = 10, initial_balance = 10 }\n\
+        storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }\n";
+    let mut rig = Rig::start("twins", text);
+    let nodes = rig.members(G1);
+    rig.says(0, "transfer 1 2 3 --id a1");
+    // The leader waits longest for its snapshot.
+    (0..30).for_each(|_| _ = rig.says(0, &format!("put padding {}", "x".repeat(60_000))));
+    until("all logs begin at a snapshot", || nodes.iter().all(|node| rig.replica(*node, 1).start.0 > 0));
     rig.cluster.stop(&nodes).unwrap();
     let mut small = Vec::new();
     for (place, node) in nodes.iter().enumerate() {
@@ -251,13 +253,23 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
             if place == 2 { unreadable() } else { std::fs::write(&path, bytes) }.unwrap();
         }
     }
-    rig.verify(&batches.sent);
-    for node in nodes {
-        let is_repaired = || status(&rig, node).is_some_and(|it| (it.damage.repaired, it.damage.open) == (1, 0));
-        rig.until("a new snapshot replaces the damaged one", is_repaired);
+    rig.start_all();
+    rig.says(0, "transfer 1 2 3 --id a1");
+    assert_eq!(rig.says(0, "balance 2"), "13\n");
+    rig.expect(0, "audit", "clean");
+    for node in &nodes {
+        until("a new snapshot replaces the damaged one", || rig.replica(*node, 1).damage.repaired == 1);
     }
     let are_equal = |[first, twin]: &[PathBuf; 2]| std::fs::read(first).unwrap() == std::fs::read(twin).unwrap();
-    rig.until("the small files are whole", || small.iter().all(are_equal));
+    until("the small files are whole", || small.iter().all(are_equal));
+
+    // Only the loss of all snapshots needs an operator.
+    rig.cluster.stop(&nodes).unwrap();
+    for (_, path) in nodes.iter().flat_map(|node| snapshots(&rig, *node)) {
+        [twin_of(&path), path].iter().for_each(|path| std::fs::write(path, "lost").unwrap());
+    }
+    nodes.iter().for_each(|node| rig.cluster.start(*node).unwrap());
+    rig.await_output("health", |said| has_line(said, &["data_lost", "g1", "the snapshot"]));
 }
 
 #[test]

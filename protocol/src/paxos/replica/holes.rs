@@ -51,6 +51,13 @@ impl Holes {
         self.needed = Some((slot, BTreeSet::new()));
     }
 
+    /// The next entry to apply is before the log's start, because the snapshot is lost.
+    pub(super) fn on_before_start(&mut self, slot: Slot) {
+        if !self.needs(slot) {
+            self.needed = Some((slot, BTreeSet::new()));
+        }
+    }
+
     /// Whether this entry must come from another replica.
     pub(super) fn needs(&self, slot: Slot) -> bool {
         self.needed.as_ref().is_some_and(|(needed, _)| *needed == slot)
@@ -87,16 +94,21 @@ pub(super) fn sources(replica: &Replica) -> Vec<NodeId> {
     nodes.into_iter().filter(|node| *node != replica.common.config.node).collect()
 }
 
-/// The open damage of the log. The node counts the damaged files.
-pub(super) fn status(replica: &Replica) -> DamageStatus {
-    let (holes, applied) = (&replica.learner.holes, replica.executor.ledger.applied());
+/// Whether no member has the next entry to apply, or a state after it.
+pub(super) fn is_lost(replica: &Replica) -> bool {
+    let Some((slot, refused)) = &replica.learner.holes.needed else { return false };
+    if *slot != replica.executor.end() || !replica.transfer.is_idle() {
+        return false;
+    }
     // Only the present members count, because a former one may never respond.
     let members = |fact: &GroupFact| [&fact.voters[..], &fact.read_only].concat();
     let members = replica.learner.rows.mapped.as_ref().map_or_else(|| sources(replica), members);
-    let is_lost = holes.needed.as_ref().is_some_and(|(slot, refused)| {
-        let lacks = |node: &NodeId| refused.contains(node) || *node == replica.common.config.node;
-        *slot == replica.executor.end() && replica.transfer.is_idle() && members.iter().all(lacks)
-    });
+    members.iter().all(|node| refused.contains(node) || *node == replica.common.config.node)
+}
+
+/// The open damage of the log. The node counts the damaged files.
+pub(super) fn status(replica: &Replica) -> DamageStatus {
+    let (holes, applied, is_lost) = (&replica.learner.holes, replica.executor.ledger.applied(), is_lost(replica));
     let mut status = DamageStatus::default();
     for slots in holes.open(replica.snapshots.start()) {
         let is_covered = slots.end <= applied || replica.common.is_witness();

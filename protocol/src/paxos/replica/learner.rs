@@ -222,6 +222,11 @@ impl Replica {
         if is_filling(fetch) && (fetch.from >= self.acceptor.log().chosen() || fetch.from < start && has_no_state) {
             return send_chosen(node, fetch.from, Vec::new(), self.acceptor.log(), cx);
         }
+        if fetch.mark.is_none() && fetch.from < start && has_no_state {
+            // A replica that has lost its snapshot may have no mark. This tells it of no further entries, so it does not ask again at once.
+            let none = ChosenEntries { start: fetch.from, entries: Vec::new(), chosen: fetch.from };
+            return cx.send(node, PaxosMessage::ChosenEntries(none));
+        }
         if self.learner.serve(node, fetch, start, self.acceptor.log(), cx) || has_no_state {
             return;
         }

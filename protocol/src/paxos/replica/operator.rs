@@ -79,7 +79,7 @@ impl Replica {
 
     /// The damage of the history, the snapshot and the log.
     pub fn damage(&self) -> DamageStatus {
-        let mut status = self.snapshots.damage(self.executor.ledger.applied());
+        let mut status = self.snapshots.damage(self.executor.ledger.applied(), super::holes::is_lost(self));
         status.merge(self.learner.rows.status(&self.executor.ledger));
         status.merge(super::holes::status(self));
         status

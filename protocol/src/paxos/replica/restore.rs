@@ -39,6 +39,9 @@ impl Replica {
             effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
         }
         let lacks = self.lacks_from();
+        if lacks_state(self) {
+            self.learner.holes.on_before_start(lacks);
+        }
         self.learner.start(other, start.max(lacks.next()), lacks, &mut self.common.with(effects));
     }
 

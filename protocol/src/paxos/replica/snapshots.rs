@@ -132,13 +132,14 @@ impl OwnSnapshots {
         }
     }
 
-    /// The damage of the snapshot, for a state that has `applied` entries.
-    pub(super) fn damage(&self, applied: Slot) -> DamageStatus {
+    /// The damage of the snapshot, for a state that has `applied` entries. `is_lost`: no member can give the next one.
+    pub(super) fn damage(&self, applied: Slot, is_lost: bool) -> DamageStatus {
         let Damage { is_open, found, relapses, .. } = self.damage;
         let mut status =
             DamageStatus { found, repaired: found - u64::from(is_open), relapses, ..DamageStatus::default() };
         if is_open {
-            status.add(Hole { is_covered: applied >= self.start, ..Hole::whole("the snapshot") });
+            let is_covered = applied >= self.start;
+            status.add(Hole { is_covered, ..Hole::whole("the snapshot") }.lost_if(is_lost && !is_covered));
         }
         status
     }
