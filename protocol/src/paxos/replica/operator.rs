@@ -87,7 +87,10 @@ impl Replica {
 
     /// Whether it has a hole that only a peer can fill.
     pub(super) fn needs_peer(&self) -> bool {
-        self.is_restoring() || self.damage().holes.iter().any(|hole| !hole.is_covered)
+        let is_open = |status: DamageStatus| status.holes.iter().any(|hole| !hole.is_covered);
+        // Each heartbeat asks, so the history's files are only examined if one is known to be damaged.
+        let lacks_rows = self.learner.rows.has_damage() && is_open(self.learner.rows.status(&self.executor.ledger));
+        self.is_restoring() || lacks_rows || is_open(super::holes::status(self))
     }
 
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {

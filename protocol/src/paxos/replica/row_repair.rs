@@ -151,6 +151,11 @@ impl RowRepair {
         status
     }
 
+    /// Whether a file was damaged at the last turn.
+    pub(super) fn has_damage(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Sends the chunks that have been read for others.
     fn send_lent(&mut self, cx: &mut Context<'_>) {
         for (node, rows, read) in self.lent.extract_if(.., |(.., read)| read.get().is_some()) {
