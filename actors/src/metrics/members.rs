@@ -99,7 +99,13 @@ mod tests {
             differ: Vec::new(),
             forked: Vec::new(),
             old_copies: Vec::new(),
-            followers: vec![FollowerStatus { node: NodeId(10), is_heard: true, votes: false, lag: 70 }],
+            followers: vec![FollowerStatus {
+                node: NodeId(10),
+                is_heard: true,
+                votes: false,
+                lag: 70,
+                has_hole: false,
+            }],
             members: Some(Box::new(members)),
         };
         let groups = [(GroupId(1), GroupView { leader: Some(leader), ..GroupView::default() })].into();

@@ -139,7 +139,7 @@ fn a_leader_names_the_member_and_the_command() {
     let leads = |is_heard, lag| {
         let problems = after(60, |_, leader, _| {
             leader.phase = LeaderPhase::Serving;
-            leader.followers = vec![FollowerStatus { node: NodeId(2), is_heard, votes: true, lag }];
+            leader.followers = vec![FollowerStatus { node: NodeId(2), is_heard, votes: true, lag, has_hole: false }];
         });
         problems.current().pop().map(|problem| format!("{}; {}", problem.text, problem.advice))
     };

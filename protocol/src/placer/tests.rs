@@ -216,7 +216,8 @@ impl World {
     }
 
     fn status(&self, group: GroupId) -> LeaderStatus {
-        let follower = |node| FollowerStatus { node, is_heard: !self.down.contains(&node), votes: true, lag: 7 };
+        let follower =
+            |node| FollowerStatus { node, is_heard: !self.down.contains(&node), votes: true, lag: 7, has_hole: false };
         let members = self.members.get(&group);
         LeaderStatus {
             phase: LeaderPhase::Serving,

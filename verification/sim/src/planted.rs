@@ -172,6 +172,7 @@ fn overrides(bug: Bug) -> Overrides {
         }
         // A sweep must meet a hold that is still open.
         Bug::SweepIgnoresHolds => "payments=100000,operations=5,safety=10s".parse().expect("it is a valid list"),
+        Bug::RemovedBesideHole => "members=300000,damage=200000,format=2".parse().expect("it is a valid list"),
         Bug::AmountsUnbounded => "rights=300000".parse().expect("it is a valid list"),
         Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000".parse().expect("it is a valid list"),
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => {

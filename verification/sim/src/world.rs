@@ -54,7 +54,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::model::Outcome as TransferOutcome;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{CLOCK_EVERY, Effects, Input};
+use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Input};
 use drachma_protocol::time::Date;
 
 use crate::checkers::{Answered, Checkers, Class, Violation};
@@ -681,6 +681,7 @@ impl<'a> World<'a> {
             place.role.step(clock, Input::Space(space), &mut effects);
             place.role.step(clock, Input::Memory(memory), &mut effects);
         }
+        let (occasion, mut answered) = (decay::removals::Occasion::of(&input), Vec::new());
         place.role.step(clock, input, &mut effects);
         if self.trace.has_states() {
             self.trace.state(now, place.address, place.role.shown());
@@ -691,12 +692,16 @@ impl<'a> World<'a> {
         self.look(node, role_slot);
         while let Some(effect) = effects.pop() {
             work.add(&effect);
+            if let (Some(_), Effect::Reply { to, .. }) = (&occasion, &effect) {
+                answered.push(*to);
+            }
             self.carry_out(node, role_slot, effect);
             if !self.is_current(node, boot) {
                 return; // It went down in the middle: the rest did not happen.
             }
         }
         self.nodes[node].role_slots[role_slot].effects = effects;
+        occasion.into_iter().for_each(|it| it.judge(self, (node, role_slot), &answered));
         if work.is_too_much(self.swarm.is_greedy()) {
             let who = name(self.nodes[node].role_slots[role_slot].address);
             self.fail("work", Class::Liveness, format!("{who} did too much in one step: {work:?}"));

@@ -71,8 +71,13 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
 /// Five healthy nodes. g1 has these replicas on n1, n2 and so on, and n1 leads it.
 fn cluster(standings: &[Standing]) -> Health {
     let placed = || (1..).map(NodeId).zip(standings.iter().copied());
-    let follower =
-        |(node, standing)| FollowerStatus { node, is_heard: true, votes: [VOTER, WITNESS].contains(&standing), lag: 0 };
+    let follower = |(node, standing)| FollowerStatus {
+        node,
+        is_heard: true,
+        votes: [VOTER, WITNESS].contains(&standing),
+        lag: 0,
+        has_hole: false,
+    };
     let replica = |(node, standing)| Replica { node, standing, status: Some(status(standing)), leader: None };
     let mut replicas: Vec<Replica> = placed().map(replica).collect();
     replicas[0].leader = Some(serving(placed().map(follower).collect()));

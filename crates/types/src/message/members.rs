@@ -142,6 +142,9 @@ pub struct FollowerStatus {
     pub votes: bool,
     /// The number of chosen entries that it lacks.
     pub lag: u64,
+    /// Whether it has said that it needs a peer to repair its disk.
+    #[serde(default)]
+    pub has_hole: bool,
 }
 
 /// A node's cluster map.

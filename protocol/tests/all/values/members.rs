@@ -51,6 +51,7 @@ pub(super) fn follower() -> impl Strategy<Value = FollowerStatus> {
         is_heard,
         votes,
         lag,
+        has_hole: lag % 2 == 1,
     })
 }
 

@@ -118,7 +118,7 @@ impl World<'_> {
         self.order_members(group, call);
     }
 
-    fn order_members(&mut self, group: GroupId, call: MembersCall) {
+    pub(super) fn order_members(&mut self, group: GroupId, call: MembersCall) {
         self.trace.event(self.now, b"order", || TraceEvent::World("ORDER", format!("{group}: {call:?}")));
         self.ask_leader(group, OperatorCall::ChangeMembers(call));
     }

@@ -277,6 +277,7 @@ impl Followers {
             is_heard: self.heard(common, node).is_some(),
             votes: follower.voter.is_some(),
             lag: chosen.distance_from(follower.accepted.max(follower.chosen).min(chosen)) as u64,
+            has_hole: follower.has_hole() == Some(true),
         };
         self.iter().map(status).collect()
     }

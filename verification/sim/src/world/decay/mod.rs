@@ -7,6 +7,7 @@
 pub(super) mod budget;
 pub(super) mod checks;
 mod destroy;
+pub(super) mod removals;
 pub(super) mod scrubbers;
 mod targets;
 
