@@ -469,7 +469,9 @@ impl<D: Device> Store<D> {
 
     /// Deletes the segments and snapshots that the durable state no longer needs.
     fn release(&mut self) -> Result<(), D::Error> {
-        let oldest = self.appender.release();
+        // A hole may have no other copy, and its segment may be readable again some day.
+        let has_hole = !self.damaged.is_empty() && self.groups().values().any(|state| !state.holes().is_empty());
+        let oldest = if has_hole { self.first } else { self.appender.release() };
         let groups = self.appender.groups();
         let old = |(group, slot): &(GroupId, Slot)| groups.get(group).is_none_or(|state| *slot < state.start());
         let snapshots: Vec<(GroupId, Slot)> = self.snapshots.extract_if(.., old).collect();
