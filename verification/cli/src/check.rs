@@ -74,7 +74,7 @@ pub(crate) struct CheckArgs {
     /// How often a client may repeat a request that has no final response (only `commit` and `bundles`) [default: 1]
     #[arg(long, value_name = "N")]
     pub retries: Option<u8>,
-    /// Also check this invariant: `log-matching` (`paxos`), `votes-are-applied` (`commit`, `bundles`), `ends-are-known` (`commit`)
+    /// Also check this invariant: `log-matching` or `lost-tails` (`paxos`, `members`), `votes-are-applied` (`commit`, `bundles`), `ends-are-known` (`commit`)
     /// or `decisions-follow-votes` (`bundles`)
     #[arg(long, value_name = "NAME")]
     pub invariant: Vec<String>,

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `paxos/` | one group: three replicas, leaders that do not know of each other |
 //! | `paxos/members` | the same group, while voters are exchanged |
+//! | `paxos/losses` | elections after logs have lost their ends |
 //! | `commit/` | two groups that commit transfers together, over idealised logs |
 //! | `commit/moves` | the same groups, while a shard moves between them |
 //! | `commit/bundles` | three groups with bundles of transactions; one group may be lost |

@@ -83,6 +83,12 @@ fn members_are_exchanged_and_a_leader_can_be_elected_at_every_step() {
 }
 
 #[test]
+fn d12_no_leader_lacks_a_chosen_entry_however_many_logs_lose_their_ends() {
+    let invariants = vec!["lost-tails".to_owned()];
+    assert_good(&check(Name::Members, &Options { timers: 0, invariants, ..Options::of(Name::Members) }));
+}
+
+#[test]
 fn what_the_bounds_rule_out_is_named_and_not_missed() {
     let bounds = Options { elections: 0, crashes: 0, doubts: 0, commands: 0, ..Options::of(Name::Paxos) };
     let report = check(Name::Paxos, &bounds);

@@ -23,6 +23,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let general = Options::of(Name::Bundles);
     let stamped = Options { invariants: vec!["decisions-follow-votes".to_owned()], ..general.clone() };
     let members = Options { threads: 1, ..Options::of(Name::Members) };
+    let losses = Options { invariants: vec!["lost-tails".to_owned()], timers: 0, ..members.clone() };
     let stuck = "after a loss of power and of any one node, a leader is elected";
     let found = [
         (Name::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
@@ -44,6 +45,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Move, &moving, Bug::WrittenWhileFrozen, "nothing is lost or doubled", 19),
         (Name::Move, &across, Bug::FrozenInDoubt, "nothing is lost or doubled", 21),
         (Name::Move, &failover, Bug::FrozenForGood, "without faults everything comes to rest", 10),
+        (Name::Members, &losses, Bug::LostTailsElect, "lost-tails", 0),
         (Name::Members, &members, Bug::NewMembersNotAsked, stuck, 0),
     ];
     for (model, bounds, bug, property, steps) in found {

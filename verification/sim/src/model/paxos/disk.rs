@@ -27,9 +27,16 @@ pub(super) struct Disk {
     intact: Option<Box<(GroupLog, Vec<Entry>)>>,
     /// The tail of the log was lost, and no synced synchronisation has restored it.
     in_doubt: bool,
+    /// With proven losses: what remains after the first write of entries, and before the last one.
+    floors: Option<Vec<(GroupLog, Vec<Entry>)>>,
 }
 
 impl Disk {
+    /// An empty disk, whose losses are proven or not.
+    pub(super) fn new(are_losses_proven: bool) -> Disk {
+        Disk { floors: are_losses_proven.then(Vec::new), ..Disk::default() }
+    }
+
     /// Writes records. A crash loses them until they are synced.
     pub(super) fn write(&mut self, token: PersistToken, records: Vec<Record>) {
         for record in &records {
@@ -57,6 +64,12 @@ impl Disk {
             for record in &records {
                 if rots && state::entries(record.clone()).is_some() {
                     self.intact = Some(Box::new((self.durable.clone(), self.synced.clone())));
+                }
+                if let Some(floors) =
+                    self.floors.as_mut().filter(|_| !record.entries().is_empty() && !self.synced.is_empty())
+                {
+                    floors.truncate(1);
+                    floors.push((self.durable.clone(), self.synced.clone()));
                 }
                 let nowhere = Position { segment: 0, offset: 0 };
                 self.in_doubt &= !matches!(record, Record::Synchronise(_));
@@ -86,13 +99,32 @@ impl Disk {
     /// after it, and the log has a possibly truncated tail. The promise survives, because it is stored a second time
     /// outside the log.
     pub(super) fn rot(&mut self) {
+        let intact = self.intact.take();
+        self.go_back(intact.map(|intact| *intact));
+    }
+
+    /// The disks that a proven loss may leave.
+    pub(super) fn losses(&self) -> impl Iterator<Item = Disk> {
+        self.floors.iter().flatten().map(|floor| {
+            let mut disk = self.clone();
+            disk.go_back(Some(floor.clone()));
+            disk
+        })
+    }
+
+    /// Identifies them.
+    pub(super) fn floors_digest(&self) -> u128 {
+        digest(&self.losses().map(|disk| disk.durable_digest()).collect::<Vec<_>>())
+    }
+
+    fn go_back(&mut self, floor: Option<(GroupLog, Vec<Entry>)>) {
         let promise = self.durable.promise();
-        if let Some(intact) = self.intact.take() {
-            (self.durable, self.synced) = *intact;
+        if let Some(floor) = floor {
+            (self.durable, self.synced) = floor;
         }
         self.crash(false);
         self.in_doubt = true;
-        for record in [Record::Promise(promise), Record::Doubt(DoubtRecord::default())] {
+        for record in [Record::Promise(promise), Record::Doubt(DoubtRecord { lost_tail: self.floors.is_some() })] {
             let nowhere = Position { segment: 0, offset: 0 };
             self.durable.apply(&record, nowhere).expect("promises and doubts may follow any record");
         }
@@ -110,9 +142,10 @@ impl Disk {
 
     /// Identifies the durable state.
     pub(super) fn durable_digest(&self) -> u128 {
-        let Recovered { promise, accepted, chosen, maybe_truncated, reached, remembered, .. } = self.recovered();
+        let Recovered { promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, .. } =
+            self.recovered();
         let entries: Vec<u128> = self.synced.iter().map(Shared::digest).collect();
-        digest(&(promise, accepted, chosen, maybe_truncated, reached, remembered, entries))
+        digest(&(promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, entries))
     }
 
     /// The number of durable entries.

@@ -19,7 +19,7 @@ use crate::model::explore::Sometimes;
 use crate::model::shared::{Shared, digest};
 
 /// Everything is synced, and heartbeats are sent.
-const CALM: Drive = Drive { sync: true, rots: false, chatter: true };
+pub(super) const CALM: Drive = Drive { sync: true, rots: false, chatter: true };
 /// How many timers of each node may fire until there is a leader.
 const PATIENCE: usize = 40;
 
@@ -33,7 +33,7 @@ fn members(node: &Node) -> Members {
 }
 
 /// Delivers messages and those that they cause, in order, as long as they `pass`. Returns the others.
-fn deliver(nodes: &mut [Option<Node>], said: Vec<Said>, pass: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+pub(super) fn deliver(nodes: &mut [Option<Node>], said: Vec<Said>, pass: impl Fn(&Letter) -> bool) -> Vec<Letter> {
     let (mut said, mut held) = (VecDeque::from(said), Vec::new());
     while let Some(one) = said.pop_front() {
         match one {
@@ -49,10 +49,11 @@ fn deliver(nodes: &mut [Option<Node>], said: Vec<Said>, pass: impl Fn(&Letter) -
 }
 
 /// Orders the exchange of `count` voters in a formed group, and stops when it is proposed.
-pub(super) fn propose_exchange(state: &mut State, count: usize) {
+pub(super) fn propose_exchange(state: &mut State, count: usize, are_losses_proven: bool) {
     let add: Vec<NodeId> = (FOUNDERS.len()..FOUNDERS.len() + count).map(node_at).collect();
     let old = state.nodes.iter().map(|node| (**node).clone());
-    let mut nodes: Vec<Option<Node>> = old.chain(add.iter().map(|id| Node::new(*id, CALM).0)).map(Some).collect();
+    let mut nodes: Vec<Option<Node>> =
+        old.chain(add.iter().map(|id| Node::new(*id, CALM, are_losses_proven).0)).map(Some).collect();
     let after = members(&state.nodes[0]).last;
     let call =
         MembersCall { after, add, remove: FOUNDERS[FOUNDERS.len() - count..].to_vec(), ..MembersCall::default() };
@@ -85,17 +86,18 @@ impl Paxos {
             (0..state.nodes.len()).map(|index| returns(&index).then(|| state.nodes[index].durable())).collect();
         self.recoveries.get(digest(&disks), || {
             let restart = |index: usize| returns(&index).then(|| state.nodes[index].crash(CALM).0);
-            catch_unwind(AssertUnwindSafe(|| elects((0..state.nodes.len()).map(restart).collect()))).unwrap_or(false)
+            catch_unwind(AssertUnwindSafe(|| elects(&mut Vec::from_iter((0..state.nodes.len()).map(restart)))))
+                .unwrap_or(false)
         })
     }
 }
 
 /// Lets the timers of the nodes fire in turn until one of them serves.
-fn elects(mut nodes: Vec<Option<Node>>) -> bool {
+pub(super) fn elects(nodes: &mut [Option<Node>]) -> bool {
     (0..PATIENCE * nodes.len()).any(|turn| {
         let index = turn % nodes.len();
         let said = nodes[index].iter_mut().flat_map(|node| node.timer(CALM)).collect();
-        deliver(&mut nodes, said, |_| true);
+        deliver(nodes, said, |_| true);
         nodes.iter().flatten().any(|node| node.leader.is_serving())
     })
 }

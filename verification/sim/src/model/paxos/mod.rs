@@ -6,6 +6,7 @@
 //! shell. The group exists already: n1 leads it, and its first entry is applied everywhere.
 
 mod disk;
+mod losses;
 mod members;
 mod node;
 mod show;
@@ -23,6 +24,7 @@ use super::explore::{self, Describe, Sometimes};
 use super::network::{Envelope, Network};
 use super::shared::{Memo, Shared, digest};
 use super::{Broken, Options, Rule, panic_text};
+use losses::LOST_TAILS;
 use node::{Drive, FOUNDERS, Node, Said};
 
 type Letter = Shared<Envelope<PaxosMessage>>;
@@ -84,15 +86,17 @@ pub(super) struct Paxos {
     initial: State,
     memo: Memo<Turn>,
     recoveries: Memo<bool>,
+    elections: Memo<losses::Elected>,
 }
 
 impl Paxos {
     pub(super) fn new(options: &Options) -> Paxos {
-        let mut initial = formed(options.doubts.min(options.crashes) > 0);
+        let are_losses_proven = options.invariants.iter().any(|name| name == LOST_TAILS);
+        let mut initial = formed(options.doubts.min(options.crashes) > 0, are_losses_proven);
         if options.exchanged > 0 {
-            members::propose_exchange(&mut initial, options.exchanged.into());
+            members::propose_exchange(&mut initial, options.exchanged.into(), are_losses_proven);
         }
-        Paxos { options: options.clone(), initial, memo: Memo::new(), recoveries: Memo::new() }
+        Paxos { options: options.clone(), initial, memo: Memo::new(), recoveries: Memo::new(), elections: Memo::new() }
     }
 
     fn drive(&self, spent: &Spent) -> Drive {
@@ -169,9 +173,9 @@ fn step(node: &Node, action: &Action, drive: Drive) -> (Node, Vec<Said>) {
 }
 
 /// A group in which n1 has been elected and its first entry is applied everywhere.
-fn formed(rots: bool) -> State {
+fn formed(rots: bool, are_losses_proven: bool) -> State {
     let drive = Drive { sync: true, rots, chatter: false };
-    let mut nodes = FOUNDERS.map(|id| Node::new(id, drive).0);
+    let mut nodes = FOUNDERS.map(|id| Node::new(id, drive, are_losses_proven).0);
     let mut said = nodes[0].stand(drive);
     for round in 0..3 {
         while !said.is_empty() {
@@ -391,6 +395,9 @@ impl Model for Paxos {
         if self.options.invariants.iter().any(|name| name == LOG_MATCHING) {
             always.push(Property::always(LOG_MATCHING, log_matching));
         }
+        if self.options.invariants.iter().any(|name| name == LOST_TAILS) {
+            always.push(Property::always(LOST_TAILS, losses::holds));
+        }
         if self.options.exchanged > 0 {
             always.push(Property::always(members::RECOVERS, members::recovers));
         }
@@ -426,7 +433,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<Paxos>> {
 }
 
 /// The extra invariants of this model.
-pub(super) const INVARIANTS: &[&str] = &[LOG_MATCHING];
+pub(super) const INVARIANTS: &[&str] = &[LOG_MATCHING, LOST_TAILS];
 const LOG_MATCHING: &str = "log-matching";
 
 fn breaks(state: &State, rule: Rule) -> bool {

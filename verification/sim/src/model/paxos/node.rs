@@ -104,8 +104,8 @@ fn request(command: u64) -> Request {
 
 impl Node {
     /// A node that has never run.
-    pub(super) fn new(id: NodeId, drive: Drive) -> (Node, Vec<Said>) {
-        Node::start(id, Disk::default(), 0, drive)
+    pub(super) fn new(id: NodeId, drive: Drive, are_losses_proven: bool) -> (Node, Vec<Said>) {
+        Node::start(id, Disk::new(are_losses_proven), 0, drive)
     }
 
     fn start(id: NodeId, disk: Disk, starts: u64, drive: Drive) -> (Node, Vec<Said>) {
@@ -158,6 +158,12 @@ impl Node {
         let mut disk = self.disk.clone();
         disk.rot();
         Node::start(self.id, disk, self.starts + 1, drive)
+    }
+
+    /// Its next process after a crash, and after each proven loss.
+    pub(super) fn returns(&self, drive: Drive) -> Vec<Node> {
+        let losses = self.disk.losses().map(|disk| Node::start(self.id, disk, self.starts + 1, drive).0);
+        losses.chain([self.crash(drive).0]).collect()
     }
 
     /// A message arrives.
