@@ -19,6 +19,7 @@ use drachma_protocol::time::Span;
 use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
 use drachma_protocol::wal::recover::Flaw;
 use drachma_protocol::wal::segment::{HEAD, HEADER};
+use drachma_protocol::wal::summary::Summary;
 use tempfile::TempDir;
 
 use super::{Full, Identity, LogEvent, LogHandle, Opened, StorageError, format, open};
@@ -543,27 +544,80 @@ fn an_interval_is_synced_without_further_work() {
     log.handle.close();
 }
 
-/// The other half of the test below, in a separate process.
-#[test]
-#[ignore = "run by the test of a damaged entry"]
-fn child_that_fetches_a_damaged_entry() {
-    let Ok(path) = std::env::var("DRACHMA_TEST_DIRECTORY") else { return };
-    let mut log = Log::start(open(Path::new(&path), CLUSTER, NODE, CONFIG).unwrap());
-    log.append(G1, vec![accept(0, 0, b"an entry"), accept(1, 1, b"another")]);
-    flip(&Path::new(&path).join("log/00000001.log"), FIRST + 45);
-    log.fetch(G1, 0, 1, 100);
-    unreachable!("a damaged entry is never returned");
+/// A directory whose log has the second format, with nine entries in its second segment.
+fn second_format() -> (Directory, Log) {
+    let directory = Directory::formatted();
+    let mut log = Log::start(directory.open().unwrap());
+    let mut raised = map(&[1, 2]);
+    raised.groups[0].version = ReplicaId(1);
+    assert!(!directory.0.join("summary").exists());
+    log.handle.save_map(&raised).unwrap();
+    (0..9).for_each(|slot| log.append(G1, vec![accept(slot, slot, &[slot as u8 + 1; 1000])]));
+    (directory, log)
 }
 
 #[test]
-fn a_disk_that_hands_back_something_else_stops_the_node() {
-    let directory = Directory::formatted();
-    let status = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "storage::tests::child_that_fetches_a_damaged_entry", "--ignored", "--nocapture"])
-        .env("DRACHMA_TEST_DIRECTORY", &directory.0)
-        .stdout(std::process::Stdio::null())
-        .stderr(std::process::Stdio::null())
-        .status()
-        .unwrap();
-    assert_eq!(status.code(), Some(74));
+fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
+    let (directory, mut log) = second_format();
+    flip(&directory.segment(2), end_of(&directory.segment(2)) - 2500);
+    log.handle.fetch(G1, Slot(6), Slot(9), usize::MAX);
+    assert!(matches!(log.event(), LogEvent::LogDamaged(G1, damage) if damage.until == Slot(8)));
+    assert!(matches!(log.event(), LogEvent::Fetched(G1, Slot(6), entries) if entries.is_empty()));
+    assert_eq!((log.fetch(G1, 7, 9, usize::MAX).len(), log.handle.damage().status().open), (2, 1));
+    log.append(G1, vec![Record::Snapshot(Slot(8))]);
+    log.handle.clone().close();
+    assert_eq!((log.handle.damage().status().repaired, directory.segment(2).exists()), (1, false));
+    assert!(
+        super::check(&directory.0, FORMAT)
+            .unwrap()
+            .damaged
+            .keys()
+            .all(|path| !path.starts_with(directory.0.join("log")))
+    );
+}
+
+#[test]
+fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
+    let (directory, log) = second_format();
+    let (owner, begun) = (log.handle.inventory().unwrap().owner, std::time::Instant::now());
+    while Summary::decode(owner, &fs::read(directory.0.join("summary")).unwrap()).unwrap().bases[0].1.chosen < Slot(8) {
+        assert!(begun.elapsed() < Duration::from_secs(30), "no summary follows the last record");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    log.handle.crash();
+    fs::remove_dir_all(directory.0.join("log")).unwrap();
+    let opened = directory.open().unwrap();
+    let Recovered { chosen, tail, maybe_truncated, lost_tail, damage, .. } = &opened.groups[&G1];
+    assert_eq!((*chosen, tail.len(), *maybe_truncated, *lost_tail), (Slot(8), 1, true, false));
+    assert_eq!(damage.holes, Vec::from([Slot(0)..Slot(8)]));
+    assert!(directory.segment(3).exists() && !directory.segment(2).exists(), "no number is used again");
+}
+
+#[test]
+fn a_replica_that_may_have_lost_a_promise_is_moved_aside_at_level_2() {
+    let (directory, log) = second_format();
+    log.handle.close();
+    fs::remove_file(directory.0.join("promises/g1")).unwrap();
+    flip(&directory.segment(2), end_of(&directory.segment(2)) + 9);
+    assert_eq!(Vec::from_iter(directory.open().unwrap().groups.into_keys()), [G2]);
+    let aside = fs::read_dir(directory.0.join("aside")).unwrap().next().unwrap().unwrap().path();
+    assert_eq!(super::LogReader::open(&aside, FORMAT).unwrap().entries(G1, (Slot(0), Slot(9))).unwrap().len(), 9);
+}
+
+#[test]
+fn d10_a_read_error_costs_its_block_and_other_errors_are_no_damage() {
+    use rustix::io::Errno;
+    let read = |errno: Errno| {
+        let disk = |at: u64, into: &mut [u8]| {
+            if at < 8192 && at + into.len() as u64 > 4096 {
+                return Err(errno.into());
+            }
+            into.fill(0);
+            Ok(into.len().min(10_000usize.saturating_sub(at as usize)))
+        };
+        let mut bytes = vec![7; 12_000];
+        super::device::read_around(disk, 4000, &mut bytes).map(|count| bytes[..count].to_vec())
+    };
+    assert_eq!(read(Errno::IO).unwrap(), [vec![0; 96], vec![0xff; 4096], vec![0; 1808]].concat());
+    assert!(read(Errno::MFILE).is_err() && read(Errno::NOMEM).is_err());
 }

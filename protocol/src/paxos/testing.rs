@@ -202,6 +202,8 @@ impl Group {
                 let Some(node) = self.nodes.get_mut(&me.node) else { return };
                 let (_, log) =
                     Disk { records: node.disk.records.clone(), synced: usize::MAX, ..Disk::default() }.recover();
+                let holes = node.disk.holes.iter().filter(|hole| hole.end > from);
+                let until = holes.map(|hole| hole.start.max(from)).fold(until, Slot::min);
                 let entries = log[from.0 as usize..until.0 as usize].to_vec();
                 self.step(me.node, me.role, Input::Fetched { start: from, entries });
             }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use drachma_protocol::planted::{Bug, Harm, plant};
 
 use crate::checkers::{Class, Violation, plans};
+use crate::disk::trials;
 use crate::model::{self, Name, Options};
 use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
@@ -89,17 +90,42 @@ fn modelled(bug: Bug) -> Option<(Name, Options)> {
         // These only matter if a node is lost for good in the midst of a change, and the end of a run heals all of its voters.
         Bug::NewMembersNotAsked | Bug::StrangersIgnored => (Name::Members, members),
         Bug::AdmissionNotSought => (Name::Members, Options { exchanged: 2, ..members }),
+        // The simulator's budget never lets a majority lose its tail.
+        Bug::LostTailsElect => {
+            (Name::Members, Options { invariants: vec!["lost-tails".to_owned()], timers: 0, ..members })
+        }
         _ => return None,
     })
 }
 
-/// Plants a bug and looks for it. Seeds that also fail without the bug are ignored. A bug that only a model
+/// Some bugs need damage beyond the simulator's budget, or a client that knows the log's layout. A scripted trial finds them.
+fn scripted(bug: Bug) -> Option<fn()> {
+    use Bug::{ChecksumsUnseeded, KeptBeyondHole, OlderLogVotes, SummaryKept, UnreadableIsBlank};
+    trials::of(bug)
+        .filter(|_| matches!(bug, ChecksumsUnseeded | KeptBeyondHole | OlderLogVotes | SummaryKept | UnreadableIsBlank))
+}
+
+/// Plants a bug and runs a trial, which passes without it.
+pub fn by_trial(bug: Bug, trial: fn()) -> Option<Violation> {
+    let [with, without] = [Some(bug), None].map(|bug| {
+        let _planting = Planting::new(bug);
+        panic::catch_unwind(trial).err()
+    });
+    let text = with.filter(|_| without.is_none())?.downcast_ref::<String>().cloned().unwrap_or_default();
+    Some(Violation { checker: "trial", class: Class::Safety, text })
+}
+
+/// Plants a bug and looks for it. Seeds that also fail without the bug are ignored. A bug that only a model or a trial
 /// finds has seed 0, after 0 seeds.
 #[expect(clippy::disallowed_methods, reason = "the duration of a hunt does not affect any run")]
 pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
     let begun = Instant::now();
     if let Some((name, bounds)) = modelled(bug) {
         let found = by_model(bug, name, &bounds).map(|violation| (0, violation));
+        return Finding { bug, found, seeds: 0, time: begun.elapsed() };
+    }
+    if let Some(trial) = scripted(bug) {
+        let found = by_trial(bug, trial).map(|violation| (0, violation));
         return Finding { bug, found, seeds: 0, time: begun.elapsed() };
     }
     let end = seeds.from.saturating_add(seeds.count);

@@ -1,6 +1,7 @@
 //! A test node's disk.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -11,7 +12,7 @@ use crate::ledger::Ledger;
 use crate::ledger::snapshot::{Snapshot, file};
 use crate::lsm::StorageTask;
 use crate::wal::lineage::Leadership;
-use crate::wal::record::{DoubtRecord, Record, Recovered};
+use crate::wal::record::{DoubtRecord, LogDamage, Record, Recovered};
 
 use super::{GROUP, genesis};
 
@@ -23,6 +24,8 @@ pub(super) struct Disk {
     pub(super) synced: usize,
     // Set if the end is unreadable; true if that part was synced.
     pub(super) doubt: Option<bool>,
+    // The chosen entries that cannot be read.
+    pub(super) holes: Vec<Range<Slot>>,
     pub(super) hold: bool,
     // Whether the program on it knows the test level.
     pub(super) is_upgraded: bool,
@@ -100,7 +103,21 @@ impl Disk {
         // As for a replica that has fetched its snapshot: earlier entries are not known.
         found.leadership = Leadership::among(found.start, &log[found.start.0 as usize..found.chosen.0 as usize]).last();
         found.tail = log[found.chosen.0 as usize..].to_vec();
+        found.damage = self.damage();
         (found, log)
+    }
+
+    pub(super) fn damage(&self) -> LogDamage {
+        LogDamage { holes: self.holes.clone(), until: self.holes.last().map(|hole| hole.end).unwrap_or_default() }
+    }
+
+    /// Provably loses the records from the one that has accepted a slot on. The promise has a second copy.
+    pub(super) fn lose(&mut self, slot: Slot) {
+        let promise = self.recover().0.promise;
+        let is_it = |record: &Record| matches!(record, Record::Accept(accept) if accept.slot == slot);
+        self.records.truncate(self.records.iter().position(is_it).expect("the slot was accepted"));
+        self.records.extend([Record::Doubt(DoubtRecord { lost_tail: true }), Record::Promise(promise)]);
+        self.synced = self.records.len();
     }
 
     /// A copy of its contents. A replica that starts from a copy gets other random numbers than one that starts from

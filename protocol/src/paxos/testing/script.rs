@@ -28,6 +28,9 @@
 //! | `crash NODE late` | as `crash`, but messages that it has sent are still delivered |
 //! | `rot NODE` | damages the last synced record on its disk: after a restart its log is possibly truncated |
 //! | `tear NODE` | tears an unsynced write: its log is possibly truncated, but has lost nothing |
+//! | `lose NODE SLOT` | its log provably loses its end, from the record that has accepted this slot on |
+//! | `hole NODE FROM UNTIL` | its disk can no longer read these chosen entries; a running replica is told |
+//! | `holes` | shows the damage that the running replicas report |
 //! | `wipe NODE` | formats its disk: empty, with another incarnation |
 //! | `copy NODE` | copies its disk |
 //! | `restore NODE` | restores its previous disk, or the copy |
@@ -48,7 +51,7 @@
 //! | `quiet`, `loud` | stops and resumes the trace |
 //! | `state`, `dates` | shows every node; `dates` with its log time, and the error of its ledger's date |
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
@@ -127,6 +130,9 @@ impl Group {
             "clock" => self.node(words.node(1)).wrong = words.get(2),
             "rot" => self.node(words.node(1)).disk.doubt = Some(true),
             "tear" => self.node(words.node(1)).disk.doubt = Some(false),
+            "lose" => self.node(words.node(1)).disk.lose(Slot(words.get(2))),
+            "hole" => self.make_hole(words.node(1), Slot(words.get(2))..Slot(words.get(3))),
+            "holes" => self.holes(),
             "wipe" => self.wipe(words.node(1)),
             "copy" => {
                 let node = self.node(words.node(1));
@@ -189,6 +195,21 @@ impl Group {
 
     fn set_memory(&mut self, node: NodeId, is_full: bool) {
         self.step(node, RoleKind::Replica, Input::Memory(MemoryState { is_full, backlog: u64::MAX }));
+    }
+
+    fn make_hole(&mut self, node: NodeId, slots: Range<Slot>) {
+        let disk = &mut self.node(node).disk;
+        disk.holes.push(slots);
+        let damage = disk.damage();
+        self.step(node, RoleKind::Replica, Input::LogDamaged(damage));
+    }
+
+    fn holes(&mut self) {
+        let running = self.nodes.iter().filter(|(_, node)| node.up);
+        let all = running.flat_map(|(id, node)| node.replica.damage().holes.into_iter().map(move |hole| (*id, hole)));
+        for (node, hole) in all.collect::<Vec<_>>() {
+            self.say(&format!("  {node}: {hole}{}", if hole.is_lost { ", lost" } else { "" }));
+        }
     }
 
     fn forks(&mut self) {

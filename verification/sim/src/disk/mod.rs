@@ -8,6 +8,8 @@
 //! recover everything that was acknowledged, or report that the tail of its log may be truncated.
 
 mod anatomy;
+#[cfg(test)]
+mod damage_tests;
 pub mod device;
 mod image;
 mod own_files;
@@ -15,6 +17,7 @@ pub mod rows;
 mod scrub;
 #[cfg(test)]
 mod tests;
+pub mod trials;
 pub mod wounds;
 
 use std::collections::BTreeMap;

@@ -183,7 +183,11 @@ fn a_flipped_bit_is_seen_when_it_is_read_and_when_the_node_starts() {
     commit(&mut disk, &[large(0), large(1)]);
     commit(&mut disk, &[large(2)]);
     disk.device_mut().expect(Trouble::Misread(100));
-    assert!(matches!(disk.read(G, Slot(0), Slot(1), 9), Err(Refusal::Failed(_))));
+    assert_eq!(
+        (disk.read(G, Slot(0), Slot(1), 9).unwrap().len(), disk.take_damage()),
+        (1, Vec::new()),
+        "it is read again"
+    );
     assert_eq!(restart(&mut disk, Crash::Kill, 1).unwrap().tail.len(), 3, "the disk has the correct data");
     let flipped = disk.device().bytes(File::Segment(1))[5000] ^ 1;
     disk.device_mut().damage(File::Segment(1), 5000, &[flipped]);
@@ -205,7 +209,7 @@ fn a_wiped_disk_does_not_start_and_a_formatted_one_has_nothing() {
 fn a_disk_that_forgets_what_it_acknowledged_is_noticed() {
     let mut disk = disk();
     let before = disk.device().bytes(File::Segment(1)).to_vec();
-    commit(&mut disk, &[Record::Promise(ballot(3)), accept(0), accept(1)]);
+    commit(&mut disk, &[accept(0), accept(1)]);
     disk.crash(Crash::Kill, &mut Rng::new(1));
     // The very last write is lost without a trace: no other record can reveal that.
     disk.device_mut().damage(File::Segment(1), 0, &before);

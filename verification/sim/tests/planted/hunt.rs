@@ -109,3 +109,10 @@ fn the_first_seed_that_shows_a_bug_does_not_depend_on_the_threads() {
     assert!(found(1).is_some());
     assert_eq!(found(1), found(3));
 }
+
+#[test]
+fn each_trial_of_a_damaged_log_fails_with_its_bug() {
+    for (bug, trial) in Bug::ALL.iter().filter_map(|bug| Some((*bug, drachma_sim::disk::trials::of(*bug)?))) {
+        assert!(drachma_sim::planted::by_trial(bug, trial).is_some(), "{}", bug.name());
+    }
+}

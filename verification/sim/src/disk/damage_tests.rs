@@ -1,0 +1,269 @@
+//! Tests one log under damage of any kind and amount, while it runs and while it is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use drachma_protocol::ids::{GroupId, Incarnation, Slot};
+use drachma_protocol::rng::{Rng, rounds};
+use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, LogDamage, Record, Recovered};
+use drachma_protocol::wal::store::{DamagedFile, Found, ReadOnly, Store};
+use drachma_protocol::wal::summary::Summary;
+
+use super::device::{Device, File};
+use super::trials::{G1, G2, Log, OWNER, TORN, ballot, entry, flip, synchronise, wound};
+use super::wounds::Change;
+use super::{Crash, SEGMENT};
+use crate::draw::pick;
+
+/// What the damage of a round has hit.
+#[derive(Debug, Default)]
+struct Harm {
+    is_any: bool,
+    summary: bool,
+    promises: bool,
+    /// A segment, at or after the summary's position.
+    tail: bool,
+}
+
+/// Two replicas, with what their groups have chosen.
+struct Run {
+    rng: Rng,
+    chosen: BTreeMap<GroupId, Vec<Bytes>>,
+    count: u64,
+}
+
+impl Run {
+    /// The entry that a leader has for a slot.
+    fn entry(&mut self, group: GroupId, slot: u64) -> Bytes {
+        self.count += 1;
+        let length = if self.rng.chance(20) { 8000 } else { 50 };
+        let known = self.chosen.entry(group).or_default().get(slot as usize).cloned();
+        known.unwrap_or_else(|| format!("{:length$}", self.count).into())
+    }
+
+    /// Begins a commit that a replica could make next. The first one after a start must be a synchronisation.
+    fn write(&mut self, log: &mut Log, group: GroupId, is_first: bool) {
+        let Recovered { start, chosen, promise, tail, .. } = log.state(group);
+        let length = chosen.0 + tail.len() as u64;
+        let entries = |run: &mut Run| (0..run.rng.below(4)).map(|n| run.entry(group, chosen.0 + n)).collect::<Vec<_>>();
+        let record = match if is_first { 0 } else { self.rng.below(20) } {
+            0 | 1 => synchronise(promise.round + 1, chosen.0, entries(self)),
+            2 => Record::Promise(ballot(promise.round + 1)),
+            3 => Record::Learn(LearnRecord { start: chosen, entries: entries(self) }),
+            4 if chosen > start && self.rng.chance(30) => {
+                log.snapshot(group, chosen);
+                Record::Snapshot(chosen)
+            }
+            5..=10 => Record::Chosen(Slot(length)),
+            _ => {
+                let chosen = Slot(chosen.0 + self.rng.below(tail.len() as u64 + 1));
+                Record::Accept(AcceptRecord { slot: Slot(length), chosen, entry: self.entry(group, length) })
+            }
+        };
+        let news = if let Record::Learn(learn) = &record { &learn.entries } else { &tail };
+        let all = self.chosen.entry(group).or_default();
+        let news = news.iter().take(record.chosen().distance_from(chosen)).skip(all.len() - chosen.0 as usize);
+        all.extend(news.cloned());
+        log.begin(group, &[record]);
+    }
+
+    /// Damages some files. Records after the summary never vanish without a trace, because no log could notice that.
+    fn harm(&mut self, device: &mut Device, summarised: Position) -> Harm {
+        let mut harm = Harm::default();
+        for _ in 0..self.rng.below(4) {
+            let mut files = device.files();
+            files.retain(|(file, _)| matches!(file, File::Segment(_) | File::Summary | File::Promise(_)));
+            let (file, size) = pick(&mut self.rng, &files);
+            let used = device.bytes(file).iter().rposition(|byte| *byte != 0).map_or(size, |last| last + 1);
+            let at = if self.rng.chance(30) {
+                used - 1 - self.rng.below(used.min(300) as u64) as usize
+            } else {
+                self.rng.below(used as u64) as usize
+            };
+            let end = size.min(at + 1 + self.rng.below(5000) as usize);
+            let is_summarised = |end: usize| matches!(file, File::Segment(segment) if Position { segment, offset: end as u32 } <= summarised);
+            let change = match self.rng.below(8) {
+                0 => Change::Missing,
+                1 => Change::Cut(at),
+                2 => Change::Unreadable(at..end),
+                3 if is_summarised(end) => Change::Bytes(at, vec![0; end - at]),
+                _ => Change::Bytes(at, vec![device.bytes(file)[at].wrapping_add(1).max(1)]),
+            };
+            harm.tail |= matches!(file, File::Segment(_)) && !is_summarised(change.range(size).end);
+            harm.summary |= file == File::Summary;
+            harm.promises |= matches!(file, File::Promise(_));
+            harm.is_any = true;
+            wound(device, file, change);
+        }
+        harm
+    }
+
+    /// Checks that the entries of a started log are the chosen ones, or in its holes.
+    fn check_entries(&self, log: &mut Log, group: GroupId, what: &str) {
+        let state = log.state(group);
+        for slot in state.start.0..state.chosen.0 {
+            let is_hole = state.damage.holes.iter().any(|hole| hole.contains(&Slot(slot)));
+            let expected = (!is_hole).then(|| self.chosen[&group][slot as usize].clone());
+            assert!(log.read(group, slot) == expected, "{what}: {group} at {slot}, {:?}", state.damage);
+        }
+    }
+}
+
+/// Everything of a state that a vote depends on.
+fn vote(state: &Recovered) -> Recovered {
+    Recovered { start: Slot(0), damage: LogDamage::default(), ..state.clone() }
+}
+
+/// How far a log has come. A learned entry may shorten it, but only as it raises the chosen length.
+fn progress(state: &Recovered) -> impl Ord + std::fmt::Debug + use<> {
+    (state.accepted, state.chosen, state.tail.len())
+}
+
+/// Writes, damages and starts a log a few times. Returns the kinds of results.
+fn play(seed: u64) -> BTreeSet<&'static str> {
+    let mut seen = BTreeSet::new();
+    let mut run = Run { rng: Rng::new(seed), chosen: BTreeMap::new(), count: 0 };
+    let mut log = Log::new(OWNER, true);
+    for round in 0..4 {
+        let (mut floor, mut acknowledged) = ([G1, G2].map(|group| log.state(group)), Vec::new());
+        for step in 0..2 + run.rng.below(120) {
+            log.0.device_mut().settle();
+            acknowledged = [G1, G2].map(|group| log.state(group)).into();
+            if run.rng.chance(10) {
+                log.summarise();
+                floor = [G1, G2].map(|group| log.state(group));
+            }
+            let group = if step < 2 { [G1, G2][step as usize] } else { pick(&mut run.rng, &[G1, G1, G2]) };
+            run.write(&mut log, group, step < 2);
+        }
+        let (written, is_graceful) = ([G1, G2].map(|group| log.state(group)), run.rng.chance(40));
+        let crash = pick(&mut run.rng, &[TORN, Crash::Kill]);
+        let mut device = if is_graceful { log.stop() } else { log.crash(crash, seed) };
+        let summary = Summary::decode(OWNER, device.bytes(File::Summary)).unwrap();
+        // A block that was unreadable may be readable again.
+        for (file, _) in device.files().into_iter().filter(|_| run.rng.chance(20)) {
+            device.wounds_mut(file).unwrap().0.retain(|wound| !matches!(wound.change, Change::Unreadable(_)));
+        }
+        let harm = run.harm(&mut device, summary.position);
+        let what = format!("seed {seed}, round {round}, {harm:?}");
+        let Ok(read) = ReadOnly::open(device.clone(), OWNER, None, u8::MAX) else {
+            assert!(harm.summary, "{what}: refused, although it has a floor");
+            break;
+        };
+        let is_interrupted = run.rng.chance(30);
+        if is_interrupted {
+            // After a kill, a power failure could take unsynced records that were readable above.
+            device = Log(Store::open(device, OWNER, SEGMENT, u8::MAX).unwrap().0).crash(crash, seed);
+        }
+        log = Log::open(device).0;
+        for (index, group) in [G1, G2].into_iter().enumerate() {
+            if !log.0.groups().contains_key(&group) {
+                assert!(harm.summary || harm.promises, "{what}: {group} is lost");
+                seen.insert("lost");
+                log.0.enter(&[(group, Incarnation(10 + round))]).unwrap();
+                log.summarise();
+                continue;
+            }
+            let (state, foreseen) = (log.state(group), read.groups()[&group].recovered());
+            let is_known = [&acknowledged[index], &written[index]].map(vote).contains(&vote(&state));
+            assert!(is_known || state.maybe_truncated, "{what}: {group} votes with {:?}", progress(&state));
+            assert!(state.promise >= acknowledged[index].promise || harm.summary && harm.promises, "{what}");
+            assert!(progress(&state) >= progress(&floor[index]) || harm.summary, "{what}: {group} is below its floor");
+            assert!(!state.maybe_truncated || !is_graceful || harm.summary || harm.tail, "{what}: {group} is in doubt");
+            assert!(
+                !state.lost_tail || harm.is_any || acknowledged[index].lost_tail,
+                "{what}: {group} has lost its tail"
+            );
+            // On this device, beginning to replace the summary ends its wounds, so an interrupted start may bring it back.
+            let is_foreseen = state.lost_tail >= foreseen.lost_tail && progress(&state) == progress(&foreseen);
+            assert!(
+                is_foreseen || is_interrupted && harm.summary,
+                "{what}: {group} has {:?}, and a reader saw {:?}",
+                (progress(&state), state.lost_tail),
+                (progress(&foreseen), foreseen.lost_tail)
+            );
+            run.check_entries(&mut log, group, &what);
+            let kinds = [
+                (state.lost_tail, "proven"),
+                (state.maybe_truncated, "unproven"),
+                (!state.damage.holes.is_empty(), "holes"),
+            ];
+            seen.insert(kinds.into_iter().find_map(|(is, kind)| is.then_some(kind)).unwrap_or("whole"));
+        }
+    }
+    seen
+}
+
+#[test]
+fn whatever_is_damaged_a_replica_has_its_vote_or_knows_that_it_may_not() {
+    let play = |seed| std::panic::catch_unwind(|| play(seed)).unwrap_or_else(|_| ["a failure"].into());
+    let seen: BTreeSet<_> = (0..rounds(1600)).flat_map(play).collect();
+    assert_eq!(seen, ["holes", "lost", "proven", "unproven", "whole"].into());
+}
+
+#[test]
+fn a_running_log_leaves_a_damaged_segment_and_a_snapshot_deletes_it() {
+    for is_second in [false, true] {
+        let mut log = Log::new(OWNER, is_second);
+        let at = log.fill(0..9);
+        flip(log.0.device_mut(), at[5], 60);
+        flip(log.0.device_mut(), at[8], 60);
+        assert_eq!(log.0.entries(G1, (Slot(3), Slot(9)), usize::MAX).unwrap(), [entry(3), entry(4)]);
+        let damage = LogDamage { holes: Vec::from([Slot(5)..Slot(8)]), until: Slot(8) };
+        assert_eq!((log.0.take_damage(), log.0.damaged_segments()), (vec![(G1, damage)], &[at[5].segment].into()));
+        assert!(!log.0.report(DamagedFile::Segment(at[5])).unwrap(), "it is known");
+        assert_eq!([5, 6, 8].map(|slot| log.read(G1, slot)), [None, Some(entry(6)), Some(entry(8))]);
+        log.snapshot(G1, Slot(8));
+        log.commit(G1, &[Record::Snapshot(Slot(8))]);
+        assert!(log.0.damaged_segments().is_empty());
+        let (log, found) = Log::open(log.kill());
+        assert_eq!((found, log.state(G1).tail), (Found::default(), vec![entry(8)]));
+    }
+}
+
+#[test]
+fn a_running_log_rewrites_its_small_files_and_leaves_garbage_behind() {
+    let mut log = Log::new(OWNER, true);
+    log.commit(G1, &[Record::Promise(ballot(3))]);
+    let unused = Position { offset: 30_000, ..log.0.position() };
+    flip(log.0.device_mut(), unused, 0);
+    wound(log.0.device_mut(), File::Summary, Change::Missing);
+    wound(log.0.device_mut(), File::Promise(G1), Change::Unreadable(0..4096));
+    for file in [DamagedFile::Segment(unused), DamagedFile::Summary, DamagedFile::Promises(G1)] {
+        assert!(log.0.report(file).unwrap());
+    }
+    log.0.device_mut().settle();
+    assert_eq!((log.0.take_damage(), Log::open(log.kill()).1), (Vec::new(), Found::default()));
+}
+
+/// Hazard S27.
+#[test]
+fn a_lost_promise_costs_only_its_replica_also_if_the_start_is_interrupted() {
+    let mut log = Log::new(OWNER, true);
+    let last = log.commit(G1, &[Record::Promise(ballot(3))]);
+    let mut device = log.kill();
+    flip(&mut device, last, 41);
+    // The slot with the new promise.
+    wound(&mut device, File::Promise(G1), Change::Bytes(20, vec![9]));
+    assert_eq!(Log::open(device.clone()).1.lost, [G1]);
+    for seed in 0..60 {
+        let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
+        let (log, _) = Log::open(Log(store).crash(TORN, seed));
+        assert_eq!(Vec::from_iter(log.0.groups().keys()), [&G2], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_hole_keeps_the_damaged_segments_in_case_that_they_can_be_read_again() {
+    let mut log = Log::new(OWNER, true);
+    let file = File::Segment(log.fill(0..9)[0].segment);
+    let mut device = log.stop();
+    wound(&mut device, file, Change::Unreadable(0..SEGMENT as usize));
+    let (log, _) = Log::open(device);
+    assert_eq!(log.state(G1).damage.holes, Vec::from([Slot(0)..Slot(8)]));
+    let mut device = log.stop();
+    device.wounds_mut(file).unwrap().0.clear();
+    let (mut log, found) = Log::open(device);
+    assert_eq!((found, log.read(G1, 0)), (Found::default(), Some(entry(0))));
+}

@@ -1,0 +1,365 @@
+//! Scripted damage to one log. Each trial is the test of a hazard, and panics if its rule is broken.
+//!
+//! They also hunt the planted bugs that need damage beyond the simulator's budget, or a client that knows the log's layout.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{AccountId, Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId, Slot};
+use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
+use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::paxos::Heartbeat;
+use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::paxos::{Replica, ReplicaConfig};
+use drachma_protocol::placement::layout::{AccountRange, Layout};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::planted::Bug;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::role::{Effect, Effects, Input, Role};
+use drachma_protocol::time::Time;
+use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::record::{AcceptRecord, Record, Recovered, SynchroniseRecord};
+use drachma_protocol::wal::segment::Owner;
+use drachma_protocol::wal::store::{self, Found, Store};
+
+use super::device::{Device, File};
+use super::wounds::{Change, Loss, Risk, Wound};
+use super::{Crash, SEGMENT};
+
+/// The trial that finds a bug.
+pub fn of(bug: Bug) -> Option<fn()> {
+    Some(match bug {
+        Bug::UnreadableIsBlank => d10_an_unreadable_tail_is_no_clean_end,
+        Bug::EntryBesideHole => d11_only_an_unbroken_run_shows_an_entry_chosen,
+        Bug::ProvenLossCut => d12_a_proven_loss_is_remembered_until_a_synchronisation,
+        Bug::DamageOfOneGroup => d13_a_damaged_record_concerns_every_group,
+        Bug::SummaryUnsynced => d14_no_power_failure_looks_like_damage,
+        Bug::NewerSnapshotDeleted => d15_a_snapshot_outlives_its_record,
+        Bug::OlderLogVotes => d23_a_log_older_than_a_promise_puts_every_group_in_doubt,
+        Bug::ChecksumsUnseeded => d24_a_record_in_a_value_is_not_believed,
+        Bug::SummaryKept => d27_a_graceful_stop_vouches_for_no_later_run,
+        Bug::KeptBeyondHole => d28_a_replica_keeps_only_the_entries_before_its_hole,
+        Bug::FloorIgnored => a_replica_never_starts_from_less_than_its_floor,
+        _ => return None,
+    })
+}
+
+pub(super) const OWNER: Owner =
+    Owner { cluster: ClusterId(1), node: NodeId(1), directory: DirectoryId(0x5eed_0000_0007) };
+pub(super) const G1: GroupId = GroupId(1);
+pub(super) const G2: GroupId = GroupId(2);
+pub(super) const TORN: Crash = Crash::PowerLoss { torn: 1000 };
+const WORKS: &str = "the device does not fail";
+
+/// A running log of two groups.
+pub(super) struct Log(pub(super) Store<Device>);
+
+impl Log {
+    pub(super) fn new(owner: Owner, is_second: bool) -> Log {
+        let groups = [(G1, Incarnation(1)), (G2, Incarnation(2))];
+        let device = store::format(Device::default(), owner, &groups, SEGMENT).expect(WORKS);
+        let (mut store, _) = Store::open(device, owner, SEGMENT, u8::MAX).expect("a new log opens");
+        if is_second {
+            store.raise_format().expect(WORKS);
+        }
+        let mut log = Log(store);
+        log.summarise();
+        log
+    }
+
+    pub(super) fn open(device: Device) -> (Log, Found) {
+        let (mut store, found) = Store::open(device, OWNER, SEGMENT, u8::MAX).expect("the log opens");
+        store.device_mut().settle();
+        (Log(store), found)
+    }
+
+    /// Begins a commit, which a crash may interrupt. Returns the position of the next record before it.
+    pub(super) fn begin(&mut self, group: GroupId, records: &[Record]) -> Position {
+        let (at, store) = (self.0.position(), &mut self.0);
+        records.iter().try_for_each(|record| store.push(group, record)).expect(WORKS);
+        store.write().and_then(|_| store.sync()).and_then(|()| store.keep_promises(true)).expect(WORKS);
+        at
+    }
+
+    pub(super) fn commit(&mut self, group: GroupId, records: &[Record]) -> Position {
+        let at = self.begin(group, records);
+        self.0.device_mut().settle();
+        at
+    }
+
+    /// Accepts entries of the first group, each in its own commit, and returns their positions.
+    pub(super) fn fill(&mut self, slots: Range<u64>) -> Vec<Position> {
+        slots.map(|slot| self.commit(G1, &[accept(slot, entry(slot))])).collect()
+    }
+
+    pub(super) fn summarise(&mut self) {
+        self.0.write_summary().expect(WORKS);
+        self.0.device_mut().settle();
+    }
+
+    /// Makes the file of a snapshot.
+    pub(super) fn snapshot(&mut self, group: GroupId, slot: Slot) {
+        let device = self.0.device_mut();
+        device.begin_snapshot(group, false).and_then(|()| device.finish_snapshot(group, slot)).expect(WORKS);
+        device.settle_snapshot(group);
+    }
+
+    pub(super) fn crash(self, crash: Crash, seed: u64) -> Device {
+        let mut device = self.0.into_device();
+        device.crash(crash, &mut Rng::new(seed));
+        device
+    }
+
+    pub(super) fn kill(self) -> Device {
+        self.crash(Crash::Kill, 0)
+    }
+
+    pub(super) fn stop(mut self) -> Device {
+        self.0.close().expect(WORKS);
+        self.summarise();
+        self.kill()
+    }
+
+    pub(super) fn state(&self, group: GroupId) -> Recovered {
+        self.0.groups()[&group].recovered()
+    }
+
+    /// Whether each group may be truncated, and whether it has provably lost its tail.
+    pub(super) fn doubts(&self) -> [(bool, bool); 2] {
+        [G1, G2].map(|group| self.state(group)).map(|state| (state.maybe_truncated, state.lost_tail))
+    }
+
+    pub(super) fn read(&mut self, group: GroupId, slot: u64) -> Option<Bytes> {
+        self.0.entries(group, (Slot(slot), Slot(slot + 1)), 1).expect(WORKS).pop()
+    }
+}
+
+pub(super) fn ballot(round: u64) -> Ballot {
+    Ballot { round, replica: ReplicaId(1) }
+}
+
+pub(super) fn entry(number: u64) -> Bytes {
+    format!("{number:0300}").into()
+}
+
+/// Accepts an entry, and shows all earlier ones to be chosen.
+pub(super) fn accept(slot: u64, entry: Bytes) -> Record {
+    Record::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(slot), entry })
+}
+
+pub(super) fn synchronise(round: u64, from: u64, entries: Vec<Bytes>) -> Record {
+    Record::Synchronise(SynchroniseRecord { ballot: ballot(round), from: Slot(from), entries, chosen: Slot(from) })
+}
+
+pub(super) fn wound(device: &mut Device, file: File, change: Change) {
+    let wound = Wound { id: 0, change, loss: Loss::Nothing, risk: Risk::None, is_read: false };
+    device.wounds_mut(file).expect("the file exists").0.push(wound);
+}
+
+/// Flips a bit, some bytes into a record.
+pub(super) fn flip(device: &mut Device, record: Position, bytes: usize) {
+    let (file, at) = (File::Segment(record.segment), record.offset as usize + bytes);
+    device.damage(file, at, &[device.bytes(file)[at] ^ 3]);
+}
+
+/// Loses all writes to a segment from a position on, without a trace.
+pub(super) fn erase(device: &mut Device, from: Position) {
+    device.damage(File::Segment(from.segment), from.offset as usize, &vec![0; (SEGMENT - from.offset) as usize]);
+}
+
+fn holes(state: &Recovered) -> Vec<(u64, u64)> {
+    state.damage.holes.iter().map(|hole| (hole.start.0, hole.end.0)).collect()
+}
+
+#[cfg_attr(test, test)]
+fn d10_an_unreadable_tail_is_no_clean_end() {
+    for is_second in [false, true] {
+        let mut log = Log::new(OWNER, is_second);
+        let last = log.fill(0..5)[4];
+        let mut device = log.kill();
+        wound(&mut device, File::Segment(last.segment), Change::Unreadable(last.offset as usize..8192));
+        assert_eq!(Log::open(device).0.doubts(), [(true, false); 2], "an acknowledged entry is gone");
+    }
+}
+
+#[cfg_attr(test, test)]
+fn d11_only_an_unbroken_run_shows_an_entry_chosen() {
+    let mut log = Log::new(OWNER, true);
+    log.fill(0..8);
+    let replaced = log.commit(G1, &[synchronise(2, 7, vec![entry(77)])]);
+    log.fill(8..12);
+    // Another replica's snapshot does not show that the own entries before it were chosen.
+    log.commit(G2, &[accept(0, entry(0)), Record::Snapshot(Slot(1)), accept(1, entry(1)), accept(2, entry(2))]);
+    let mut device = log.stop();
+    flip(&mut device, replaced, 60);
+    let (mut log, _) = Log::open(device);
+    assert_eq!((log.read(G1, 7), holes(&log.state(G1))), (None, vec![(7, 8)]), "the old entry was replaced");
+    assert!([0, 6, 8, 11].into_iter().all(|slot| log.read(G1, slot) == Some(entry(slot))));
+    assert_eq!([0, 1].map(|slot| log.read(G2, slot)), [None, Some(entry(1))]);
+}
+
+#[cfg_attr(test, test)]
+fn d12_a_proven_loss_is_remembered_until_a_synchronisation() {
+    let mut log = Log::new(OWNER, true);
+    let at = log.fill(0..9);
+    let mut device = log.kill();
+    flip(&mut device, at[5], 60);
+    for seed in 0..30 {
+        // A start that is interrupted changes nothing.
+        let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).expect("the log opens");
+        let (log, _) = Log::open(Log(store).crash(TORN, seed));
+        assert_eq!((log.doubts(), log.state(G1).chosen), ([(true, true); 2], Slot(4)), "seed {seed}");
+    }
+    let (mut log, _) = Log::open(device);
+    log.commit(G1, &[synchronise(2, 4, Vec::new())]);
+    assert_eq!(Log::open(log.stop()).0.doubts(), [(false, false), (true, true)]);
+}
+
+#[cfg_attr(test, test)]
+fn d13_a_damaged_record_concerns_every_group() {
+    let mut log = Log::new(OWNER, true);
+    let other = log.commit(G2, &[accept(0, entry(0))]);
+    log.fill(0..2);
+    let mut device = log.kill();
+    // Now it names the first group.
+    flip(&mut device, other, 37);
+    assert_eq!(Log::open(device).0.doubts(), [(true, true); 2]);
+}
+
+#[cfg_attr(test, test)]
+fn d14_no_power_failure_looks_like_damage() {
+    for seed in 0..40 {
+        let mut log = Log::new(OWNER, true);
+        log.fill(0..3);
+        log.begin(G1, &(3..9).map(|slot| accept(slot, entry(slot))).collect::<Vec<_>>());
+        log.0.push(G2, &accept(0, entry(0))).expect(WORKS);
+        assert_eq!(log.0.take_summary(), None, "a record is not synced");
+        let (log, found) = Log::open(log.crash(TORN, seed));
+        assert!(!found.is_damaged() && !log.state(G1).lost_tail, "seed {seed}: {found:?}");
+    }
+}
+
+#[cfg_attr(test, test)]
+fn d15_a_snapshot_outlives_its_record() {
+    for is_second in [false, true] {
+        let mut log = Log::new(OWNER, is_second);
+        log.fill(0..9);
+        let [_, last] = [3, 6].map(Slot).map(|slot| {
+            log.snapshot(G1, slot);
+            log.commit(G1, &[Record::Snapshot(slot)])
+        });
+        let mut device = log.kill();
+        flip(&mut device, last, 41);
+        let (log, _) = Log::open(Log::open(device).0.kill());
+        let has_file = log.0.device().files().iter().any(|(file, _)| *file == File::Snapshot(G1, Slot(6)));
+        assert_eq!((log.state(G1).start, has_file), (Slot(6), true), "the older snapshot is deleted");
+    }
+}
+
+#[cfg_attr(test, test)]
+fn d23_a_log_older_than_a_promise_puts_every_group_in_doubt() {
+    for is_second in [false, true] {
+        let mut log = Log::new(OWNER, is_second);
+        let tail = log.commit(G2, &[accept(0, entry(0))]);
+        log.commit(G1, &[Record::Promise(ballot(5))]);
+        let mut device = log.kill();
+        erase(&mut device, tail);
+        for seed in 0..30 {
+            let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).expect("the log opens");
+            let (mut log, _) = Log::open(Log(store).crash(TORN, seed));
+            assert_eq!(log.state(G1).promise, ballot(5), "seed {seed}");
+            // Now the log is as new as the promise file.
+            log.commit(G1, &[Record::Promise(ballot(6))]);
+            assert_eq!(Log::open(log.kill()).0.doubts(), [(true, is_second); 2], "seed {seed}");
+        }
+    }
+}
+
+#[cfg_attr(test, test)]
+fn d24_a_record_in_a_value_is_not_believed() {
+    // The client runs the same program, and lets it write a record where its own value will be.
+    let mut forger = Log::new(Owner { directory: DirectoryId(0), ..OWNER }, true);
+    let begin = forger.commit(G1, &[accept(0, vec![7; 20].into())]);
+    let forged = forger.commit(G2, &[Record::Promise(ballot(9))]);
+    let bytes = forger.0.device().bytes(File::Segment(forged.segment));
+    let record = &bytes[forged.offset as usize..forger.0.position().offset as usize];
+    let mut log = Log::new(OWNER, true);
+    assert_eq!(log.commit(G1, &[accept(0, [&[7; 20], record].concat().into())]), begin);
+    let mut device = log.kill();
+    assert!(device.bytes(File::Segment(forged.segment))[forged.offset as usize..].starts_with(record));
+    flip(&mut device, begin, 0);
+    assert_eq!(Log::open(device).0.doubts(), [(true, false); 2], "the forged record says that the real one was synced");
+}
+
+#[cfg_attr(test, test)]
+fn d27_a_graceful_stop_vouches_for_no_later_run() {
+    let mut log = Log::new(OWNER, true);
+    let first = log.fill(0..3)[0];
+    let mut device = log.stop();
+    let (mut log, _) = Log::open(device.clone());
+    erase(&mut device, first);
+    assert_eq!(Log::open(device).0.doubts(), [(false, false); 2], "the summary has all that is lost");
+    log.fill(3..5);
+    let mut device = log.kill();
+    erase(&mut device, first);
+    assert_eq!(Log::open(device).0.doubts(), [(true, false); 2], "two acknowledged entries are gone");
+}
+
+#[cfg_attr(test, test)]
+fn d28_a_replica_keeps_only_the_entries_before_its_hole() {
+    let mut log = Log::new(OWNER, true);
+    log.commit(G1, &[Record::Promise(ballot(1))]);
+    let at = log.fill(0..9);
+    let mut device = log.stop();
+    flip(&mut device, at[5], 60);
+    let map = ShardMap::new(Layout::Range(vec![AccountRange { first: AccountId(1), last: AccountId(2) }]), vec![G1]);
+    let config = ReplicaConfig {
+        node: NodeId(2),
+        group: G1,
+        founders: vec![NodeId(1), NodeId(2)],
+        incarnation: Incarnation(1),
+        genesis: Genesis {
+            group: G1,
+            map,
+            accounts: 0,
+            initial_balance: 0,
+            limits: Limits::default(),
+            ancestors: Vec::new(),
+        },
+        snapshot_every: u64::MAX,
+        parts: 1,
+        known_level: FORMAT,
+        seed: 1,
+    };
+    let mut replica = Replica::new(config, Log::open(device).0.state(G1));
+    let (length, chosen, kept, succession, acknowledged) = (Slot(9), Slot(9), Slot(0), Vec::new(), Vec::new());
+    let heartbeat = Heartbeat { ballot: ballot(1), round: 1, length, chosen, succession, acknowledged, kept };
+    let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };
+    let mut effects = Effects::new(Address { node: NodeId(2), role: RoleKind::Replica, ..from });
+    replica.step(
+        Time(1),
+        Input::Message { from, message: Message::Paxos(PaxosMessage::Heartbeat(heartbeat)) },
+        &mut effects,
+    );
+    let reported = std::iter::from_fn(|| effects.pop()).find_map(|effect| match effect {
+        Effect::Send { message: Message::Paxos(PaxosMessage::HeartbeatAck(ack)), .. } => Some(ack.chosen),
+        _ => None,
+    });
+    assert_eq!(reported, Some(Slot(4)), "the damaged record would have shown the fifth entry chosen");
+}
+
+#[cfg_attr(test, test)]
+fn a_replica_never_starts_from_less_than_its_floor() {
+    let mut log = Log::new(OWNER, true);
+    let at = log.fill(0..9);
+    let before = log.state(G1);
+    let mut device = log.stop();
+    erase(&mut device, at[3]);
+    let (mut log, found) = Log::open(device);
+    let state = log.state(G1);
+    assert_eq!((holes(&state), found.damage.len()), (vec![(2, 8)], 1));
+    assert_eq!(state, Recovered { damage: state.damage.clone(), ..before });
+    assert_eq!(log.read(G1, 8), Some(entry(8)), "the unchosen entry was in the summary");
+}
