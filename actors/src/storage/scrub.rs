@@ -1,5 +1,6 @@
 //! Runs the [scrubber](drachma_protocol::scrub) on the files of a data directory: on a thread of a node, or for `drachma disk check`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,8 +18,10 @@ use super::files::{self, Layout};
 use super::{LogEvent, LogHandle, StorageError, damaged_own_files, direct, private};
 use crate::clock::{Clock, duration};
 
-/// The shortest time between two log lines about failures that are no damage.
+/// The shortest time between two log lines about the same file, or about failures that are no damage.
 const WARN_EVERY: Span = Span::from_millis(600_000);
+/// The most damaged files that the scrubber logs in that time.
+const LOGGED_LIMIT: usize = 100;
 
 /// The files of a data directory.
 pub(super) struct ScrubFiles<F> {
@@ -163,7 +166,7 @@ impl ScrubHandle {
     fn run(&self, mut scrubber: Scrubber, orders: &Receiver<Order>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         let inventory = || log.inventory().ok();
         let mut files = ScrubFiles { layout: log.directory.layout.clone(), inventory, error: None };
-        let mut warned = Date(0);
+        let (mut warned, mut logged) = (Date(0), BTreeMap::new());
         loop {
             match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
                 Ok(Order::Hurry) => scrubber.hurry(self.now()),
@@ -172,6 +175,12 @@ impl ScrubHandle {
             }
             let now = self.now();
             if let Some(finding) = scrubber.step(now, &mut files) {
+                logged.retain(|_, at| now.since(*at) < WARN_EVERY);
+                if logged.len() < LOGGED_LIMIT && !logged.contains_key(&finding.file) {
+                    logged.insert(finding.file, now);
+                    let (path, flaw) = (path(&files.layout, finding.file), &finding.flaw);
+                    tracing::warn!(path = %path.display(), %flaw, "the scrubber has found damage");
+                }
                 report(&finding, log, sink);
             }
             if let Some(error) = files.error.take().filter(|_| now.since(warned) >= WARN_EVERY) {
@@ -185,12 +194,9 @@ impl ScrubHandle {
 
 /// Passes a finding to the owner of its file, which counts and repairs it.
 fn report(finding: &Finding, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
-    let Finding { file, flaw } = finding;
-    let path = path(&log.directory.layout, *file);
-    tracing::warn!(path = %path.display(), flaw = flaw.to_string(), "the scrubber has found damage");
-    match *file {
+    match finding.file {
         // The only error is a closed log.
-        DataFile::Small(_) => _ = log.repair_own_file(&path),
+        DataFile::Small(_) => _ = log.repair_own_file(&path(&log.directory.layout, finding.file)),
         DataFile::Snapshot(group, slot, _) => sink(LogEvent::SnapshotDamaged(group, slot)),
         DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
             finding.of_log().into_iter().for_each(|file| log.report(file))

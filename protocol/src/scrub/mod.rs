@@ -185,8 +185,8 @@ struct Passes {
     hurried: u8,
     /// What the node had when the files were listed; `None` if they must be listed.
     inventory: Option<Inventory>,
-    /// Whether it has found no intact file since.
-    is_just_listed: bool,
+    /// Whether the previous file was missing.
+    was_missing: bool,
     /// The files that the pass has yet to finish.
     queue: VecDeque<DataFile>,
     /// The check of the first of them, and whether it is the second one.
@@ -209,7 +209,7 @@ impl Passes {
             is_partial: false,
             hurried: 0,
             inventory: None,
-            is_just_listed: false,
+            was_missing: false,
             queue: VecDeque::new(),
             check: None,
             bytes: 0,
@@ -237,7 +237,7 @@ impl Passes {
         self.next = now + self.pause(now, read, size);
         let Some(flaw) = end else { return Ok(None) };
         let Some(flaw) = flaw else {
-            self.is_just_listed = false;
+            self.was_missing = false;
             self.finish_file();
             return Ok(None);
         };
@@ -254,10 +254,11 @@ impl Passes {
         if !is_second {
             (self.check, self.next) = (Some((Check::new(file), true)), now + self.retry());
             // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only once.
-            self.inventory.take_if(|_| self.files == Files::History && !self.is_just_listed);
+            self.inventory.take_if(|_| self.files == Files::History && flaw == Flaw::Missing && !self.was_missing);
             return Ok(None);
         }
         self.finish_file();
+        self.was_missing = flaw == Flaw::Missing;
         Ok(Some(Finding { file, flaw }))
     }
 
@@ -277,7 +278,7 @@ impl Passes {
         // A large file may outlast several snapshots.
         let first = files.first().copied();
         self.check = self.check.take().and_then(|(check, is_second)| Some((check.renamed(first?)?, is_second)));
-        (self.queue, self.inventory, self.is_just_listed) = (files.into(), Some(inventory), true);
+        (self.queue, self.inventory) = (files.into(), Some(inventory));
         Ok(())
     }
 
