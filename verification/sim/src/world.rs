@@ -690,6 +690,7 @@ impl<'a> World<'a> {
             (work.operations, work.of_entry) = (ledger.last_work() as u64, ledger.recent_cost() as u64);
         }
         self.look(node, role_slot);
+        decay::audits::after_step(self, node, role_slot);
         while let Some(effect) = effects.pop() {
             work.add(&effect);
             if let (Some(_), Effect::Reply { to, .. }) = (&occasion, &effect) {

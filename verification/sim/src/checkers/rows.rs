@@ -230,7 +230,7 @@ fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
 }
 
 /// Checks that a statement has the postings of its periods, and that its balances add up to the account's.
-fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
+pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
     let (Statement { account, balance, entries, .. }, (date, dated)) = (it, it.date);
     let wrong = |what: &str| Err(format!("a statement has {what}: {it:?}"));
     // Backwards from the present totals.

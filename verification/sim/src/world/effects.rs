@@ -228,6 +228,7 @@ impl World<'_> {
                 self.trace.event(self.now, told.name().as_bytes(), || TraceEvent::Role(from, &told));
                 self.count_told(&told);
                 upgrade::on_trace(self, from, &told);
+                super::decay::audits::on_trace(self, from, &told);
             }
         }
     }

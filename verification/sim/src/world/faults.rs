@@ -256,6 +256,7 @@ impl World<'_> {
             Err(refusal) => return self.not_started(node, &refusal),
         }
         super::access::on_start(self, node);
+        super::decay::audits::on_start(self, node);
         let id = self.nodes[node].id;
         self.trace.event(self.now, b"start", || TraceEvent::Node(id, "starts", String::new()));
         for peer in self.others(node) {

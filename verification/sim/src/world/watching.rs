@@ -8,7 +8,7 @@ use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
-use drachma_protocol::model::{Account, Grant, Key, Operation, Reply, Scan, Value};
+use drachma_protocol::model::{Account, Grant, Key, Operation, Posted, Reply, Scan, UserName, Value};
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::hostile;
 use drachma_workload::play::{Play, Rest};
@@ -368,15 +368,20 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
     keys
 }
 
-fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaView {
+/// Every posted transfer that counts, and the user of each.
+pub(super) fn all_posted(ledger: &Ledger) -> (Vec<Posted>, Vec<Option<UserName>>) {
     let (mut posted, mut posted_by, mut from) = (Vec::new(), Vec::new(), 0);
-    let totals = ledger.view().totals();
-    while from < totals.posted {
+    while from < ledger.view().posted_page(&PageCall { from: 0, limit: 0 }).total {
         let page = ledger.view().posted_page(&PageCall { from, limit: 1000 });
         from = page.next;
         posted.extend(page.rows);
         posted_by.extend(page.by);
     }
+    (posted, posted_by)
+}
+
+fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaView {
+    let (totals, (posted, posted_by)) = (ledger.view().totals(), all_posted(ledger));
     let (accounts, pending) = (all_accounts(ledger), ledger.view().pending_transfers());
     let stored = Stored::of(ledger, &accounts, &posted);
     ReplicaView { node, totals, posted, posted_by, accounts, keys, stored, pending }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::damage::Hole;
 use drachma_protocol::rng::Rng;
 
@@ -17,7 +17,8 @@ use super::targets::{self, Target};
 use super::{add, budget, hosts, show};
 use crate::coverage::Kind;
 use crate::disk::Crash;
-use crate::disk::wounds::{Change, Loss, Risk, Wound};
+use crate::disk::device::File;
+use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound};
 use crate::draw::{between, pick};
 use crate::faults::Place;
 use crate::node::Node;
@@ -27,6 +28,7 @@ use crate::trace_event::TraceEvent;
 #[derive(Debug)]
 pub(super) struct Destroyed {
     group: GroupId,
+    place: Place,
     /// A row or slot that is lost on all replicas; nothing for the snapshots.
     position: Option<u64>,
     /// The rows or slots that may be lost with it.
@@ -48,7 +50,7 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     let Some(destroyed) = &world.newest.decay.destroyed else { return };
     // A replica may still have had the unit in memory.
     let is_open = |(node, id): &(usize, u64)| world.nodes[*node].wounds().iter().any(|(_, wound)| wound.id == *id);
-    let is_named = world.healed && is_named(world, destroyed);
+    let is_named = world.healed && is_named(world, destroyed) && unreplaced(world, destroyed).is_none();
     if is_named || !destroyed.wounds.iter().all(is_open) {
         world.count(Kind::Decay, if is_named { "loss reported" } else { "saved from memory" });
         revive(world);
@@ -85,7 +87,7 @@ fn destroy(world: &mut World<'_>, rng: &mut Rng) {
     let around = wounds.iter().filter_map(|(_, wound)| extent(wound, group));
     let around = around.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)).unwrap_or(0..0);
     let wounds = wounds.into_iter().map(|(node, wound)| (node, wound.id)).collect();
-    let destroyed = Destroyed { group, position, around, wounds };
+    let destroyed = Destroyed { group, place, position, around, wounds };
     world.trace.event(world.now, b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
     (world.newest.decay.destroys_at, world.newest.decay.destroyed) = (None, Some(destroyed));
     world.count(Kind::Decay, "seeds with a destroyed unit");
@@ -168,9 +170,23 @@ fn is_named(world: &World<'_>, destroyed: &Destroyed) -> bool {
     holes.any(|hole| hole.is_lost && destroyed.position.is_none_or(|it| (hole.start..hole.end).contains(&it)))
 }
 
+/// A replica that lives with lost rows, and has not replaced a damaged snapshot (hazard D26). One that waits within an entry cannot.
+fn unreplaced(world: &World<'_>, destroyed: &Destroyed) -> Option<NodeId> {
+    let group = destroyed.group;
+    let is_idle =
+        |host: &Node| host.ledgers().any(|(of, it)| of == group && !it.is_busy() && !it.files().holes().is_empty());
+    let is_own = |spot: &Spot| matches!(spot, Spot::File(File::Snapshot(of, _) | File::Twin(of, _)) if *of == group);
+    let mut hosts =
+        destroyed.wounds.iter().map(|(node, _)| &world.nodes[*node]).filter(|_| destroyed.place == Place::Rows);
+    hosts.find(|host| is_idle(host) && host.wounds().iter().any(|(spot, _)| is_own(spot))).map(|host| host.id)
+}
+
 /// The destroyed unit, which no replica has reported yet.
 pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     let destroyed = world.newest.decay.destroyed.as_ref()?;
+    if let Some(node) = unreplaced(world, destroyed) {
+        return Some(format!("{node} takes no snapshot since {destroyed:?}"));
+    }
     let holes = Vec::from_iter(world.nodes.iter().flat_map(|host| host.damage(destroyed.group).holes));
     Some(format!("no replica reports as lost {destroyed:?}, only {holes:?}"))
 }

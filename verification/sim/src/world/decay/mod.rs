@@ -2,8 +2,9 @@
 //!
 //! A *strike* draws a group and a place, and wounds one of its nodes or all of them. They may be running or stopped, and may restart
 //! before they have noticed. [`targets`] finds the bytes and says what they hold, [`budget`] takes back a wound that the promise does
-//! not cover, and [`checks`] demands that the rest is found and repaired. [`destroy`] breaks the budget on purpose.
+//! not cover, and [`checks`] demands that the rest is found and repaired, which [`audits`] verifies. [`destroy`] breaks the budget on purpose.
 
+pub(super) mod audits;
 pub(super) mod budget;
 pub(super) mod checks;
 mod destroy;
@@ -46,6 +47,7 @@ pub(super) struct Decay {
     unread: BTreeMap<u64, (u32, u64)>,
     /// Whether a majority of some group has been damaged at one time.
     has_hit_majority: bool,
+    audits: audits::Due,
     scrubbers: scrubbers::Scrubbers,
 }
 
@@ -58,6 +60,7 @@ impl Decay {
             destroyed: None,
             unread: BTreeMap::new(),
             has_hit_majority: false,
+            audits: audits::Due::new(),
             scrubbers: scrubbers::Scrubbers::default(),
         }
     }
@@ -161,7 +164,9 @@ fn stop(world: &mut World<'_>, node: usize, percent: u64, rng: &mut Rng) {
             between_commits(world, node, Disk::stop);
         }
         let crash = pick(rng, &[Crash::Kill, Crash::PowerLoss { torn: 0 }]);
-        world.crash(node, crash, 1 + exponential(rng, 100_000));
+        // A replica that lags may get rows that its peer has swept meanwhile.
+        let mean = pick(rng, &[50_000, 50_000, 1_000_000]);
+        world.crash(node, crash, 1 + exponential(rng, mean));
     }
 }
 
