@@ -100,9 +100,7 @@ fn modelled(bug: Bug) -> Option<(Name, Options)> {
 
 /// Some bugs need damage beyond the simulator's budget, or a client that knows the log's layout. A scripted trial finds them.
 fn scripted(bug: Bug) -> Option<fn()> {
-    use Bug::{ChecksumsUnseeded, KeptBeyondHole, OlderLogVotes, SummaryKept, UnreadableIsBlank};
-    trials::of(bug)
-        .filter(|_| matches!(bug, ChecksumsUnseeded | KeptBeyondHole | OlderLogVotes | SummaryKept | UnreadableIsBlank))
+    trials::of(bug).filter(|_| damage_for(bug).is_none())
 }
 
 /// Plants a bug and runs a trial, which passes without it.
@@ -182,6 +180,38 @@ fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> O
 
 /// What the runs need to show a bug, beyond what seeds draw.
 fn overrides(bug: Bug) -> Overrides {
+    match damage_for(bug) {
+        Some(list) => format!("format=2,upgrade=0,destroy=0,disasters=0,restore=0,{list}").parse(),
+        // Damage only makes the other hunts slower.
+        None => options_for(bug).set("damage", 0).and_then(|with| with.set("pages", 1)),
+    }
+    .expect("it is a valid list")
+}
+
+/// The damage that shows a bug of healing.
+fn damage_for(bug: Bug) -> Option<String> {
+    const ALL_MANNERS: &str = "damage-by=flip+zeros+misdirected+lost-write+truncated+missing+read-error";
+    const BUSY: &str = "kinds=none,loss=0,members=0,policies=0,clients=6,batch=20,pages=1,safety=20s,damage=200000";
+    const SWEPT: &str = "groups=2,shard-moves=400000,damage-in=rows,scrub=6000000";
+    let list = match bug {
+        Bug::HoleIsGap => format!("{BUSY},groups=1,damage-in=rows"),
+        Bug::GapsTooEarly | Bug::RepairInPlace => format!("{BUSY},{SWEPT}"),
+        // Only then has a chunk more than one page.
+        Bug::ChunksMixed => format!("{BUSY},{SWEPT},pages=32,batch=100,safety=40s,damage-by=flip"),
+        Bug::UnknownDatesEmpty => format!("{BUSY},groups=1,damage-in=indexes,damage-by=missing,scrub=6000000"),
+        Bug::RebuildSkipsHoles => format!("{BUSY},groups=1,damage-in=rows+indexes,damage=50000"),
+        Bug::HoleStopsSnapshots => format!("{BUSY},groups=1,damage-in=rows+snapshots,destroy=1"),
+        Bug::RemovedBesideHole => "members=300000,damage=200000,damage-in=rows+snapshots+log".to_owned(),
+        Bug::ScrubSkipsLast => format!("{BUSY},groups=1,damage-in=rows+log,scrub=1000000"),
+        Bug::EntryBesideHole | Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
+        Bug::DamageOfOneGroup => "damage=100000,damage-in=tail,safety=20s".to_owned(),
+        Bug::SummaryUnsynced => "damage=0,safety=20s".to_owned(),
+        _ => return None,
+    };
+    Some(format!("{ALL_MANNERS},{list}"))
+}
+
+fn options_for(bug: Bug) -> Overrides {
     match bug {
         Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1".parse().expect("it is a valid list"),
         Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::HoldExpiresWhileFrozen | Bug::StayIgnored => {
@@ -198,7 +228,6 @@ fn overrides(bug: Bug) -> Overrides {
         }
         // A sweep must meet a hold that is still open.
         Bug::SweepIgnoresHolds => "payments=100000,operations=5,safety=10s".parse().expect("it is a valid list"),
-        Bug::RemovedBesideHole => "members=300000,damage=200000,format=2".parse().expect("it is a valid list"),
         Bug::AmountsUnbounded => "rights=300000".parse().expect("it is a valid list"),
         Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000".parse().expect("it is a valid list"),
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => {
