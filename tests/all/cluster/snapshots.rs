@@ -91,7 +91,7 @@ fn snapshots_bound_the_log_and_everything_comes_back() {
     let mut batches = Batches::new(&mut rig);
     batches.fill(&rig, 8 << 20);
     for node in rig.members(G1) {
-        rig.until("the log is cut", || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 1);
+        rig.until("the log is cut", || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 2);
     }
     let leader = rig.await_leader(G1, None);
     log_tells_what_is_left(&rig, leader);
@@ -135,7 +135,7 @@ fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot
     batches.fill(&rig, 12 << 20);
     for node in rig.members(G1).into_iter().filter(|node| *node != down) {
         let is_beyond = |(slot, _): &(u64, PathBuf)| *slot > status.length.0 + 1;
-        let cut = || snapshots(&rig, node).iter().any(is_beyond) && first_segment(&rig, node) > 1;
+        let cut = || snapshots(&rig, node).iter().any(is_beyond) && first_segment(&rig, node) > 2;
         rig.until("the log is cut", cut);
     }
     let load = Load::start(&mut rig, Plan::default());
@@ -191,7 +191,7 @@ fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
     let node = *rig.members(G1).iter().find(|node| **node != leader).unwrap();
     for missing in [false, true] {
         // While the first segment exists, the log does not need a snapshot.
-        let begins_later = || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 1;
+        let begins_later = || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 2;
         rig.until("the log begins at a snapshot", begins_later);
         rig.cluster.stop(&[node]).unwrap();
         // Its log begins at one of them; that may not be the newest one if it was stopped just after writing it.
@@ -285,7 +285,7 @@ fn a_quiet_group_does_not_keep_the_log_of_a_busy_one() {
     let mut batches = Batches::new(&mut rig);
     let node = rig.nodes()[0];
     batches.fill(&rig, 12 << 20);
-    rig.until("the log is cut", || first_segment(&rig, node) > 1);
+    rig.until("the log is cut", || first_segment(&rig, node) > 2);
     rig.cluster.kill(node).unwrap();
     rig.start_all();
     let answer = rig.block_on(rig.client.transfer(quiet, Some(PATIENCE)));
