@@ -109,6 +109,11 @@ impl Disk {
         self.with_wounds(spot, |wounds| wounds.0.push(wound));
     }
 
+    /// Takes note of the wounds that the `original` of this copy has got since. They share the files of the history.
+    pub fn share_wounds(&mut self, original: &Disk) {
+        self.wounded.clone_from(&original.wounded);
+    }
+
     /// Takes a wound back.
     pub fn undo(&mut self, id: u64) {
         if let Some(place) = self.wounded.iter().position(|(other, _)| *other == id) {

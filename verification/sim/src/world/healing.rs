@@ -99,8 +99,10 @@ impl World<'_> {
             let mut sure: Vec<NodeId> = members.clone();
             sure.retain(|node| voters.contains(&(*node, id)) && self.admits(id, *node));
             // A raise needs every replica, and a repair may need any.
-            let is_quorum_only =
-                self.swarm.quorum_only && !upgrade::is_unfinished(self) && !budget::needs_peers(self, id);
+            let is_quorum_only = self.swarm.quorum_only
+                && !upgrade::is_unfinished(self)
+                && !budget::needs_peers(self, id)
+                && !self.newest.decay.has_destroyed();
             if is_quorum_only && group.is_steady() && !group.is_closed && 2 * sure.len() > members.len() {
                 shuffle(&mut self.rng, &mut sure);
                 healthy.extend(&sure[..members.len() / 2 + 1]);

@@ -103,7 +103,7 @@ impl World<'_> {
         let (node, outdated) = noticed.unwrap_or((node, BTreeMap::new()));
         self.crash(node, Crash::Kill, RETRY);
         let host = &mut self.nodes[node];
-        if host.is_up() || host.disk.is_maybe_truncated() {
+        if host.is_up() || host.disk.is_maybe_truncated() || !host.wounds().is_empty() {
             return;
         }
         let id = host.id;
@@ -114,6 +114,7 @@ impl World<'_> {
         let Some(mut copy) = host.copy.take() else { return };
         self.prevent_founding(id, &mut copy.map);
         let host = &mut self.nodes[node];
+        copy.share_wounds(&host.disk);
         (host.disk, host.damaged, host.outdated) = (copy, true, outdated);
         self.count(Kind::Damage, "old copy put back");
         self.trace.event(self.now, b"copy", || TraceEvent::Node(id, "gets an old copy of its disk", String::new()));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::GroupId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::lsm::readable;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::role::Input;
@@ -104,12 +104,30 @@ fn unit(spot: Spot) -> Spot {
     if let Spot::File(File::Twin(group, slot)) = spot { Spot::File(File::Snapshot(group, slot)) } else { spot }
 }
 
+/// Whether a node cannot delete its segments. A witness keeps its entries while a full replica is away.
+fn keeps_log(world: &World<'_>, host: &Node) -> bool {
+    let mut witnesses = host.disk.hosted().iter().filter(|(_, replica)| replica.is_witness());
+    witnesses.any(|(group, _)| {
+        let is_there = |node: &NodeId| world.healthy.contains(node) && world.admits(*group, *node);
+        !world.census.voters(*group).iter().all(is_there)
+    })
+}
+
 /// The first healed node whose disk is not clean, or that still reports a hole.
 pub(in crate::world) fn unrest(world: &World<'_>) -> Option<String> {
-    let is_healed = |host: &&Node| world.healthy.contains(&host.id) && !host.damaged && world.is_inside(host.id);
+    let is_healed = |host: &&Node| world.healthy.contains(&host.id) && world.is_inside(host.id);
     let unclean = |host: &Node| {
-        if let Some((spot, wound)) = host.wounds().first() {
+        let keeps_log = keeps_log(world, host);
+        let is_due = |spot: &Spot| match spot {
+            // The checkers of the end read the rows of all members.
+            Spot::History(_) => !host.damaged || world.healthy_replicas().any(|(other, ..)| other.id == host.id),
+            Spot::File(file) => !(host.damaged || keeps_log && matches!(file, File::Segment(_))),
+        };
+        if let Some((spot, wound)) = host.wounds().iter().find(|(spot, _)| is_due(spot)) {
             return Some(format!("{} has not repaired {spot}: {wound}", host.id));
+        }
+        if host.damaged || keeps_log {
+            return None;
         }
         if let Some(flaw) = world.index_of(host.id).and_then(|node| world.newest.decay.scrubbers.flaw_of(node)) {
             return Some(format!("the disk of {} is not clean: {flaw}", host.id));
