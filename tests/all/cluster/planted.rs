@@ -7,7 +7,7 @@ use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 use drachma_protocol::message::command::{Command, CommandKind, Content, Entry};
 use drachma_protocol::model::Transfer;
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::{Record, SynchroniseRecord};
 use drachma_protocol::wal::segment::{self, HEADER, Header, Kind};
 use drachma_protocol::wal::writer::Appender;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
@@ -105,7 +105,18 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
                 entered.push((head.group, from_slice(body).unwrap()));
             }
             let record = (head.kind == Kind::Data as u8).then(|| from_slice::<Record>(body).unwrap());
-            // A base repeats the sum of the records before it.
+            if let Some(Record::Base(base)) = &record
+                && entered.iter().all(|(group, _)| *group != head.group)
+            {
+                // The first segment is deleted, because no group had chosen entries there.
+                entered.push((head.group, base.incarnation));
+                let (ballot, from, entries) = (base.accepted, base.chosen, base.tail.clone());
+                let tail = Record::Synchronise(SynchroniseRecord { ballot, from, entries, chosen: from });
+                records.extend(
+                    [Record::Snapshot(base.start), tail, Record::Promise(base.promise)].map(|it| (head.group, it)),
+                );
+            }
+            // Otherwise a base repeats the sum of the records before it.
             records.extend(record.filter(|it| !matches!(it, Record::Base(_))).map(|it| (head.group, it)));
             offset += head.length;
         }
