@@ -50,7 +50,7 @@ impl AccessFile {
     /// the list again, and has lost its denials.
     pub(super) fn open(&self, is_expected: bool) -> Result<(Option<StoredAccess>, Vec<PathBuf>), StorageError> {
         match self.file.repair(|bytes| self.decode(bytes).map(drop))? {
-            Ok(found) => Ok((self.decode(&found.bytes).ok(), Vec::from_iter(found.damaged()))),
+            Ok(found) => Ok((self.decode(&found.bytes).ok(), Vec::from_iter(found.damaged(false)))),
             // A directory that was formatted for a cluster with a list has none yet.
             Err(_) if !self.exists() => {
                 let empty = is_expected.then(StoredAccess::default);
@@ -68,6 +68,7 @@ impl AccessFile {
     pub(super) fn damaged(
         &self,
         is_expected: bool,
+        is_running: bool,
         mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
     ) -> Result<Vec<PathBuf>, StorageError> {
         // Asked first, because a running node may create the file meanwhile.
@@ -76,7 +77,7 @@ impl AccessFile {
             return Ok(Vec::new());
         }
         let found = self.file.choose(paths.each_ref().map(|it| read(it)), |bytes| self.decode(bytes).map(drop))?;
-        Ok(found.map_or(paths.to_vec(), |found| Vec::from_iter(found.damaged())))
+        Ok(found.map_or(paths.to_vec(), |found| Vec::from_iter(found.damaged(is_running))))
     }
 
     /// Replaces both copies durably.

@@ -44,7 +44,7 @@ pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
         Err(error) => return Err(error),
     };
     // For the scrubber of a running node, a small file of a newer version is damage. Here it is not.
-    super::damaged_own_files(data, |path| std::fs::read(path).ok())?;
+    super::damaged_own_files(data, false, |path| std::fs::read(path).ok())?;
     let log = ReadOnly::open(Files::new(layout.clone()), owner, None, known_level);
     let inventory = match log.map_err(|error| open::refusal(&layout, error)) {
         Ok(log) => {
@@ -60,7 +60,8 @@ pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
     let unknown = inventory.replicas.iter().filter(|(_, (replica, _))| *replica == UNKNOWN);
     let unknown: Vec<DataFile> = unknown.map(|(group, _)| DataFile::Promise(*group)).collect();
     let last = (inventory.end.offset == 0).then_some(DataFile::Segment(inventory.end.segment));
-    let mut files = ScrubFiles { layout: layout.clone(), inventory: || Some(inventory.clone()), error: None };
+    let mut files =
+        ScrubFiles { layout: layout.clone(), inventory: || Some(inventory.clone()), is_running: false, error: None };
     let all = scrub::check_all(&mut files, |file, bytes, flaw| {
         checked.bytes += bytes;
         let Some(flaw) = flaw.filter(|_| !unknown.contains(&file) && last != Some(file)) else { return };

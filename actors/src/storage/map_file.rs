@@ -3,7 +3,7 @@
 //! A node deletes replicas because of its map, so only the twin can stand in for a missing or damaged file. The file's version also
 //! records that the directory has the files of level 2, and keeps version 0.2.0 from starting on it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -23,8 +23,8 @@ pub(super) struct Found {
     pub(super) contents: Contents,
     /// Whether the map has had a twin.
     pub(super) has_twin: bool,
-    /// The copy that is, or was, damaged, missing or older.
-    pub(super) damaged: Option<PathBuf>,
+    /// The copies as they were read.
+    pub(super) copies: super::twins::Contents,
 }
 
 /// The cluster map of `node` in its data directory. The node may be running.
@@ -66,7 +66,7 @@ pub(super) fn file(layout: &Layout) -> TwinFile {
 fn found(layout: &Layout, read: Result<super::twins::Contents, &'static str>) -> Result<Found, StorageError> {
     let bad = |what| StorageError::BadMap { path: layout.map(), what };
     let read = read.map_err(bad)?;
-    Ok(Found { contents: decode(&read.bytes).map_err(bad)?, has_twin: read.counter > 0, damaged: read.damaged() })
+    Ok(Found { contents: decode(&read.bytes).map_err(bad)?, has_twin: read.counter > 0, copies: read })
 }
 
 fn decode(bytes: &[u8]) -> Result<Contents, &'static str> {

@@ -24,7 +24,7 @@ fn a_saved_map_is_there_after_a_crash() {
 #[test]
 fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
     let (directory, mut raised) = (Directory::formatted(), map(&[1, 2]));
-    let damaged = || damaged_own_files(&directory.0, |path| fs::read(path).ok()).unwrap();
+    let damaged = || damaged_own_files(&directory.0, false, |path| fs::read(path).ok()).unwrap();
     let log = Log::start(directory.open().unwrap());
     log.handle.save_map(&raised).unwrap();
     assert!(!log.handle.has_new_files() && !directory.0.join("twins").exists() && damaged().is_empty());
@@ -32,6 +32,10 @@ fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
     log.handle.save_map(&raised).unwrap();
     assert!(log.handle.has_new_files());
     let older = fs::read(directory.0.join("map")).unwrap();
+    // A twin that lacks the last replacement is damage only if no crash explains it.
+    fs::remove_file(directory.0.join("twins/map")).unwrap();
+    let found = damaged_own_files(&directory.0, true, |path| fs::read(path).ok()).unwrap();
+    assert!(damaged().is_empty() && found == [directory.0.join("twins/map")]);
     // A map without the level does not end the twins.
     (0..2).for_each(|_| log.handle.save_map(&map(&[1, 2, 3])).unwrap());
     let both = ["map", "twins/map"].map(|name| directory.0.join(name));

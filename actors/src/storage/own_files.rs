@@ -10,23 +10,26 @@ use drachma_protocol::twin::needs_new_files;
 use super::access_file::{AccessFile, StoredAccess};
 use super::files::{self, Layout};
 use super::identity::Stored;
-use super::{StorageError, map_file};
+use super::{StorageError, map_file, twins};
 
 /// The copies of `identity`, `map` and `access` in a directory that are damaged or missing. `read` returns a file's bytes, if it can. Changes
-/// nothing, so the node may be running.
+/// nothing. `is_running`: the caller is the directory's node.
 ///
 /// # Errors
 /// If the directory has no intact identity, or a file of an unknown version.
 pub fn damaged_own_files(
     data: &Path,
+    is_running: bool,
     mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
 ) -> Result<Vec<PathBuf>, StorageError> {
-    let layout = Layout::new(data);
+    let (layout, _writing) = (Layout::new(data), twins::writing());
     let identity = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
     let maps = map_file::file(&layout).paths();
     let (has_twin, has_list, mut damaged) =
         match map_file::choose(&layout, maps.each_ref().map(|it| read(it)), identity.owner) {
-            Ok(found) => (found.has_twin, found.contents.2.access.is_some(), Vec::from_iter(found.damaged)),
+            Ok(found) => {
+                (found.has_twin, found.contents.2.access.is_some(), Vec::from_iter(found.copies.damaged(is_running)))
+            }
             Err(StorageError::BadMap { .. }) => {
                 let has_twin = maps[1].exists();
                 (has_twin, false, maps.into_iter().take(1 + usize::from(has_twin)).collect())
@@ -35,7 +38,7 @@ pub fn damaged_own_files(
         };
     let (copies, bytes) = (Stored::paths(&layout).into_iter(), Some(identity.encode().into_bytes()));
     damaged.extend(copies.take(1 + usize::from(has_twin)).filter(|path| read(path) != bytes));
-    damaged.extend(AccessFile::new(&layout, identity.owner.cluster).damaged(has_list, read)?);
+    damaged.extend(AccessFile::new(&layout, identity.owner.cluster).damaged(has_list, is_running, read)?);
     Ok(damaged)
 }
 
@@ -59,11 +62,11 @@ impl OwnFiles {
         known_level: u8,
     ) -> Result<(OwnFiles, Vec<PathBuf>), StorageError> {
         let (owner, node) = (identity.owner, identity.owner.node);
-        let map_file::Found { contents: (.., map), has_twin, damaged } = map_file::repair(layout, owner)?;
+        let map_file::Found { contents: (.., map), has_twin, copies } = map_file::repair(layout, owner)?;
         if map.node(node).is_none() {
             return Err(StorageError::NotJoined { path: layout.data.clone(), node });
         }
-        let mut repaired = Vec::from_iter(damaged);
+        let mut repaired = Vec::from_iter(copies.damaged(false));
         // A copy may have been renamed into place, but not synced, and the node is about to act on it.
         files::sync_directory(&layout.data)?;
         if has_twin {

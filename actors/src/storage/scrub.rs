@@ -28,6 +28,8 @@ pub(super) struct ScrubFiles<F> {
     pub(super) layout: Layout,
     /// Returns the inventory of the log.
     pub(super) inventory: F,
+    /// Whether this process is the directory's node.
+    pub(super) is_running: bool,
     /// The reason for the last [`Busy`].
     pub(super) error: Option<StorageError>,
 }
@@ -80,7 +82,7 @@ impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
             }
             None
         };
-        match (damaged_own_files(&self.layout.data, read), failure) {
+        match (damaged_own_files(&self.layout.data, self.is_running, read), failure) {
             (_, Some(error)) | (Err(error @ StorageError::Io { .. }), _) => Err(self.busy(error)),
             (Ok(damaged), None) => Ok(!damaged.contains(&self.layout.data.join(name))),
             // No identity is intact.
@@ -165,7 +167,7 @@ impl ScrubHandle {
 
     fn run(&self, mut scrubber: Scrubber, orders: &Receiver<Order>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         let inventory = || log.inventory().ok();
-        let mut files = ScrubFiles { layout: log.directory.layout.clone(), inventory, error: None };
+        let mut files = ScrubFiles { layout: log.directory.layout.clone(), inventory, is_running: true, error: None };
         let (mut warned, mut logged) = (Date(0), BTreeMap::new());
         loop {
             match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {

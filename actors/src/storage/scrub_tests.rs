@@ -33,7 +33,12 @@ impl<'a> Hooked<'a> {
         hook: impl FnMut(DataFile, u64) -> Result<(), ReadError> + 'a,
     ) -> Hooked<'a> {
         let (handle, layout) = (log.handle.clone(), Layout::new(&directory.0));
-        let files = ScrubFiles { layout, inventory: Box::new(move || handle.inventory().ok()) as _, error: None };
+        let files = ScrubFiles {
+            layout,
+            inventory: Box::new(move || handle.inventory().ok()) as _,
+            is_running: true,
+            error: None,
+        };
         Hooked { files, before_read: Box::new(hook) }
     }
 

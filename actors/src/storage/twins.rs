@@ -9,8 +9,8 @@ use drachma_protocol::twin::{Flaw, Format, Newest};
 use super::StorageError;
 use super::files::{self, Layout};
 
-/// Excludes a repair while a file is replaced. The repair would bring the old contents back.
-fn writing() -> MutexGuard<'static, ()> {
+/// Excludes a repair or a check while a file is replaced. The repair would bring the old contents back.
+pub(super) fn writing() -> MutexGuard<'static, ()> {
     static WRITING: Mutex<()> = Mutex::new(());
     WRITING.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -53,9 +53,9 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// The bad copy, if it is a sign of damage.
-    pub fn damaged(&self) -> Option<PathBuf> {
-        self.bad.clone().filter(|_| !self.is_interrupted)
+    /// The bad copy, if it is a sign of damage. In a node that `is_running` no crash explains it, because each start repairs it.
+    pub fn damaged(&self, is_running: bool) -> Option<PathBuf> {
+        self.bad.clone().filter(|_| is_running || !self.is_interrupted)
     }
 }
 
