@@ -329,14 +329,14 @@ pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
     }
     let is_idle = repair.attempt.is_none();
     if repair.replaced.take_if(|since| is_idle || cx.common.now.since(*since) >= SNAPSHOT_DELAY).is_some() {
-        replica.snapshots.on_files_replaced(cx.effects);
+        replica.snapshots.on_files_replaced(replica.transfer.is_idle(), cx.effects);
     }
 }
 
 /// Handles the scrubber's finding in a file that a snapshot links.
 pub(super) fn on_damaged(replica: &mut Replica, file: u64, effects: &mut Effects) {
     if !replica.executor.ledger.repairs().note_damage(file) && !replica.common.is_witness() {
-        replica.snapshots.on_files_replaced(effects);
+        replica.snapshots.on_files_replaced(replica.transfer.is_idle(), effects);
     }
 }
 

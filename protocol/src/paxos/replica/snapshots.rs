@@ -78,6 +78,8 @@ struct Damage {
     is_open: bool,
     // Whether it has replaced a damaged one.
     is_repair: bool,
+    // The number of snapshots that must be completed until none links a damaged file that the history has replaced.
+    unsaved: u8,
     found: u64,
     relapses: u64,
 }
@@ -93,6 +95,7 @@ impl Damage {
 
     fn on_replaced(&mut self) {
         (self.is_urgent, self.is_repair) = (false, std::mem::take(&mut self.is_open));
+        self.unsaved = self.unsaved.saturating_sub(1);
     }
 }
 
@@ -134,12 +137,14 @@ impl OwnSnapshots {
 
     /// The damage of the snapshot, for a state that has `applied` entries. `is_lost`: no member can give the next one.
     pub(super) fn damage(&self, applied: Slot, is_lost: bool) -> DamageStatus {
-        let Damage { is_open, found, relapses, .. } = self.damage;
+        let Damage { is_open, found, relapses, unsaved, .. } = self.damage;
         let mut status =
             DamageStatus { found, repaired: found - u64::from(is_open), relapses, ..DamageStatus::default() };
         if is_open {
             let is_covered = applied >= self.start;
             status.add(Hole { is_covered, ..Hole::whole("the snapshot") }.lost_if(is_lost && !is_covered));
+        } else if unsaved > 0 {
+            status.add(Hole::covered("the snapshot's files of the history"));
         }
         status
     }
@@ -166,7 +171,7 @@ impl OwnSnapshots {
 
     /// The state was replaced by that of a newer snapshot.
     pub(super) fn on_installed(&mut self) {
-        (self.applied, self.is_swept, self.cleaner) = (0, false, Cleaner::default());
+        (self.applied, self.is_swept, self.cleaner) = (0, self.damage.unsaved > 0, Cleaner::default());
     }
 
     /// The node's log is long because this group, which is mostly idle, needs its oldest part.
@@ -175,10 +180,13 @@ impl OwnSnapshots {
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
     }
 
-    /// The snapshot links damaged files that the history no longer uses.
-    pub(super) fn on_files_replaced(&mut self, effects: &mut Effects) {
-        self.is_swept |= self.start > Slot(0) || self.covered > 0;
-        effects.push(Effect::Continue);
+    /// The snapshot links damaged files that the history no longer uses. So may one that is being written, unless the transfer
+    /// `is_idle`.
+    pub(super) fn on_files_replaced(&mut self, is_idle: bool, effects: &mut Effects) {
+        if self.start > Slot(0) || !is_idle {
+            (self.is_swept, self.damage.unsaved) = (true, if is_idle { 1 } else { 2 });
+            effects.push(Effect::Continue);
+        }
     }
 
     /// A move has ended. The log and the last snapshot keep the disk space of its rows until the next snapshot.
@@ -316,6 +324,7 @@ impl Replica {
             return;
         }
         (self.snapshots.damage.is_urgent, self.snapshots.due, self.snapshots.is_swept) = (false, false, false);
+        self.snapshots.damage.unsaved = self.snapshots.damage.unsaved.min(1);
         self.snapshots.covered = std::mem::take(&mut self.snapshots.applied);
         if slot == self.snapshots.start {
             self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);

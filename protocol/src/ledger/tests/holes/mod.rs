@@ -121,6 +121,15 @@ fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair(
     let counts = group.nodes[0].replica.damage();
     assert_eq!((counts.found, counts.repaired, counts.relapses), (2, 2, 1));
     assert_ne!(group.file(0, rows(0)).number, file);
+    // A repair is reported until a snapshot has made it durable. None is taken for a second after an offer to a peer.
+    let (fetch, file) =
+        (FetchRows { log: 0, first: 0, mark: None, snapshot: Some(Slot(1)) }, group.flip(0, rows(1), 0));
+    group.receive(0, 1, PaxosMessage::FetchRows(fetch));
+    group.give(0, Input::HistoryDamaged { file });
+    assert_eq!(group.holes(0), ["the snapshot's files of the history"]);
+    group.run(1_000);
+    group.give(0, Input::Turn);
+    assert_eq!(group.holes(0), [""; 0]);
 }
 
 #[test]
