@@ -81,6 +81,7 @@ pub(crate) use query::check::Checking;
 pub use query::export::Export;
 pub(crate) use query::export::Unfinished;
 pub use query::guests::Tenancy;
+pub(crate) use query::holds_status;
 pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
 pub(crate) use query::sums::{Summing, since_bookmark};
@@ -120,12 +121,12 @@ impl From<LedgerState> for Ledger {
     }
 }
 
-impl Ledger {
-    /// Makes applying wait while more than `bytes` of the history wait behind a flush. No result depends on it.
-    pub fn limit_backlog(&mut self, bytes: u64) {
-        self.state.history.backlog_limit = bytes;
-    }
+/// Makes applying wait while more than `bytes` of the history wait behind a flush. No result depends on it.
+pub(crate) fn limit_backlog(ledger: &mut Ledger, bytes: u64) {
+    ledger.state.history.backlog_limit = bytes;
+}
 
+impl Ledger {
     /// The state before the first entry. `seed` is for the hash tables and may differ between replicas.
     ///
     /// # Panics

@@ -275,6 +275,28 @@ impl<S: Service> GroupRole<S> {
         }
     }
 
+    /// Does the work that is due. A turn also proposes and sends what has gathered.
+    fn on_time(&mut self, is_turn: bool, now: Time, effects: &mut Effects) {
+        self.shared.answers.on_turn(effects);
+        if self.shared.guests.deadline().is_some_and(|due| due <= now) {
+            Context { now, shared: &mut self.shared, effects }.ask_for_guests();
+        }
+        if let Phase::Serving(serving) = &mut self.phase {
+            let mut cx = Context { now, shared: &mut self.shared, effects };
+            for (from, message) in cx.shared.stand_in.take() {
+                serving.on_message(from, message, &mut cx);
+            }
+            serving.on_timer(&mut cx);
+            if is_turn {
+                serving.on_turn(&mut cx);
+                cx.flush_all();
+                if cx.shared.stand_in.has_more() {
+                    cx.effects.push(Effect::Continue);
+                }
+            }
+        }
+    }
+
     fn on_groups(&mut self, groups: &[GroupFact], now: Time, effects: &mut Effects) {
         groups.iter().filter(|fact| fact.is_data()).for_each(|fact| self.shared.leaders.update(fact));
         if let Phase::Serving(serving) = &mut self.phase {
@@ -376,26 +398,7 @@ impl<S: Service> Role for GroupRole<S> {
             }
             Input::Groups(groups) => self.on_groups(&groups, now, effects),
             Input::Owners(owners) => learn_known(owners, &mut Context { now, shared: &mut self.shared, effects }),
-            Input::Timer | Input::Turn => {
-                self.shared.answers.on_turn(effects);
-                if self.shared.guests.deadline().is_some_and(|due| due <= now) {
-                    Context { now, shared: &mut self.shared, effects }.ask_for_guests();
-                }
-                if let Phase::Serving(serving) = &mut self.phase {
-                    let mut cx = Context { now, shared: &mut self.shared, effects };
-                    for (from, message) in cx.shared.stand_in.take() {
-                        serving.on_message(from, message, &mut cx);
-                    }
-                    serving.on_timer(&mut cx);
-                    if matches!(input, Input::Turn) {
-                        serving.on_turn(&mut cx);
-                        cx.flush_all();
-                        if cx.shared.stand_in.has_more() {
-                            cx.effects.push(Effect::Continue);
-                        }
-                    }
-                }
-            }
+            Input::Timer | Input::Turn => self.on_time(matches!(input, Input::Turn), now, effects),
             Input::Message { message: Message::Paxos(_), .. }
             | Input::Persisted(_)
             | Input::Fetched { .. }

@@ -3,7 +3,7 @@
 //! The limit counts *sides*, two to a hold, so no move of shards or accounts changes the cluster's sum. A prepared hold counts from
 //! its vote on. All of this is replicated state, so every replica rejects the same holds (hazard D17).
 
-use crate::ledger::shards::reserve::added_sides;
+use crate::ledger::shards::reserve::{added_sides, open_sides};
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::model::{Reason, Rejection, Transaction};
@@ -16,7 +16,7 @@ pub(super) fn check_room(state: &LedgerState, scope: Scope<'_>, transaction: &Tr
     if limit == 0 || passes {
         return Ok(());
     }
-    let fits = state.shards.hold_sides() + state.commits.prepared_sides() + added <= limit.saturating_mul(2);
+    let fits = open_sides(&state.shards) + state.commits.sides + added <= limit.saturating_mul(2);
     let fits = planted!(Bug::OwnMemoryRejects => fits && state.history.backlog_limit > 0, else fits);
     if fits { Ok(()) } else { Err(Reason::HoldsLimit.into()) }
 }

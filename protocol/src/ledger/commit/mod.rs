@@ -110,7 +110,7 @@ pub(crate) struct CommitRecords {
     /// The ids of transfers inside prepared transactions, as far as this group is responsible for them.
     nested: Table<TxnId, ()>,
     /// The sides of holds that the prepared attempts add here.
-    sides: u64,
+    pub(crate) sides: u64,
     attached: usize,
     rows: RowCounts,
 }
@@ -216,11 +216,6 @@ impl CommitRecords {
     /// The number of attempts that have voted yes and are not resolved.
     pub(crate) fn prepared_len(&self) -> usize {
         self.prepared.values().sum()
-    }
-
-    /// The sides of holds that these attempts add here if they commit.
-    pub(crate) fn prepared_sides(&self) -> u64 {
-        self.sides
     }
 
     /// The number of attempts that are prepared or wait to be prepared.

@@ -55,15 +55,8 @@ impl<'a> View<'a> {
             accounts: shards.opened(),
             key_bytes: shards.key_sums().bytes,
             key_change_bytes: key_changes::bytes(shards),
-            holds: shards.hold_sides().div_ceil(2),
+            holds: reserve::open_sides(shards).div_ceil(2),
         }
-    }
-
-    /// The open holds, for operators.
-    pub fn holds(self) -> HoldsStatus {
-        let (open, limit) = (self.state.shards.hold_sides().div_ceil(2), self.state.capacity.holds);
-        let ledger = (limit > 0 && is_near(open, limit)).then(|| reserve::busiest_ledger(&self.state.shards)).flatten();
-        HoldsStatus { open, limit, ledger }
     }
 
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets
@@ -106,4 +99,11 @@ impl<'a> View<'a> {
     pub fn counter(self) -> u64 {
         self.state.clock.ages
     }
+}
+
+/// A group's open holds, for operators.
+pub(crate) fn holds_status(View { state }: View<'_>) -> HoldsStatus {
+    let (open, limit) = (reserve::open_sides(&state.shards).div_ceil(2), state.capacity.holds);
+    let ledger = (limit > 0 && is_near(open, limit)).then(|| reserve::busiest_ledger(&state.shards)).flatten();
+    HoldsStatus { open, limit, ledger }
 }

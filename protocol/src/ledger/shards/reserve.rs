@@ -18,11 +18,6 @@ use crate::planted::{Bug, planted};
 use crate::time::Date;
 
 impl Shards {
-    /// The number of sides of open pending transfers: two for each within the group.
-    pub(crate) fn hold_sides(&self) -> u64 {
-        self.accounts.hold_sides
-    }
-
     /// Reserves an amount that was granted at these accounts, debit and credit. Returns the pending transfer, with its sides in this
     /// group, unless it has none.
     ///
@@ -132,6 +127,11 @@ pub(super) fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce
         shards.due.extend(rows.next_due().map(|date| (date, shard)));
     }
     result
+}
+
+/// The number of sides of open pending transfers: two for each within the group.
+pub(crate) fn open_sides(shards: &Shards) -> u64 {
+    shards.accounts.hold_sides
 }
 
 /// How many more sides of holds a transaction begins in a scope than it ends there.

@@ -6,6 +6,7 @@ use super::phases::{pend, post, void};
 use super::*;
 use crate::format::FIRST;
 use crate::ids::ShardId;
+use crate::ledger::{holds_status, limit_backlog};
 use crate::message::memory::HoldsStatus;
 use crate::message::moves::{CopyState, MoveCommand};
 use crate::model::{CreateResult, Key, Operation, Put, Swap, Transaction, Value};
@@ -93,7 +94,7 @@ fn d18_a_full_group_rejects_new_holds_and_ends_old_ones() {
     world.lead_with(2, with_holds(3));
     let results = [1, 2, 3, 4].map(|id| result(&mut world, &pend(id, id, 9, 2, None)));
     assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
-    assert_eq!(world.ledger.view().holds(), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
+    assert_eq!(holds_status(world.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
     world.lead_with(3, with_holds(1));
     let exchange = [void(6, (1, 1, 9)), pend(7, 1, 9, 1, None)].map(|it| it.operations[0].clone());
     for passes in [of(5, &exchange), post(8, (2, 2, 9), Some(1)), void(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])] {
@@ -109,7 +110,7 @@ fn d17_a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
     let (_, mut g2) = pair();
     g2.lead_with(2, with_holds(1));
     let mut other = World { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };
-    other.ledger.limit_backlog(0);
+    limit_backlog(&mut other.ledger, 0);
     let holds = [1, 2, 3, 4].map(|id| Over::new(pend(id.into(), 1, 10 + u128::from(id), 1, None), id));
     let full = VoteKind::No(Reason::HoldsLimit.into());
     for world in [&mut g2, &mut other] {
@@ -141,5 +142,5 @@ fn a_shard_takes_its_holds_along_if_the_target_has_room() {
     assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|it| it.state), Some(CopyState::NoRoom));
     g2.lead_with(3, with_holds(2));
     Moving::resume(ShardId(0), &g1, &mut g2).finish(&mut g1, &mut g2);
-    assert_eq!([&g1, &g2].map(|world| world.ledger.view().holds().open), [0, 2]);
+    assert_eq!([&g1, &g2].map(|world| world.ledger.view().used().holds), [0, 2]);
 }

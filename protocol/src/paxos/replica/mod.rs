@@ -427,7 +427,7 @@ impl Role for Replica {
             Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,
-            Input::Memory(memory) => self.on_memory(memory),
+            Input::Memory(memory) => space::on_memory(self, memory),
             Input::Timer => {
                 self.retry_catch_up(effects);
                 let cx = &mut self.common.with(effects);

@@ -112,7 +112,7 @@ impl Replica {
                 .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
             capacity: ledger.view().capacity().at(FIRST).into(),
             used: ledger.view().used().at(FIRST).into(),
-            holds: ledger.view().holds().into(),
+            holds: crate::ledger::holds_status(ledger.view()).into(),
             announced: self.common.announced,
             went_back: self.memory.neighbours.went_back(),
             lacks_space: self.common.lacks_space(),

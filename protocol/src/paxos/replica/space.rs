@@ -11,11 +11,10 @@ use crate::role::MemoryState;
 use super::Replica;
 use super::common::Common;
 
-impl Replica {
-    pub(super) fn on_memory(&mut self, memory: MemoryState) {
-        self.common.space.is_memory_full = memory.is_full;
-        self.executor.ledger.limit_backlog(memory.backlog);
-    }
+/// Handles a report about the node's memory.
+pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
+    replica.common.space.is_memory_full = memory.is_full;
+    crate::ledger::limit_backlog(&mut replica.executor.ledger, memory.backlog);
 }
 
 impl Common {
