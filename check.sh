@@ -331,6 +331,8 @@ step_large-models() {
   build_release
   local drachma=$target/release/drachma
   "$drachma" check paxos
+  "$drachma" check paxos --elections 0 --invariant lost-tails
+  "$drachma" check paxos --commands 0 --crashes 0 --invariant lost-tails
   "$drachma" check commit
   "$drachma" check commit --elections 2 --timers 0
   "$drachma" check commit --bundles --end-at-once --retries 0 --late-account
