@@ -44,7 +44,8 @@ fn a_plan_that_is_judged_on_its_own_sample_is_found() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn a_lie_that_is_believed_is_found() {
-    for bug in [Bug::HearsayBelieved, Bug::DeletedUnconfirmed, Bug::StrangerHeard] {
+    let of_access = [Bug::AccessHearsayTaken, Bug::AccessNumbersCompared];
+    for bug in [Bug::HearsayBelieved, Bug::DeletedUnconfirmed, Bug::StrangerHeard].into_iter().chain(of_access) {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }
