@@ -202,7 +202,10 @@ fn damage_for(bug: Bug) -> Option<String> {
         Bug::RebuildSkipsHoles => format!("{BUSY},groups=1,damage-in=rows+indexes,damage=50000"),
         Bug::HoleStopsSnapshots => format!("{BUSY},groups=1,damage-in=rows+snapshots,destroy=1"),
         Bug::RemovedBesideHole => "members=300000,damage=200000,damage-in=rows+snapshots+log".to_owned(),
-        Bug::ScrubSkipsLast => format!("{BUSY},groups=1,damage-in=rows+log,scrub=1000000"),
+        // Under load, new snapshots replace the damaged ones.
+        Bug::ScrubSkipsLast => {
+            "kinds=none,groups=1,operations=30,damage=1000000,damage-in=snapshots,scrub=300000".to_owned()
+        }
         Bug::EntryBesideHole | Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
         Bug::DamageOfOneGroup => "damage=100000,damage-in=tail,safety=20s".to_owned(),
         Bug::SummaryUnsynced => "damage=0,safety=20s".to_owned(),
@@ -295,9 +298,6 @@ fn options_for(bug: Bug) -> Overrides {
             "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")
         }
         // A new placer must find exactly one node down, and a spare free.
-        Bug::ScrubSkipsLast => {
-            "damage=300000,damage-in=indexes+snapshots,destroy=0,scrub=1000000".parse().expect("it is a valid list")
-        }
         Bug::SilenceInherited => {
             "placement=1,policies=200000,members=10000000,zones=0,moves=200000,shard-moves=0,loss=0"
                 .parse()
