@@ -23,7 +23,6 @@ use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wal::record::Recovered;
 
 use crate::clock::{Clock, NOMINAL};
-use crate::disk::device::File;
 use crate::disk::wounds::{Loss, Spot, Wound};
 use crate::disk::{Disk, Refusal, rows};
 use crate::shape::Shape;
@@ -294,10 +293,8 @@ impl Node {
     pub fn history_files(&self, group: GroupId) -> BTreeMap<u64, rows::File> {
         let (files, ledgers) = (self.disk.history(), self.ledgers().filter(|(of, _)| *of == group));
         let used = ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, it)| files.get(it.number));
-        // Other links are left over from abandoned snapshots, and no start uses them.
-        let (device, start) = (self.disk.device(), self.disk.acknowledged(group).map_or(Slot(0), |it| it.start));
-        let is_whole = |slot: Slot| device.wounds_of(File::Snapshot(group, slot)).is_some();
-        let links = device.links(group).filter(|(slot, _)| *slot == start || *slot > start && is_whole(*slot));
+        let start = self.disk.acknowledged(group).map_or(Slot(0), |it| it.start);
+        let links = self.disk.device().links(group).filter(|(slot, _)| *slot >= start);
         let all = used.chain(links.map(|(_, file)| file.clone()));
         all.map(|file| (file.number(), file)).collect()
     }

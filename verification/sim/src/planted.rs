@@ -206,7 +206,7 @@ fn damage_for(bug: Bug) -> Option<String> {
         Bug::ScrubSkipsLast => {
             "kinds=none,groups=1,operations=30,damage=1000000,damage-in=snapshots,scrub=300000".to_owned()
         }
-        Bug::EntryBesideHole | Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
+        Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
         Bug::DamageOfOneGroup => "damage=100000,damage-in=tail,safety=20s".to_owned(),
         Bug::SummaryUnsynced => "damage=0,safety=20s".to_owned(),
         _ => return None,

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Log;
+use drachma_protocol::lsm::RowFile;
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::summary::Summary;
 
@@ -89,10 +90,9 @@ impl Disk {
         match spot {
             Spot::File(File::Snapshot(group, slot) | File::Twin(group, slot)) => is_start(group, slot),
             Spot::File(_) => true,
-            Spot::History(number) => self
-                .acknowledged
-                .iter()
-                .any(|(group, state)| self.device().durable(File::Linked(*group, state.start, number)).is_some()),
+            Spot::History(number) => self.acknowledged.iter().any(|(group, state)| {
+                self.device().links(*group).any(|(slot, file)| (slot, file.number()) == (state.start, number))
+            }),
         }
     }
 

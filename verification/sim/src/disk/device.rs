@@ -136,6 +136,8 @@ struct Content {
     wounds: Wounds,
     /// The file of the history, if this is a link to one. It has the bytes and the wounds.
     linked: Option<rows::File>,
+    /// The numbers of the history files that it names, if it is a snapshot.
+    names: Vec<u64>,
 }
 
 impl Content {
@@ -220,11 +222,17 @@ impl Device {
         self.files.get(&file)?.previous.as_deref()
     }
 
-    /// The files of the history that a group's snapshots link, each with the slot of the snapshot.
+    /// The files of the history that a group's complete snapshots name, each with the slot of the snapshot. An earlier snapshot of the
+    /// same slot, or an abandoned one, may have left other links.
     pub fn links(&self, group: GroupId) -> impl Iterator<Item = (Slot, &rows::File)> {
         let links = self.files.range(File::Linked(group, Slot(0), 0)..=File::Linked(group, Slot(u64::MAX), u64::MAX));
-        links.filter_map(|(file, content)| match file {
-            File::Linked(_, slot, _) => Some((*slot, content.linked.as_ref()?)),
+        let names = move |slot, number| {
+            let mut snapshots =
+                Side::BOTH.into_iter().filter_map(|side| self.files.get(&File::of_snapshot(group, slot, side)));
+            snapshots.any(|snapshot| snapshot.names.contains(&number))
+        };
+        links.filter_map(move |(file, content)| match file {
+            File::Linked(_, slot, number) if names(*slot, *number) => Some((*slot, content.linked.as_ref()?)),
             _ => None,
         })
     }
@@ -356,12 +364,6 @@ impl Device {
             self.trouble = None;
         }
         self.files.retain(|_, content| content.made);
-        // A node deletes the links of unfinished snapshots when it starts.
-        let whole = Vec::from_iter(self.files.keys().filter_map(|file| match file {
-            File::Snapshot(group, slot) | File::Twin(group, slot) => Some((*group, *slot)),
-            _ => None,
-        }));
-        self.files.retain(|file, _| !matches!(file, File::Linked(group, slot, _) if !whole.contains(&(*group, *slot))));
         self.files.values_mut().for_each(Content::refresh);
     }
 
@@ -406,10 +408,17 @@ impl Device {
     fn carry_out(&mut self, op: Op, luck: Option<&mut Rng>) {
         match op {
             Op::Create { file, size } => {
-                let (cache, linked) =
-                    self.files.remove(&file).map_or_else(|| (vec![0; size], None), |old| (old.cache, old.linked));
-                let content =
-                    Content { durable: vec![0; size], made: true, named: true, cache, linked, ..Content::default() };
+                let new = || Content { cache: vec![0; size], ..Content::default() };
+                let Content { cache, linked, names, .. } = self.files.remove(&file).unwrap_or_else(new);
+                let content = Content {
+                    durable: vec![0; size],
+                    made: true,
+                    named: true,
+                    cache,
+                    linked,
+                    names,
+                    ..Content::default()
+                };
                 self.files.insert(file, content);
             }
             Op::Write { file, offset, bytes } => {
@@ -478,7 +487,7 @@ impl Device {
         match op {
             Op::Create { file, size } => {
                 let content = self.files.entry(*file).or_default();
-                (content.cache, content.wounds) = (vec![0; *size], Wounds::default());
+                (content.cache, content.wounds, content.names) = (vec![0; *size], Wounds::default(), Vec::new());
             }
             Op::Write { file, offset, bytes } => {
                 let content = self.files.entry(*file).or_default();
@@ -696,6 +705,9 @@ impl SnapshotDevice for Device {
     }
 
     fn link(&mut self, group: GroupId, slot: Slot, file: &dyn RowFile) -> Result<u64, DeviceError> {
+        for (_, snapshot) in &self.writing[&group] {
+            self.files.entry(*snapshot).or_default().names.push(file.number());
+        }
         let Some(linked) = self.history.get(file.number()) else { return Ok(0) };
         let (file, size) = (File::Linked(group, slot, file.number()), file.size());
         // An earlier snapshot of the same slot may refer to the file.

@@ -15,7 +15,7 @@ use super::super::World;
 use super::super::damage::records;
 use crate::disk::device::File;
 use crate::disk::rows::{Label, PAGE};
-use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound};
+use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound, Wounds};
 use crate::draw::{between, pick, shuffle};
 use crate::faults::{Manner, Place};
 use crate::node::Node;
@@ -109,7 +109,7 @@ pub(super) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
     let (device, summary) = (host.disk.device(), host.disk.summarised());
     let start = host.disk.acknowledged(group).map(|state| state.start);
     let target = |(file, _): (File, usize)| {
-        let bytes = device.durable(file)?;
+        let bytes = device.durable(file).filter(|_| !device.wounds_of(file).is_some_and(Wounds::is_missing))?;
         let parts = match (place, file) {
             (Place::Snapshots, File::Snapshot(of, slot) | File::Twin(of, slot))
                 if (of, Some(slot)) == (group, start) =>
