@@ -7,7 +7,7 @@
 //!
 //! A witness applies nothing, so its holes stay until it deletes these entries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::ids::{NodeId, Slot};
@@ -23,7 +23,28 @@ use super::Replica;
 pub(super) struct Holes {
     damage: LogDamage,
     // The last entry that could not be read back for applying, and the nodes that have said that they lack it, too.
-    needed: Option<(Slot, BTreeSet<NodeId>)>,
+    needed: Option<(Slot, Refusals)>,
+}
+
+/// The numbers of each node's first and last refusal.
+#[derive(Clone, Debug, Default)]
+struct Refusals {
+    count: u64,
+    of: BTreeMap<NodeId, (u64, u64)>,
+}
+
+impl Refusals {
+    fn note(&mut self, node: NodeId) {
+        self.count += 1;
+        self.of.entry(node).or_insert((self.count, 0)).1 = self.count;
+    }
+
+    /// Whether each node has refused again after all had refused once. A single round proves nothing: n2 refuses, gets the entry from
+    /// n3, and then n3 is damaged and refuses.
+    fn are_from_all(&self, nodes: &[NodeId]) -> bool {
+        let all: Option<Vec<(u64, u64)>> = nodes.iter().map(|node| self.of.get(node).copied()).collect();
+        all.is_some_and(|all| all.iter().all(|(_, last)| all.iter().all(|(first, _)| last > first)))
+    }
 }
 
 impl Holes {
@@ -48,13 +69,13 @@ impl Holes {
     /// The disk has not returned the next entry to apply.
     pub(super) fn on_unreadable(&mut self, slot: Slot, start: Slot) {
         self.add(LogDamage { holes: Vec::from([slot..slot.next()]), until: slot.next() }, start);
-        self.needed = Some((slot, BTreeSet::new()));
+        self.needed = Some((slot, Refusals::default()));
     }
 
     /// The next entry to apply is before the log's start, because the snapshot is lost.
     pub(super) fn on_before_start(&mut self, slot: Slot) {
         if !self.needs(slot) {
-            self.needed = Some((slot, BTreeSet::new()));
+            self.needed = Some((slot, Refusals::default()));
         }
     }
 
@@ -66,7 +87,12 @@ impl Holes {
     /// A node has said that it lacks an entry. Returns whether that is the needed one.
     pub(super) fn on_refused(&mut self, node: NodeId, slot: Slot) -> bool {
         let refused = self.needed.as_mut().filter(|(needed, _)| *needed == slot);
-        refused.map(|(_, nodes)| nodes.insert(node)).is_some()
+        refused.map(|(_, refusals)| refusals.note(node)).is_some()
+    }
+
+    /// A node has offered a snapshot, so earlier refusals are outdated.
+    pub(super) fn on_offer(&mut self) {
+        self.needed.iter_mut().for_each(|(_, refusals)| *refusals = Refusals::default());
     }
 
     /// Whether a log that begins at `start` would be free of damage if it began at `slot`.
@@ -102,8 +128,9 @@ pub(super) fn is_lost(replica: &Replica) -> bool {
     }
     // Only the present members count, because a former one may never respond.
     let members = |fact: &GroupFact| [&fact.voters[..], &fact.read_only].concat();
-    let members = replica.learner.rows.mapped.as_ref().map_or_else(|| sources(replica), members);
-    members.iter().all(|node| refused.contains(node) || *node == replica.common.config.node)
+    let mut members = replica.learner.rows.mapped.as_ref().map_or_else(|| sources(replica), members);
+    members.retain(|node| *node != replica.common.config.node);
+    refused.are_from_all(&members)
 }
 
 /// The open damage of the log. The node counts the damaged files.
@@ -120,4 +147,20 @@ pub(super) fn status(replica: &Replica) -> DamageStatus {
         status.add(Hole::whole("the end of the log").lost_if(doubt.is_hopeless));
     }
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_is_lost_only_after_a_second_round_of_refusals() {
+        let (nodes, mut refusals) = ([NodeId(2), NodeId(3)], Refusals::default());
+        let mut after = |node: u16| {
+            refusals.note(NodeId(node));
+            refusals.are_from_all(&nodes)
+        };
+        assert_eq!([2, 2, 3, 3, 2].map(&mut after), [false, false, false, false, true]);
+        assert!(Refusals::default().are_from_all(&[]), "a group of one has nobody to ask");
+    }
 }

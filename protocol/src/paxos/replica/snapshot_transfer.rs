@@ -302,6 +302,7 @@ impl Replica {
         if !is_wanted || !is_newer && !skips {
             return;
         }
+        self.learner.holes.on_offer();
         let cx = &mut self.common.with(effects);
         // It reuses the own history, and needs some room for each piece.
         let missing = message.size.saturating_sub(self.executor.ledger.history_bytes());
