@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use drachma_config::MemorySettings;
-use drachma_protocol::message::memory::MemoryStatus;
+use drachma_protocol::message::memory::{MemoryStatus, is_near};
 use drachma_protocol::role::MemoryState;
 
 /// What a small node keeps free for the work that is under way when its groups begin to refuse more.
@@ -24,9 +24,11 @@ impl MemoryWatch {
         MemoryWatch { settings, groups, is_full: AtomicBool::new(false) }
     }
 
-    /// What replicas are told.
+    /// What roles are told.
     pub(crate) fn state(&self) -> MemoryState {
-        MemoryState { is_full: self.judge(anonymous()), backlog: self.settings.backlog(self.groups) }
+        let resident = anonymous();
+        let (is_low, is_full) = (is_near(resident, self.settings.bytes()), self.judge(resident));
+        MemoryState { is_low, is_full, backlog: self.settings.backlog(self.groups) }
     }
 
     /// What operators are told.

@@ -417,10 +417,12 @@ impl Shell {
     }
 
     fn step(&mut self, now: Time, input: Input) {
-        if now >= self.clock_at && self.me.role == RoleKind::Replica {
+        if now >= self.clock_at && matches!(self.me.role, RoleKind::Replica | RoleKind::Leader) {
             self.clock_at = now + CLOCK_EVERY;
-            self.role.step(now, Input::Clock(self.wiring.clock.date()), &mut self.effects);
-            self.role.step(now, Input::Space(self.wiring.log.free_space()), &mut self.effects);
+            if self.me.role == RoleKind::Replica {
+                self.role.step(now, Input::Clock(self.wiring.clock.date()), &mut self.effects);
+                self.role.step(now, Input::Space(self.wiring.log.free_space()), &mut self.effects);
+            }
             self.role.step(now, Input::Memory(self.wiring.memory.state()), &mut self.effects);
         }
         if !panics::survives(|| self.role.step(now, input, &mut self.effects)) {

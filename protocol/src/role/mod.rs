@@ -52,6 +52,8 @@ impl FreeSpace {
 /// The memory of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MemoryState {
+    /// Whether it uses four fifths of its budget.
+    pub is_low: bool,
     /// Whether it has all but used up its budget.
     pub is_full: bool,
     /// The bytes of a group's history that may wait behind a flush before applying waits, too.
@@ -141,7 +143,7 @@ pub enum Input {
     Clock(Date),
     /// The free space on the node's disk. Replicas get it together with the clock.
     Space(FreeSpace),
-    /// The node's memory. Replicas get it together with the clock.
+    /// The node's memory. Replicas and leaders get it every [`CLOCK_EVERY`] while they are active.
     Memory(MemoryState),
     /// No more inputs are waiting: propose or apply entries now.
     Turn,

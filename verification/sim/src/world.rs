@@ -675,10 +675,12 @@ impl<'a> World<'a> {
         let mut work = Work::default();
         let applies = matches!(input, Input::Turn);
         let mut effects = std::mem::replace(&mut place.effects, Effects::new(place.address));
-        if place.address.role == RoleKind::Replica && clock >= place.clock_at {
+        if matches!(place.address.role, RoleKind::Replica | RoleKind::Leader) && clock >= place.clock_at {
             place.clock_at = clock + CLOCK_EVERY;
-            place.role.step(clock, Input::Clock(Date(host.clocks.wall(now))), &mut effects);
-            place.role.step(clock, Input::Space(space), &mut effects);
+            if place.address.role == RoleKind::Replica {
+                place.role.step(clock, Input::Clock(Date(host.clocks.wall(now))), &mut effects);
+                place.role.step(clock, Input::Space(space), &mut effects);
+            }
             place.role.step(clock, Input::Memory(memory), &mut effects);
         }
         let (occasion, mut answered) = (decay::removals::Occasion::of(&input), Vec::new());

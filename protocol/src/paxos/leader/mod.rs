@@ -486,6 +486,12 @@ impl Role for Leader {
                 self.is_quarantined = slot.is_some();
                 Next::Stay
             }
+            Input::Memory(memory) => {
+                if let LeaderState::Leading(leading) = &mut self.state {
+                    leading.on_memory(memory.is_low);
+                }
+                Next::Stay
+            }
             Input::Timer => self.on_timer(effects),
             Input::Turn => {
                 self.on_turn(effects);
@@ -501,7 +507,6 @@ impl Role for Leader {
             | Input::TaskDone
             | Input::Clock(_)
             | Input::Space(_)
-            | Input::Memory(_)
             | Input::Groups(_)
             | Input::Owners(_)
             | Input::Map(_)

@@ -14,7 +14,7 @@
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `forks` | shows the nodes that report a fork |
 //! | `space NODE FREE RESERVE`, `lacks NODE` | sets the free bytes of its disk; shows how many its replica lacks |
-//! | `memory NODE full`, `memory NODE free` | its node lacks memory, or has some again |
+//! | `memory NODE STATE` | its memory is `free`, `low` or `full` |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
 //! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
@@ -175,7 +175,7 @@ impl Group {
             }
             "voters" => self.say(&format!("  {}", self.members(words.node(1)))),
             "space" => self.set_space(words.node(1), FreeSpace { free: words.get(2), reserve: words.get(3) }),
-            "memory" => self.set_memory(words.node(1), words.0[2] == "full"),
+            "memory" => self.set_memory(words.node(1), words.0[2]),
             "lacks" => self.say(&format!("  {} bytes", self.nodes[&words.node(1)].replica.status().lacks_space)),
             "forks" => self.forks(),
             "damage" => self.damage = true,
@@ -193,8 +193,10 @@ impl Group {
         self.step(node, RoleKind::Replica, Input::Space(space));
     }
 
-    fn set_memory(&mut self, node: NodeId, is_full: bool) {
-        self.step(node, RoleKind::Replica, Input::Memory(MemoryState { is_full, backlog: u64::MAX }));
+    fn set_memory(&mut self, node: NodeId, state: &str) {
+        let memory = MemoryState { is_low: state != "free", is_full: state == "full", backlog: u64::MAX };
+        self.step(node, RoleKind::Replica, Input::Memory(memory));
+        self.step(node, RoleKind::Leader, Input::Memory(memory));
     }
 
     fn make_hole(&mut self, node: NodeId, slots: Range<Slot>) {

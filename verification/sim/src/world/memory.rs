@@ -12,6 +12,7 @@ const PERIOD: u64 = 700_000;
 /// What the replicas of a node are told about its memory.
 pub(super) fn of_node(world: &World<'_>, node: usize) -> MemoryState {
     let percent = if world.healed || world.scripted.is_some() { 0 } else { world.swarm.shape.lacks_memory };
-    let is_full = percent > 0 && Rng::new((world.now / PERIOD) << 16 | node as u64).below(100) < percent;
-    MemoryState { is_full, backlog: if is_full { 0 } else { u64::MAX } }
+    let drawn = Rng::new((world.now / PERIOD) << 16 | node as u64).below(100);
+    let (is_low, is_full) = (drawn < 2 * percent, drawn < percent);
+    MemoryState { is_low, is_full, backlog: if is_full { 0 } else { u64::MAX } }
 }

@@ -47,6 +47,8 @@ pub(super) struct Commands {
     // The limits that this leader has last proposed.
     capacity: Capacity,
     is_memory_full: bool,
+    // Of the own node.
+    pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
     pub(super) shares: Shares,
 }

@@ -239,12 +239,13 @@ impl Followers {
         Some(rooms.fold(own, u64::min))
     }
 
-    /// Whether the leader's node lacks memory, or the group would have no quorum without the voters whose nodes do.
-    pub(super) fn lack_memory(&self, common: &Common) -> bool {
+    /// Whether the leader's node lacks memory, or the group would have no quorum without the voters whose nodes do. If the
+    /// leader's node `is_low`, one such voter is enough: equal nodes fill up together, and the first would not last until the others do.
+    pub(super) fn lack_memory(&self, is_low: bool, common: &Common) -> bool {
         let is_full = |it: &Follower| it.is_memory_full() && it.voter.is_some() && it.responds(common);
         let can_go_on = |member: &Member| self.member(member).is_some_and(|it| it.responds(common) && !is_full(it));
         self.get(self.own).is_some_and(Follower::is_memory_full)
-            || self.all.values().any(is_full) && !common.membership.is_quorum_of(can_go_on)
+            || self.all.values().any(is_full) && (is_low || !common.membership.is_quorum_of(can_go_on))
     }
 
     /// The order in which members should stand for election if this leader fails: the longest log first.

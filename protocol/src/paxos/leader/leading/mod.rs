@@ -222,6 +222,11 @@ impl Leading {
         }
     }
 
+    /// Notes whether the own node is low on memory.
+    pub(super) fn on_memory(&mut self, is_low: bool) {
+        self.commands.is_memory_low = is_low;
+    }
+
     pub(super) fn on_turn(&mut self, cx: &mut Context<'_>) {
         self.start_read_round(cx);
         self.propose(cx);
@@ -327,7 +332,8 @@ impl Leading {
         let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
         self.go_on_changing_members(cx);
         let Some(voter) = voter else { return };
-        self.commands.set_memory_full(self.replication.followers.lack_memory(cx.common), cx.effects);
+        let is_full = self.replication.followers.lack_memory(self.commands.is_memory_low, cx.common);
+        self.commands.set_memory_full(is_full, cx.effects);
         if let Some(room) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
             && self.room.replace(room) != Some(room)
         {
