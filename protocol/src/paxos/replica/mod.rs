@@ -263,7 +263,8 @@ impl Replica {
         let own_kept = holes::kept(self);
         let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept } = heartbeat;
         // A replica without a state has applied no level, but its node's map has it.
-        let has_hole = (self.common.may_extend_ack(node) || self.report.level() >= SECOND) && self.needs_peer();
+        let has_hole =
+            (self.common.may_extend_ack(node) || self.report.level() >= SECOND) && operator::needs_peer(self);
         let (ledger, acceptor) = (&mut self.executor.ledger, &mut self.acceptor);
         let (led, cx) = (ledger.view().leader(), &mut self.common.with(effects));
         let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());

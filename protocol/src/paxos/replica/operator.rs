@@ -18,6 +18,15 @@ fn read_history(origin: Origin, read: impl FnOnce() -> OperatorAnswer, effects: 
     effects.reply(origin, readable(read).map_or(Response::refused(Why::Lagging), Response::Operator));
 }
 
+/// Whether a replica has a hole that only a peer can fill.
+pub(super) fn needs_peer(replica: &Replica) -> bool {
+    let is_open = |status: DamageStatus| status.holes.iter().any(|hole| !hole.is_covered);
+    // Each heartbeat asks, so the history's files are only examined if one is known to be damaged.
+    let lacks_rows =
+        replica.learner.rows.has_damage() && is_open(replica.learner.rows.status(&replica.executor.ledger));
+    replica.is_restoring() || lacks_rows || is_open(super::holes::status(replica))
+}
+
 impl Replica {
     pub(super) fn on_operator(&mut self, origin: Origin, call: OperatorCall, effects: &mut Effects) {
         let ledger = &self.executor.ledger;
@@ -83,14 +92,6 @@ impl Replica {
         status.merge(self.learner.rows.status(&self.executor.ledger));
         status.merge(super::holes::status(self));
         status
-    }
-
-    /// Whether it has a hole that only a peer can fill.
-    pub(super) fn needs_peer(&self) -> bool {
-        let is_open = |status: DamageStatus| status.holes.iter().any(|hole| !hole.is_covered);
-        // Each heartbeat asks, so the history's files are only examined if one is known to be damaged.
-        let lacks_rows = self.learner.rows.has_damage() && is_open(self.learner.rows.status(&self.executor.ledger));
-        self.is_restoring() || lacks_rows || is_open(super::holes::status(self))
     }
 
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {
