@@ -68,7 +68,9 @@ impl PromiseSlots {
             let own = PromiseSlots { incarnation, group, slots: [None; 2] };
             (bytes == own.encode(count, ballot)).then_some((count, ballot))
         };
-        PromiseSlots { incarnation, group, slots: [slot(0), slot(SECOND)] }
+        // No two writes have the same count, so a slot that equals the other was misdirected, and has replaced a promise.
+        let first = slot(0);
+        PromiseSlots { incarnation, group, slots: [first, slot(SECOND).filter(|second| Some(*second) != first)] }
     }
 
     /// The highest promise in the slots.
@@ -161,6 +163,13 @@ mod tests {
             assert_eq!(slots.write(ballot(6)).0, broken);
             assert!(slots.is_whole());
         }
+    }
+
+    #[test]
+    fn a_slot_that_was_written_over_the_other_is_damage() {
+        let mut file = file(1..=2);
+        file.copy_within(..SLOT, SECOND);
+        assert!(!PromiseSlots::decode(REPLICA, GROUP, &file).is_whole());
     }
 
     #[test]
