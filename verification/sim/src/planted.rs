@@ -208,7 +208,6 @@ fn damage_for(bug: Bug) -> Option<String> {
         }
         Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
         Bug::DamageOfOneGroup => "damage=100000,damage-in=tail,safety=20s".to_owned(),
-        Bug::SummaryUnsynced => "damage=0,safety=20s".to_owned(),
         _ => return None,
     };
     Some(format!("{ALL_MANNERS},{list}"))

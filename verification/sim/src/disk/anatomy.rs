@@ -137,7 +137,10 @@ impl Disk {
                 .unwrap_or_default(),
             );
         }
-        found.retain(|(spot, wound)| wound.change != Change::Missing || self.is_missed(*spot, wound));
+        let gone =
+            found.iter().filter(|(spot, wound)| wound.change == Change::Missing && !self.is_missed(*spot, wound));
+        let gone = Vec::from_iter(gone.map(|(spot, _)| *spot));
+        found.retain(|(spot, _)| !gone.contains(spot));
         found
     }
 
