@@ -194,7 +194,11 @@ impl<'a> Books<'a> {
             Outcome::Rejected(Reason::PendingAlreadyPosted) => has(PendingState::Posted),
             Outcome::Rejected(Reason::PendingAlreadyVoided) => has(PendingState::Voided),
             Outcome::Rejected(Reason::PendingExpired) => has(PendingState::Expired),
-            Outcome::Rejected(Reason::PendingNotFound | Reason::HoldsLimit | Reason::Other) => false,
+            Outcome::Rejected(Reason::PendingNotFound) => false,
+            // A capture or release may also begin holds of its own.
+            Outcome::Rejected(Reason::HoldsLimit | Reason::Other) => {
+                end.receipt.transfers.iter().any(|line| line.effect == Effect::Held)
+            }
             _ => true,
         };
         self.ends(of).find(|end| !is_true(end)).map_or(Ok(()), |end| Err(format!("it cannot get {:?}", end.receipt)))
