@@ -5,6 +5,7 @@
 use crate::ids::{GroupId, ReplicaId, Slot};
 use crate::ledger::Ledger;
 use crate::model::Members;
+use crate::placement::access::AccessVersion;
 use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event};
@@ -92,10 +93,52 @@ impl MembersReport {
             self.version = fact.version;
             cx.effects.push(Effect::Group(fact));
         }
-        // It is chosen, so it need not wait for this replica's disk.
-        if let Some(list) = ledger.catalog().access.as_ref().filter(|list| list.version.number > self.access) {
+        // It is chosen, so it need not wait for this replica's disk. The node believes its replicas, so the log of a data group must
+        // not speak for the placement group (hazard D19).
+        let is_new = |version: AccessVersion| version.group == cx.common.config.group && version.number > self.access;
+        if let Some(list) = ledger.catalog().access.as_ref().filter(|list| is_new(list.version)) {
             self.access = list.version.number;
             cx.effects.push(Effect::Access(list.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::ids::NodeId;
+    use crate::message::address::{Address, RoleKind};
+    use crate::message::command::{Command, Content, Entry, FORMAT};
+    use crate::paxos::testing::{genesis, lone_replica};
+    use crate::placement::access::AccessList;
+    use crate::placement::catalog::CatalogCommand;
+    use crate::placement::event::Author;
+    use crate::role::{Effects, Input, Role};
+    use crate::time::{Date, LogTime, Time};
+    use crate::wal::record::Recovered;
+    use crate::wire::codec::to_vec;
+
+    #[test]
+    fn d19_a_log_cannot_give_its_node_the_access_list_of_another_group() {
+        let own = genesis().group;
+        for (group, expected) in [(own, 1), (GroupId(0), 0)] {
+            let list = AccessList { version: AccessVersion { group, number: 1 }, text: String::new() };
+            let command = CatalogCommand::Access((Arc::new(list), Author::User(None)));
+            let content = Content::Commands(vec![Command::Catalog(Box::new((1, command)))]);
+            let entry = Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
+            let mut replica = lone_replica(Recovered { chosen: Slot(1), ..Recovered::default() });
+            let mut effects = Effects::new(Address { node: NodeId(1), group: own, role: RoleKind::Replica });
+            let fetched = Input::Fetched { start: Slot(0), entries: vec![entry] };
+            for input in [Input::Turn, fetched, Input::Turn, Input::Turn] {
+                replica.step(Time(1), input, &mut effects);
+            }
+            assert!(replica.ledger().catalog().access.is_some(), "the entry is applied");
+            let lists = std::iter::from_fn(|| effects.pop()).filter(|effect| matches!(effect, Effect::Access(_)));
+            assert_eq!(lists.count(), expected, "{group}");
         }
     }
 }
