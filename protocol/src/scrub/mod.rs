@@ -198,13 +198,14 @@ impl Passes {
     fn new(files: Files, period: Span, now: Date, stored: Option<Cursor>) -> Passes {
         // The clock may have been set back.
         let stored = stored.map(|it| Cursor { begun: it.begun.min(now), verified: it.verified.min(now), ..it });
-        let (half, is_running) = (Span(period.0 / 2), stored.is_some_and(|it| it.after.is_some()));
+        // A pass that was still in its first file has no place to continue after, but must not be skipped.
+        let is_running = stored.is_some_and(|it| it.after.is_some() || it.begun > it.verified);
         let earliest = now + START_DELAY.min(Span(period.0 / 8));
         Passes {
             files,
             period,
             cursor: stored.unwrap_or(Cursor { begun: now, verified: now, after: None }),
-            next: stored.filter(|_| !is_running).map_or(earliest, |it| earliest.max(it.begun + half)),
+            next: stored.filter(|_| !is_running).map_or(earliest, |it| earliest.max(it.begun + Span(period.0 / 2))),
             is_running,
             is_partial: false,
             hurried: 0,
@@ -307,5 +308,19 @@ impl Passes {
         let left = (self.cursor.begun + Span(self.period.0 / 8 * 3)).since(now);
         let share = u128::from(left.0) * u128::from(read) / u128::from(size.max(read).max(1));
         Span(((share / self.queue.len().max(1) as u128) as u64).clamp(at(PACE.1), at(PACE.0)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn d9_a_restart_within_the_first_file_of_a_pass_continues_that_pass() {
+        let next = |verified: u64| {
+            let cursor = Cursor { begun: Date(4_000), verified: Date(verified), after: None };
+            Scrubber::new(Span(8_000), Date(4_100), Some(cursor)).history.next
+        };
+        assert_eq!((next(0), next(4_000)), (Date(5_100), Date(8_000)));
     }
 }
