@@ -303,6 +303,8 @@ pub(crate) fn configuration(groups: u64, replicas: u64, accounts: u64, placement
         "[cluster]\nname = \"bench\"\n[placement]\n{placement}\n\
          [data_set]\naccounts = {accounts}\ninitial_balance = {BALANCE}\n"
     );
+    // The defaults follow from the machine's memory and the number of nodes, and so would the results.
+    text.push_str("[limits]\naccounts = 10000000\nkey_bytes = 1073741824\nkey_change_bytes = 67108864\n");
     for group in 0..groups {
         let nodes: Vec<String> = (1..=replicas).map(|node| format!("\"n{}\"", group * replicas + node)).collect();
         // Writing to a string cannot fail.
@@ -380,6 +382,10 @@ mod tests {
                 .expect("it is valid");
             let found = (settings.groups().len() as u64, settings.nodes().len() as u64);
             assert_eq!(found, (groups, groups * replicas));
+            let mut memory = settings.memory();
+            memory.budget = Some(64 << 20);
+            let limits = memory.capacities(1).later;
+            assert_eq!((limits.accounts, limits.key_bytes), (10_000_000, 1 << 30), "whatever the machine has");
         }
     }
 }
