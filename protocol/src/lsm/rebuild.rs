@@ -209,7 +209,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Begins to write an index again, if its rows can be read.
     pub(crate) fn next_rebuild(&mut self) -> Option<StorageTask> {
         if self.damaged().is_empty() {
-            self.damage.runs.clear(); // A merge has replaced the damaged run.
+            // A merge has replaced the damaged run. A later rebuild would take the job's result for the first table (hazard D25).
+            (self.damage.runs, self.damage.next_run) = (Vec::new(), None);
             return None;
         }
         self.next_attributes().or_else(|| self.next_run())

@@ -485,6 +485,36 @@ mod tests {
     }
 
     #[test]
+    fn d25_a_rebuild_that_a_merge_has_ended_leaves_no_run_to_the_next_one() {
+        let mut device = MemoryDevice::default();
+        let [mut log, merged] = [(); 2].map(|()| {
+            let mut log: RowLog<Row> = RowLog::new(1, 1);
+            (0..200).for_each(|_| push(&mut log));
+            while let Some(task) = log.next_task() {
+                task.carry_out(&mut device).unwrap();
+                log.collect_finished();
+            }
+            log
+        });
+        log.places.runs()[0].pages().note_hole(0);
+        log.next_rebuild().unwrap().carry_out(&mut device).unwrap();
+        log.collect_finished();
+        // While the second table is rebuilt, a merge ends that has read the page in time. Then its run is damaged, too.
+        let second = log.next_rebuild().unwrap();
+        log.places.replace_runs(merged.places.runs().to_vec());
+        assert!(log.next_rebuild().is_none());
+        log.places.runs()[0].pages().note_hole(0);
+        second.carry_out(&mut device).unwrap();
+        log.collect_finished();
+        while let Some(task) = log.next_rebuild() {
+            task.carry_out(&mut device).unwrap();
+            log.collect_finished();
+        }
+        assert!(log.damaged().is_empty());
+        assert!((0..200).all(|position| log.find(txn(position), |_, _| true) == Some(Row { position })));
+    }
+
+    #[test]
     fn files_shrink_with_their_indexes_unless_too_little_is_removed() {
         let (mut log, mut rng, mut device) = (RowLog::new(1, 8), Rng::new(1), MemoryDevice::default());
         (0..8_200).for_each(|_| push(&mut log));
