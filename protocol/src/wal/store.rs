@@ -25,7 +25,7 @@ use super::index::Position;
 use super::promise::{self, PromiseSlots};
 use super::reader::Reader;
 use super::record::{DoubtRecord, LogDamage, Record};
-use super::recover::{Damage, Recovery, Spare};
+use super::recover::{Damage, Recovery};
 use super::segment::{HEAD, HEADER, MAX_SEGMENT, Owner};
 pub use super::start::Found;
 use super::start::Start;
@@ -184,7 +184,7 @@ impl<D: Device> Store<D> {
             }
         }
         device.sync_names()?;
-        let spare = take_spare(&mut device, recovery.spare)?;
+        let spare = take_spare(&mut device, &recovery)?;
         let first = device.segments()?.into_iter().chain(damaged.first().copied()).min().unwrap_or(1);
         let store = Store::new(device, recovery.appender, segment_bytes);
         let mut store = Store { promises, spare, first, damaged, ..store };
@@ -754,10 +754,12 @@ fn rewrite_promises<D: Device>(
 }
 
 /// The size of the prepared segment, if it is usable.
-fn take_spare<D: Device>(device: &mut D, spare: Option<Spare>) -> Result<Option<u32>, D::Error> {
-    let Some(spare) = spare else { return Ok(None) };
+fn take_spare<D: Device>(device: &mut D, recovery: &Recovery) -> Result<Option<u32>, D::Error> {
+    let Some(spare) = recovery.spare else { return Ok(None) };
     match u32::try_from(spare.size) {
         Ok(size) if spare.blank && (HEADER + HEAD..=MAX_SEGMENT).contains(&size) => Ok(Some(size)),
+        // It is about to be replaced. The log may announce it, so after a crash its absence would prove a loss.
+        _ if recovery.appender.is_ended() => Ok(None),
         _ => {
             device.remove(spare.segment)?;
             device.sync_names()?;

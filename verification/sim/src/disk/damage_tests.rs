@@ -267,3 +267,21 @@ fn a_hole_keeps_the_damaged_segments_in_case_that_they_can_be_read_again() {
     let (mut log, found) = Log::open(device);
     assert_eq!((found, log.read(G1, 0)), (Found::default(), Some(entry(0))));
 }
+
+#[test]
+fn an_interrupted_start_keeps_the_segment_that_the_log_announces() {
+    for is_second in [false, true] {
+        let mut log = Log::new(OWNER, is_second);
+        let last = log.fill(0..3)[2];
+        assert!(log.0.report(DamagedFile::Segment(Position { offset: 30_000, ..last })).unwrap());
+        log.0.device_mut().settle();
+        let (mut device, next) = (log.kill(), File::Segment(last.segment + 1));
+        // A power failure has torn the header of the next segment.
+        let zeros = vec![0; device.bytes(next).len() - 20];
+        device.damage(next, 20, &zeros);
+        for seed in 0..60 {
+            let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
+            assert_eq!(Log::open(Log(store).crash(Crash::Kill, seed)).0.doubts(), [(false, false); 2], "seed {seed}");
+        }
+    }
+}

@@ -611,7 +611,7 @@ impl device::Device for Device {
     fn create(&mut self, segment: u32, size: u32, least: u32) -> Result<u32, DeviceError> {
         let (file, size) = (File::Segment(segment), size.max(least));
         // A prepared segment can be used like a new one.
-        let prepared = self.seen(file).is_ok_and(|content| content.cache.len() >= size as usize);
+        let prepared = self.seen(file).is_ok_and(|it| it.cache.len() >= size as usize && it.wounds.0.is_empty());
         if prepared && self.bytes(file).iter().all(|byte| *byte == 0) {
             return Ok(self.bytes(file).len() as u32);
         }
