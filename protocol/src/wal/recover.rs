@@ -499,19 +499,31 @@ impl Recoverer {
         if is_beyond || bytes.len() < size as usize { End::Unknown } else { End::Zeros }
     }
 
+    /// Whether the current segment was cut off amid its records. No crash does that.
+    fn is_cut(&self) -> bool {
+        let Cursor { segment, offset, end, .. } = self.at;
+        let is_amid = |found: u64| matches!(end, End::Bad { .. }) || found < u64::from(offset + segment::HEAD);
+        self.damage.iter().any(|it| match it.flaw {
+            Flaw::Size { expected, found } => it.segment == segment && found < expected && is_amid(found),
+            _ => false,
+        })
+    }
+
     /// Judges the end of the records, and all breaks so far. Returns the groups that may have lost records after their floor.
     /// `has_next` says whether the next segment exists.
     fn judge(&mut self, has_next: bool) -> Vec<GroupId> {
         let is_closed = self.at_summary.is_some_and(|(_, is_closed)| is_closed);
+        // Without a summary, nothing limits how many records a cut has removed (hazard D12).
+        let is_lost = !self.has_summary && self.is_cut();
         match self.at.end {
             End::Zeros => {}
             End::Continued if has_next => {}
             End::Continued => self.break_off(true),
             // Whatever has removed these records may have removed later ones, too. But none follow a graceful stop.
             End::Unknown if is_closed => {}
-            End::Unknown => self.break_off(false),
+            End::Unknown => self.break_off(is_lost),
             End::Bad { offset, proof } => {
-                let found = damage(self.at.segment, offset, Flaw::Record);
+                let (found, proof) = (damage(self.at.segment, offset, Flaw::Record), proof || is_lost);
                 // Without a crash, no write was torn.
                 if is_closed {
                     self.damage.push(found)

@@ -285,3 +285,17 @@ fn an_interrupted_start_keeps_the_segment_that_the_log_announces() {
         }
     }
 }
+
+/// Hazard D12.
+#[test]
+fn without_a_summary_a_segment_that_is_cut_amid_its_records_is_a_lost_tail() {
+    let mut log = Log::new(OWNER, true);
+    let at = log.fill(0..9)[5];
+    let stopped = log.stop();
+    for (left, is_lost) in [(at.offset, true), (at.offset + 60, true), (30_000, false)] {
+        let mut device = stopped.clone();
+        wound(&mut device, File::Summary, Change::Missing);
+        wound(&mut device, File::Segment(at.segment), Change::Cut(left as usize));
+        assert_eq!(Log::open(device).0.doubts(), [(true, is_lost); 2], "{left} bytes are left");
+    }
+}
