@@ -12,7 +12,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::OperatorAnswer;
-use drachma_protocol::placement::access::{AccessLag, AccessList};
+use drachma_protocol::placement::access::{AccessLag, AccessList, AccessVersion};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, NodeFact};
 use drachma_protocol::placement::keeper::{Keeper, MapMessage, Output, ROUND};
 use drachma_protocol::placement::map::Ownership;
@@ -101,6 +101,11 @@ impl MapKeeper {
     /// Why that is not the cluster's list.
     pub(crate) fn access_lag(&self) -> Option<AccessLag> {
         self.keeper.borrow().access().lag(&self.draft())
+    }
+
+    /// A peer with a later list of a replaced placement group, and that list's version.
+    pub(crate) fn missed_access(&self) -> Option<(NodeId, AccessVersion)> {
+        self.keeper.borrow().access().missed(&self.draft())
     }
 
     /// Calls the keeper with the node's replicas, and executes its outputs.

@@ -66,6 +66,12 @@ impl GatewayActor {
     /// of the list that revokes it.
     fn check_list(&self, origin: Origin, group: GroupId, call: &SetAccessCall) -> Result<bool, String> {
         self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;
+        if let Some((peer, version)) = self.about.keeper.missed_access() {
+            return Err(format!(
+                "the placement group's leader lacks access list {version}, which may revoke you: make a node with that list \
+                 the leader, or stop {peer}, which has it, and try again after ten seconds"
+            ));
+        }
         let held = self.about.keeper.access_list().map(|list| list.version).filter(|version| version.group == group);
         Ok(call.after == held.map_or(0, |version| version.number))
     }

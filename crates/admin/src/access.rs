@@ -102,6 +102,20 @@ async fn ask(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<Nod
     pages
 }
 
+/// These nodes, except those whose list is older than that of a majority of them.
+pub(crate) async fn without_stale(admin: &Admin, nodes: Vec<NodeId>) -> Vec<NodeId> {
+    up_to_date(&ask(admin, nodes, false).await)
+}
+
+/// Not only the nodes with the newest list: a node that claims one would become the only voter (hazard D21).
+fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
+    let rank = |page: &Option<AccessPage>| page.as_ref().and_then(|page| page.version).map(AccessVersion::rank);
+    let mut ranks = Vec::from_iter(pages.values().map(rank));
+    ranks.sort_unstable();
+    let floor = ranks.get(ranks.len().saturating_sub(1) / 2).copied().flatten();
+    pages.iter().filter(|(_, page)| rank(page) >= floor).map(|(node, _)| *node).collect()
+}
+
 /// Replaces the list with the number `after`, which is 0 if the placement group has none. Returns the new version, or `None` if the
 /// leader has another list: take a new survey then, which may show this very text.
 ///
@@ -214,6 +228,9 @@ mod tests {
         assert_eq!(survey([old, new, None, forged, new]).current().unwrap().unwrap().text, "new");
         assert!(survey([old, None, None, new, new]).current().is_err());
         assert_eq!(survey([Some((7, 9, "replaced")); 5]).current().unwrap(), None);
+
+        assert_eq!(up_to_date(&survey([old, new, None, forged, new]).nodes), [2, 4, 5].map(NodeId));
+        assert_eq!(up_to_date(&survey([None; 5]).nodes).len(), 5);
 
         assert_eq!(survey([new, None, None, new, new]).agreed().unwrap().text, "new");
         for other in [old, forged, Some((0, 5, "forged")), None] {

@@ -19,7 +19,7 @@ use crate::admin::PAUSE;
 use crate::event::{self, EventKind, Following, Goal, Until};
 use crate::node::order_all;
 use crate::service::Service;
-use crate::{Admin, Error, checks};
+use crate::{Admin, Error, access, checks};
 
 /// A leader transfer works without the placement group, and must not wait long for it.
 const KEEP_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -134,11 +134,19 @@ impl Reset {
         let free = (FIRST_SUCCESSOR..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
         let group = free.expect("a map has fewer groups than there are ids");
         let up = checks::majority(admin, &map, group).await?;
-        let eligible = checks::eligible(admin, &map, &up).await;
+        let eligible = Vec::from_iter(checks::eligible(admin, &map, &up).await);
+        let mut founders = map.placement_founders(&eligible);
+        if map.allows_access_list() {
+            // A leader with a stale access list refuses the successor's first one.
+            let current = map.placement_founders(&access::without_stale(admin, eligible).await);
+            if current.len() == founders.len() {
+                founders = current;
+            }
+        }
         let lost = map.groups.iter().filter(|fact| !fact.is_data() && fact.stage != GroupStage::Reserved);
         Ok(Reset {
             lost: lost.map(|fact| fact.group).collect(),
-            successor: GroupFact::founding_placement(group, map.placement_founders(&Vec::from_iter(eligible))),
+            successor: GroupFact::founding_placement(group, founders),
             silent: checks::present(&map).difference(&up).copied().collect(),
             up,
         })

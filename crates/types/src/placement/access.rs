@@ -41,6 +41,11 @@ impl AccessVersion {
         planted!(Bug::AccessNumbersCompared => false, else self.group != other.group) || self.number > other.number
     }
 
+    /// Sorts lists by age, because successors get rising ids. Any node can claim a high rank, so it never decides which list to take.
+    pub fn rank(self) -> (GroupId, u64) {
+        (self.group, self.number)
+    }
+
     /// Whether this is the other list, or a later one of the same group.
     pub fn includes(self, other: AccessVersion) -> bool {
         self.group == other.group && self.number >= other.number
@@ -136,6 +141,8 @@ pub struct AccessKeeper {
     // The version of the last list that the node was given to store.
     taken: Option<AccessVersion>,
     claim: Option<Claim>,
+    // The last claim of a later list than `held`, also of a replaced group, whose lists the node can no longer take.
+    missed: Option<Claim>,
     // Whether hearsay has caused a request in this round.
     has_asked: bool,
     // The voters that have told this process their versions.
@@ -162,6 +169,22 @@ impl AccessKeeper {
         let successor =
             map.placement_group().map(|open| open.group).filter(|it| held.is_some_and(|of| of.group != *it));
         claim.map(|claim| AccessLag::Behind(claim.from, claim.version)).or(successor.map(AccessLag::Orphaned))
+    }
+
+    /// A peer that has lately named a list of a replaced placement group that is later than this node's, with that version. The
+    /// node must not judge who may give the successor its first list, because that list may revoke an admin (hazard D21).
+    pub fn missed(&self, map: &ClusterMap) -> Option<(NodeId, AccessVersion)> {
+        let open = map.placement_group()?.group;
+        let is_seeded = self.version().is_some_and(|held| held.group == open);
+        let is_replaced =
+            |fact: &GroupFact| !fact.is_data() && fact.group != open && fact.stage != GroupStage::Reserved;
+        let claim = self.missed.filter(|claim| !is_seeded && self.lacks(claim.version));
+        let claim = claim.filter(|claim| map.group(claim.version.group).is_some_and(is_replaced));
+        claim.map(|claim| (claim.from, claim.version))
+    }
+
+    fn lacks(&self, version: AccessVersion) -> bool {
+        self.version().is_none_or(|held| held.rank() < version.rank())
     }
 
     /// Whether a starting node need not wait longer for the newest list: a majority of the voters has none that is newer. A node
@@ -200,8 +223,13 @@ impl AccessKeeper {
         if is_source && is_whole {
             self.heard.insert(from);
         }
-        let is_news = |version: &AccessVersion| map.may_prefer(*version, self.version()) && map.is_in_any_group(from);
-        let Some(version) = facts.access.filter(is_news) else { return Vec::new() };
+        let Some(version) = facts.access.filter(|_| map.is_in_any_group(from)) else { return Vec::new() };
+        if self.lacks(version) {
+            self.missed = Some(Claim { from, version, silence: 0 });
+        }
+        if !map.may_prefer(version, self.version()) {
+            return Vec::new();
+        }
         self.note(map, from, version);
         match is_source {
             _ if !map.prefers(version, self.taken) => Vec::new(),
@@ -240,6 +268,10 @@ impl AccessKeeper {
             claim.silence = claim.silence.saturating_add(1);
             let is_hearsay = claim.from != node && !map.access_sources().contains(&claim.from);
             !map.may_prefer(claim.version, held) || is_hearsay && claim.silence > FORGET_ROUNDS
+        });
+        self.missed.take_if(|claim| {
+            claim.silence += 1;
+            claim.silence > FORGET_ROUNDS
         });
         let is_missing = self.taken.is_none() && map.access.is_some();
         self.has_asked = is_missing || self.claim.is_some_and(|claim| map.prefers(claim.version, self.taken));

@@ -130,6 +130,30 @@ fn d21_the_list_of_a_new_placement_group_replaces_any_older_one() {
 }
 
 #[test]
+fn d21_a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
+    for stored in [None, Some(list(G0, 6))] {
+        let mut node = Node::start(None, stored);
+        let missed = |node: &Node| node.0.access().missed(node.0.draft());
+        for other in [GroupId(1), SUCCESSOR] {
+            node.hear_of(6, &list(other, 1));
+            assert_eq!(missed(&node), None, "{other} was never the placement group");
+        }
+        let later = list(G0, 7);
+        node.hear_of(6, &later);
+        assert_eq!(missed(&node), None, "it can still fetch that list");
+        node.0.order(ClusterOrder::AbandonGroup(G0));
+        node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
+        assert_eq!(missed(&node), Some((NodeId(6), later.version)));
+        (0..=FORGET_ROUNDS).for_each(|_| drop(node.round()));
+        node.hear_of(7, &later);
+        assert_eq!(missed(&node), None, "neither a stopped peer nor one without a group blocks the first list");
+        node.hear_of(6, &later);
+        assert_eq!(missed(&node), Some((NodeId(6), later.version)));
+        assert!(node.takes(6, &list(SUCCESSOR, 1)) && missed(&node).is_none());
+    }
+}
+
+#[test]
 fn a_start_waits_for_a_majority_of_the_voters_and_for_their_list() {
     let new = Node::start(None, None);
     assert_eq!([true, false].map(|is_up| new.is_settled(is_up)), [false, true], "no list, and no one to ask");
