@@ -308,8 +308,7 @@ async fn revoke(
     } else {
         let users = Users::find(directory, globals).await?;
         let changed = users.change(|users, _| users.revoke_certificate(&name, &serial)).await?;
-        users.warn_if_uncertain();
-        users.conclude("Revoked it in", &changed).await?
+        users.conclude_revocation("Revoked it in", &changed).await?
     };
     output::print(globals.output, &["name", "revoked"], &[vec![Cell::text(name), Cell::text(serial)]])?;
     Ok(exit)

@@ -55,7 +55,7 @@ enum TokenCommand {
 ///
 /// # Errors
 /// Exit status 2 if `access.toml` is unusable, or there is no such user or token. With an access list: 1 if the change is refused,
-/// and 3 if the placement group is down.
+/// and 3 if the placement group is down. A revocation also gets 3 if a running cluster cannot be asked.
 pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     let (_, directory) = users::directory(args.dir, globals)?;
     block_on(async {
@@ -76,8 +76,7 @@ pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
                 let users = Users::find(&directory, globals).await?;
                 let changed = users.change(|users, _| users.revoke_token(&id)).await?;
                 output::print(globals.output, &["user", "revoked"], &[row(changed.result.clone())])?;
-                users.warn_if_uncertain();
-                users.conclude("Removed it from", &changed).await
+                users.conclude_revocation("Removed it from", &changed).await
             }
         }
     })

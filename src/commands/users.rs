@@ -25,6 +25,8 @@ const PROBE: Duration = Duration::from_secs(1);
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// The first line of an exported list, before its version.
 const HEADER: &str = "# Access list ";
+/// The warning after an edit of a file that may not count.
+const UNCERTAIN: &str = "warning: cannot ask the cluster; if it has adopted an access list, this has no effect";
 
 /// The TLS directory that `--dir` names, or else that of the configuration.
 pub(super) fn directory(dir: Option<PathBuf>, globals: &Globals) -> Result<(Settings, Directory), Failure> {
@@ -67,13 +69,23 @@ pub(super) fn remember(directory: &Directory, list: &AccessList) {
     let _ = files::write(&directory.adopted(), &exported(list));
 }
 
+/// What the cluster has said about the place of its users.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Answer {
+    /// The place is certain.
+    Given,
+    /// Nothing listens at its addresses, as before its first start.
+    Down,
+    /// It seems to run, but no node has said whether it has a list.
+    Withheld,
+}
+
 /// The place of a cluster's users.
 pub(super) struct Users<'a> {
     pub(super) directory: &'a Directory,
     /// `None` if `access.toml` counts.
     cluster: Option<Admin>,
-    /// Whether a node has said which one does.
-    is_certain: bool,
+    answer: Answer,
     format: Format,
 }
 
@@ -92,32 +104,36 @@ impl<'a> Users<'a> {
     /// If it is known to have had a list, and cannot be asked: an edit of the file would seem to work.
     pub(super) async fn find(directory: &'a Directory, globals: &Globals) -> Result<Users<'a>, Failure> {
         let (settings, note) = (present(globals, &configured(globals)?), directory.adopted());
-        let users = |cluster, is_certain| Users { directory, cluster, is_certain, format: globals.output };
+        let users = |cluster, answer| Users { directory, cluster, answer, format: globals.output };
         let has_tls = settings.tls_mode() != TlsMode::Off || !globals.endpoints.is_empty();
-        if !(note.exists() || has_tls && is_listening(&settings, globals).await) {
-            return Ok(users(None, !has_tls));
+        let may_have_list = note.exists() || has_tls && is_listening(&settings, globals).await;
+        if !may_have_list {
+            return Ok(users(None, if has_tls { Answer::Down } else { Answer::Given }));
         }
         let hint = format!("the cluster has an access list; if this is another cluster, delete {}", note.display());
         let admin = match connect(directory, globals).await {
             Ok(context) => context.admin(),
             Err(failure) if note.exists() => return Err(failure.hint(hint)),
-            Err(_) => return Ok(users(None, false)),
+            Err(_) => return Ok(users(None, Answer::Withheld)),
         };
         let survey = Survey::take(&admin, false).await;
         if survey.is_adopted() {
-            return Ok(users(Some(admin), true));
+            return Ok(users(Some(admin), Answer::Given));
         }
         if note.exists() && survey.pages().count() < survey.nodes.len() {
             return Err(Failure::unavailable("not all nodes respond, and the others know of no access list").hint(hint));
         }
         // It is of an earlier cluster, if it exists.
         let _ = std::fs::remove_file(note);
-        Ok(users(None, survey.pages().next().is_some()))
+        let has_page = survey.pages().next().is_some();
+        // Nodes of 0.2.0 do not know the question, but their format level rules out a list.
+        let is_certain = has_page || admin.cluster_map().await.is_ok_and(|map| !map.allows_access_list());
+        Ok(users(None, if is_certain { Answer::Given } else { Answer::Withheld }))
     }
 
     /// The users of a cluster that has an access list.
     pub(super) fn of(directory: &'a Directory, admin: Admin, format: Format) -> Users<'a> {
-        Users { directory, cluster: Some(admin), is_certain: true, format }
+        Users { directory, cluster: Some(admin), answer: Answer::Given, format }
     }
 
     /// Whether the cluster has an access list.
@@ -178,14 +194,19 @@ impl<'a> Users<'a> {
             let copy = "copy that to nodes on other machines. Nodes read it within two seconds";
             output::remark(format!("{what} {}; {copy}", file.display()));
         }
+        if self.answer == Answer::Withheld {
+            output::remark(UNCERTAIN);
+        }
         Ok(Exit::Done)
     }
 
-    /// Warns that a revocation in the file may have no effect.
-    pub(super) fn warn_if_uncertain(&self) {
-        if !self.is_certain {
-            output::remark("warning: cannot ask the cluster; if it has adopted an access list, this has no effect");
+    /// The same for a revocation. It must not look like a success while a running cluster may ignore it.
+    pub(super) async fn conclude_revocation<T>(&self, what: &str, changed: &Changed<T>) -> Outcome {
+        let exit = self.conclude(what, changed).await?;
+        if self.answer == Answer::Down {
+            output::remark(UNCERTAIN);
         }
+        Ok(if self.answer == Answer::Withheld { Exit::Unavailable } else { exit })
     }
 }
 

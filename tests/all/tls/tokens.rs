@@ -63,6 +63,10 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     rig.expect(2, "token create nobody", "there is no user nobody");
     let log = rig.log(N1);
     assert!(log.contains(&format!("token {id}")) && log.contains("name=\"reports\"") && !log.contains("drm_"), "{log}");
+
+    // With this as its certificate, the command cannot learn whether the file still counts.
+    let unusable = rig.cluster.tls().access();
+    rig.expect(3, &format!("token revoke {reports} --identity {}", unusable.display()), "cannot ask the cluster");
 }
 
 #[test]
