@@ -207,7 +207,9 @@ impl Catalog {
 
     fn replace_access(&mut self, list: Arc<AccessList>) -> CatalogResult {
         let (last, number) = (self.access.as_ref().map_or(0, |last| last.version.number), list.version.number);
-        if !list.is_sound() || number - 1 != last {
+        // Of two changes to one list, the second fails here. A gap is allowed: if the group has lost entries, the nodes hold a later
+        // list than this catalog, and the leader's gateway only passes on a change to that one.
+        if !list.is_sound() || number <= last {
             return INVALID;
         }
         self.access = Some(list);

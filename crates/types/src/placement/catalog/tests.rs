@@ -225,3 +225,14 @@ fn the_rows_of_a_snapshot_give_the_same_catalog() {
     let event = log.catalog.rows().pop().unwrap();
     assert!(log.catalog.load(event).is_err());
 }
+
+#[test]
+fn an_access_list_needs_a_higher_number_but_not_the_next() {
+    use crate::placement::access::AccessVersion;
+    let mut catalog = Catalog::default();
+    for (number, is_taken) in [(0, false), (1, true), (1, false), (3, true), (2, false), (3, false), (4, true)] {
+        let list = AccessList { version: AccessVersion { group: GroupId(0), number }, text: String::new() };
+        let result = catalog.apply(CatalogCommand::Access((Arc::new(list), Author::User(None))), Date(1));
+        assert_eq!(result, if is_taken { Submitted(number) } else { INVALID }, "{number}");
+    }
+}
