@@ -103,6 +103,11 @@ impl MapKeeper {
         self.keeper.borrow().access().lag(&self.draft())
     }
 
+    /// Whether the node knows that the cluster has a list.
+    pub(crate) fn is_access_adopted(&self) -> bool {
+        self.keeper.borrow().access().is_adopted(&self.draft())
+    }
+
     /// A peer with a later list of a replaced placement group, and that list's version.
     pub(crate) fn missed_access(&self) -> Option<(NodeId, AccessVersion)> {
         self.keeper.borrow().access().missed(&self.draft())

@@ -46,7 +46,7 @@ impl GatewayActor {
         // Only once the map has it does the node pass it on, and notice its loss.
         let list = self.about.keeper.access_list().filter(|list| self.about.view.map().access == Some(list.version));
         let page = AccessPage {
-            is_adopted: !matches!(rules.users, Users::File) || self.about.keeper.access_lag().is_some(),
+            is_adopted: !matches!(rules.users, Users::File) || self.about.keeper.is_access_adopted(),
             version: list.as_ref().map(|list| list.version),
             file_hash: rules.file.access().hash(),
             ..AccessPage::default()

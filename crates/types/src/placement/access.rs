@@ -159,6 +159,12 @@ impl AccessKeeper {
         self.held.as_ref()
     }
 
+    /// Whether the node knows that the cluster has a list. Hearsay does not count.
+    pub fn is_adopted(&self, map: &ClusterMap) -> bool {
+        let is_certain = |claim: Claim| claim.from == self.node || map.access_sources().contains(&claim.from);
+        self.held.is_some() || map.access.is_some() || self.claim.is_some_and(is_certain)
+    }
+
     /// Why the node's list is not the cluster's, as far as it knows.
     pub fn lag(&self, map: &ClusterMap) -> Option<AccessLag> {
         let held = self.version();
@@ -223,7 +229,11 @@ impl AccessKeeper {
         if is_source && is_whole {
             self.heard.insert(from);
         }
-        let Some(version) = facts.access.filter(|_| map.is_in_any_group(from)) else { return Vec::new() };
+        // The level only silences hearsay about a first list: a data group that understates its own must not hide a revocation.
+        let is_possible = is_source || map.access.is_some() || map.allows_access_list();
+        let Some(version) = facts.access.filter(|_| is_possible && map.is_in_any_group(from)) else {
+            return Vec::new();
+        };
         if self.lacks(version) {
             self.missed = Some(Claim { from, version, silence: 0 });
         }

@@ -92,6 +92,22 @@ fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
 }
 
 #[test]
+fn d19_hearsay_proves_no_adoption_and_is_ignored_at_level_1() {
+    let (mut node, forged) = (Node::start(None, None), list(G0, 99));
+    for (from, is_adopted) in [(4, false), (6, false), (2, true)] {
+        node.hear_of(from, &forged);
+        assert_eq!(node.0.access().is_adopted(node.0.draft()), is_adopted, "n{from}");
+    }
+
+    let mut old = map();
+    old.groups[1].level = crate::format::FIRST;
+    let facts = ClusterMap { access: Some(forged.version), ..ClusterMap::default() };
+    let mut keeper = AccessKeeper::new(NodeId(5));
+    assert!(keeper.on_facts(&old, NodeId(6), &facts, false).is_empty() && keeper.lag(&old).is_none());
+    assert_eq!(keeper.on_facts(&old, NodeId(2), &facts, false), [NodeId(2)], "a voter is always heard");
+}
+
+#[test]
 fn a_node_asks_until_it_has_the_list_that_a_voter_has_named() {
     let mut node = Node::start(None, Some(list(G0, 1)));
     assert_eq!(node.hear_of(3, &list(G0, 3)), [3]);
