@@ -18,6 +18,7 @@ use drachma_protocol::model::{
     Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, PendingTransfer, Posted, RECORD_LIMIT, REPLIES_LIMIT,
     VALUE_LIMIT,
 };
+use drachma_protocol::placement::access::ACCESS_LIMIT;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_PEER};
 
@@ -77,6 +78,8 @@ fn room(call: &Call) -> usize {
     let rows = |limit: u32| (limit as usize).min(BATCH_LIMIT);
     match call {
         Call::Operator(OperatorCall::Keys(_)) => REPLIES_LIMIT,
+        Call::Operator(OperatorCall::Access(call)) if call.with_text => ACCESS_LIMIT,
+        Call::Operator(OperatorCall::Founding(_)) => ACCESS_LIMIT,
         Call::Cut(CutCall { question: CutQuestion::Now(_) | CutQuestion::Check(_), .. }) => REPLIES_LIMIT,
         Call::Cut(CutCall { question: CutQuestion::Reach(_), .. }) | Call::Changes(ChangesCall::Origin(_)) => {
             PAGE_BYTES / 2
@@ -477,6 +480,14 @@ mod tests {
         assert_eq!(room(vec![list(10)]), 10 * size_of::<Posted>());
         assert_eq!(room(vec![list(u32::MAX)]), LIST_LIMIT as usize * size_of::<Posted>());
         assert_eq!(room(vec![list(u32::MAX); 100]), REPLIES_LIMIT);
+    }
+
+    #[test]
+    fn a_request_for_the_access_list_holds_room_for_it() {
+        use drachma_protocol::message::{access::AccessCall, operator::NoArguments};
+        let access = |with_text| OperatorCall::Access(AccessCall { with_text });
+        let calls = [access(false), access(true), OperatorCall::Founding(NoArguments {})];
+        assert_eq!(calls.map(|call| room(&Call::Operator(call))), [0, ACCESS_LIMIT, ACCESS_LIMIT]);
     }
 
     #[test]

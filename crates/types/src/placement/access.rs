@@ -9,7 +9,7 @@
 //! | only if that group has logged it | a voter may still hold the list of a replaced group (hazard D21) |
 //! | only if it is newer than the node's own, and as new as its map says | a lagging voter would revive a token (hazard D20) |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -147,6 +147,8 @@ pub struct AccessKeeper {
     has_asked: bool,
     // The voters that have told this process their versions.
     heard: BTreeSet<NodeId>,
+    // The list that each peer was sent in this round.
+    served: BTreeMap<NodeId, AccessVersion>,
 }
 
 impl AccessKeeper {
@@ -271,8 +273,19 @@ impl AccessKeeper {
         self.held.clone().filter(|list| map.prefers(list.version, theirs))
     }
 
+    /// Whether to send a peer this list: only once a round, because a request of a few bytes costs up to a megabyte.
+    pub(super) fn serves(&mut self, peer: NodeId, version: AccessVersion) -> bool {
+        self.served.insert(peer, version) != Some(version)
+    }
+
+    /// A list that was sent before the link came up is lost.
+    pub(super) fn on_link_up(&mut self, peer: NodeId) {
+        self.served.remove(&peer);
+    }
+
     /// Begins a round. Returns the peers to ask.
     pub(super) fn next_round(&mut self, map: &ClusterMap) -> Vec<NodeId> {
+        self.served.clear();
         let (held, node) = (self.version(), self.node);
         self.claim.take_if(|claim| {
             claim.silence = claim.silence.saturating_add(1);

@@ -13,7 +13,7 @@
 //! | a peer's digest differs from its own | its map | that peer |
 //! | a peer's map lacks facts | news with them, and the *reports* of its replicas | that peer |
 //! | it starts, or hears of a newer [access list](super::access) | a request for it | voters of the placement group |
-//! | a peer asks for the access list | the list if it is newer, or else its map | that peer |
+//! | a peer asks for the access list | the list if it is newer (once a round), or else its map | that peer |
 //!
 //! So a change costs a few small messages for each node, and an idle node sends one digest a second. For example, the leader that
 //! commits a move announces the new owner to all nodes. If it dies first, the next digest of any replica that has applied the move
@@ -316,6 +316,7 @@ impl Keeper {
 
     /// The link to a peer has come up. A digest would not do: the peer may lack the address to which it must respond.
     pub fn on_link_up(&mut self, peer: NodeId) {
+        self.access.on_link_up(peer);
         self.send_map(vec![peer]);
     }
 
@@ -345,7 +346,11 @@ impl Keeper {
                 self.change(Source::Gossip, |trust, draft| trust.on_reports(draft, hosted, from, &facts.groups));
             }
             MapMessage::AccessWanted(theirs) => match self.access.newer_than(&self.draft, *theirs) {
-                Some(list) => self.send(vec![from], MapMessage::AccessList(list)),
+                Some(list) if self.access.serves(from, list.version) => {
+                    self.send(vec![from], MapMessage::AccessList(list))
+                }
+                // A map would make it ask again at once.
+                Some(_) => {}
                 None => self.send_map(vec![from]),
             },
             // Only its replica speaks for this node.

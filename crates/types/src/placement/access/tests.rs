@@ -170,6 +170,22 @@ fn d21_a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
 }
 
 #[test]
+fn a_peer_gets_each_list_once_a_round() {
+    let mut node = Node::start(None, Some(list(G0, 1)));
+    let is_sent = |node: &mut Node, from: u16| {
+        node.0.on_message(&Hosted::new(), NodeId(from), &MapMessage::AccessWanted(None));
+        matches!(node.0.pop(), Some(Output::Send(_, MapMessage::AccessList(_))))
+    };
+    assert_eq!([7, 7, 6].map(|from| is_sent(&mut node, from)), [true, false, true]);
+    assert!(node.takes(1, &list(G0, 2)) && is_sent(&mut node, 7), "a new list does not wait");
+    node.round();
+    assert_eq!([7, 7].map(|from| is_sent(&mut node, from)), [true, false]);
+    node.0.on_link_up(NodeId(7));
+    node.settle();
+    assert!(is_sent(&mut node, 7));
+}
+
+#[test]
 fn a_start_waits_for_a_majority_of_the_voters_and_for_their_list() {
     let new = Node::start(None, None);
     assert_eq!([true, false].map(|is_up| new.is_settled(is_up)), [false, true], "no list, and no one to ask");
