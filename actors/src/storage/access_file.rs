@@ -1,10 +1,12 @@
-//! The file with the cluster's access list and the node's denials. It has a twin, and exists once the node has had either.
+//! The file with the cluster's access list and the node's denials. It has a twin, and exists once the map names a list, or the
+//! node has had either.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use drachma_protocol::ids::ClusterId;
 use drachma_protocol::placement::access::AccessList;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::twin::Format;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
@@ -46,18 +48,22 @@ impl AccessFile {
         AccessFile { file: TwinFile::new(&layout.data, "access", FORMAT), cluster }
     }
 
+    /// Gives a new directory an empty file if its map names a list, so that a start can tell that the file was lost.
+    pub(super) fn format(&self, map: &ClusterMap) -> Result<(), StorageError> {
+        if map.access.is_some() { self.write(&StoredAccess::default()) } else { Ok(()) }
+    }
+
     /// Reads the file, if there is one, and rewrites bad copies. Also returns their paths. If both are bad, the node must fetch
     /// the list again, and has lost its denials.
     pub(super) fn open(&self, is_expected: bool) -> Result<(Option<StoredAccess>, Vec<PathBuf>), StorageError> {
         match self.file.repair(|bytes| self.decode(bytes).map(drop))? {
             Ok(found) => Ok((self.decode(&found.bytes).ok(), Vec::from_iter(found.damaged(false)))),
-            // A directory that was formatted for a cluster with a list has none yet.
-            Err(_) if !self.exists() => {
-                let empty = is_expected.then(StoredAccess::default);
-                empty.iter().try_for_each(|empty| self.write(empty)).map(|()| (empty, Vec::new()))
-            }
+            Err(_) if !is_expected && !self.exists() => Ok((None, Vec::new())),
             Err(why) => {
-                tracing::error!(why, "both copies of the access list are damaged; repeat any `revoke --direct`");
+                tracing::error!(
+                    why,
+                    "both copies of the access list are damaged or missing; repeat any `revoke --direct`"
+                );
                 self.write(&StoredAccess::default())?;
                 Ok((Some(StoredAccess::default()), self.file.paths().to_vec()))
             }

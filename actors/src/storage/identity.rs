@@ -10,6 +10,7 @@ use drachma_protocol::placement::cluster::{ClusterMap, Duty};
 use drachma_protocol::wal::segment::Owner;
 use drachma_protocol::wal::store;
 
+use super::access_file::AccessFile;
 use super::device::Files;
 use super::files::{self, Layout};
 use super::{Identity, StorageError, map_file, private, twins};
@@ -35,6 +36,7 @@ pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<Dire
     let directory = DirectoryId(draw()?);
     let owner = Owner { cluster: identity.cluster, node: identity.node, directory };
     map_file::write(&layout, owner, map, false)?;
+    AccessFile::new(&layout, identity.cluster).format(map)?;
     for part in [layout.log(), layout.promises(), layout.snapshots()] {
         private::make_directory(&part).map_err(StorageError::io(&part))?;
     }

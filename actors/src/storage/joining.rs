@@ -10,6 +10,7 @@ use drachma_protocol::ids::{DirectoryId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::segment::Owner;
 
+use super::access_file::AccessFile;
 use super::files::{self, Layout};
 use super::identity::{self, Stored};
 use super::{StorageError, map_file, open};
@@ -62,6 +63,7 @@ impl Joining {
         if let Some(settings) = settings {
             files::replace_file(&settings_file(&self.layout.data), settings.as_bytes())?;
         }
+        AccessFile::new(&self.layout, self.owner.cluster).format(map)?;
         map_file::write(&self.layout, self.owner, map, false)
     }
 

@@ -3,9 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, Slot};
+use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::wal::record::{Record, Recovered};
 
+use super::access_file::AccessFile;
+use super::files::Layout;
 use super::snapshot_tests::ledger;
 use super::tests::{CLUSTER, Directory, G1, G2, Log, NODE, accept, ballot, flip, identity, map};
 use super::{Identity, Joining, StorageError, cluster_map, damaged_own_files, format, settings_file};
@@ -19,6 +22,20 @@ fn a_saved_map_is_there_after_a_crash() {
     log.handle.crash();
     assert!(late.save_map(&map(&[1])).is_err(), "the directory is no longer locked");
     assert_eq!(directory.open().unwrap().map, map(&[1, 2, 3]));
+}
+
+#[test]
+fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
+    let (directory, mut adopted) = (Directory::new(), map(&[1, 2]));
+    adopted.access = Some(AccessVersion { group: GroupId(0), number: 1 });
+    format(&directory.0, &identity(), &adopted).unwrap();
+    let file = AccessFile::new(&Layout::new(&directory.0), identity().cluster);
+    assert!(file.open(true).unwrap().1.is_empty(), "a new directory has lost nothing");
+    let copies = ["access", "twins/access"].map(|name| directory.0.join(name));
+    copies.iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert_eq!(file.open(false).unwrap().0, None);
+    assert_eq!(file.open(true).unwrap().1, copies);
+    assert!(file.open(true).unwrap().1.is_empty());
 }
 
 #[test]
