@@ -310,11 +310,6 @@ impl Ledger {
         self.whole().snapshot()
     }
 
-    /// The rows in all logs of the history, gaps included.
-    pub fn history_rows(&self) -> u64 {
-        self.state.history.len()
-    }
-
     /// Whether rows of the history no longer count, and the clean-up has not finished with them.
     pub fn needs_sweep(&self) -> bool {
         history::sweep::is_needed(&self.state.history)
@@ -352,17 +347,6 @@ impl Ledger {
     /// The last leaders whose first entries are applied.
     pub fn lineage(&self) -> &Lineage {
         &self.state.clock.lineage
-    }
-
-    /// The bytes that the history takes on a disk: its files, and an estimate for the rows in memory.
-    pub fn history_bytes(&self) -> u64 {
-        let (files, rows) = self.history_size();
-        files + rows * history::ROW_DISK_BYTES
-    }
-
-    /// The size of the history's files, and the number of rows that are not in files.
-    pub(crate) fn history_size(&self) -> (u64, u64) {
-        self.state.history.size()
     }
 }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::History;
 use super::linked::{Loaded, Log, RowAt};
+use super::{History, ROW_DISK_BYTES};
 use crate::ids::Slot;
 use crate::lsm::repair::{Patch, Patching};
 use crate::lsm::row_log::{RowLog, Stored, Sums};
@@ -14,6 +14,22 @@ use crate::lsm::{FileLayout, Finding, Part, Scanned, StorageTask};
 pub struct Files<'a>(pub(crate) &'a History);
 
 impl Files<'_> {
+    /// The rows in all logs, with gaps and with those that are still in memory.
+    pub fn rows(self) -> u64 {
+        self.0.len()
+    }
+
+    /// The bytes that the history takes on a disk: its files, and an estimate for the rows in memory.
+    pub fn disk_bytes(self) -> u64 {
+        let (files, rows) = self.size();
+        files + rows * ROW_DISK_BYTES
+    }
+
+    /// The bytes of the files, and the number of rows that are not in files.
+    pub(crate) fn size(self) -> (u64, u64) {
+        self.0.size()
+    }
+
     /// The known damage: what reads have met, and what was [reported](Repairs::note_damage).
     pub fn holes(self) -> Vec<(Log, Finding)> {
         let of = |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |it| (log, it));

@@ -61,7 +61,7 @@ impl Pair {
     }
 
     fn file_bytes(&self) -> u64 {
-        self.swept.ledger.history_size().0
+        self.swept.ledger.files().size().0
     }
 
     /// Compares all that the replicas and a copy of the swept one tell about their history.

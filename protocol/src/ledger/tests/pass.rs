@@ -70,7 +70,7 @@ fn copy(mut world: World, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
             alone(&world, shard).pieces(&mut world).iter().flat_map(|it| it.rows.to_vec()).collect();
         assert!(rows == expected, "s{shard} has {} bytes, not {}", rows.len(), expected.len());
     }
-    (pass.rows_read() as f64 / world.ledger.history_rows() as f64, ended.into_iter().flatten().collect())
+    (pass.rows_read() as f64 / world.ledger.files().rows() as f64, ended.into_iter().flatten().collect())
 }
 
 #[test]

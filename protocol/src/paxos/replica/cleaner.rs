@@ -95,7 +95,7 @@ impl Cleaner {
         }
         self.wake = None;
         if !self.is_sweeping {
-            if !self.has_waited(ledger.history_rows(), ledger.has_moves(), now) {
+            if !self.has_waited(ledger.files().rows(), ledger.has_moves(), now) {
                 return None;
             }
             if !ledger.needs_sweep() {
@@ -150,7 +150,7 @@ impl Cleaner {
                 }
                 None => {
                     self.is_sweeping = false;
-                    cx.effects.note(Event::Swept, format!("the history has {} bytes", ledger.history_bytes()));
+                    cx.effects.note(Event::Swept, format!("the history has {} bytes", ledger.files().disk_bytes()));
                     // More rows may have stopped counting meanwhile.
                     cx.effects.push(Effect::Continue);
                     return Some(Wish::Swept(self.replaced));

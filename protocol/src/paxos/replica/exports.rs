@@ -65,7 +65,7 @@ impl Exports {
 
     /// Works on the requested pieces, and hands over those that are complete.
     pub(super) fn go_on(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
-        let before = std::mem::replace(&mut self.history_rows, ledger.history_rows());
+        let before = std::mem::replace(&mut self.history_rows, ledger.files().rows());
         self.wake = None;
         if self.all.is_empty() && !self.pass.is_running() {
             return;

@@ -305,7 +305,7 @@ impl Replica {
         self.learner.holes.on_offer();
         let cx = &mut self.common.with(effects);
         // It reuses the own history, and needs some room for each piece.
-        let missing = message.size.saturating_sub(self.executor.ledger.history_bytes());
+        let missing = message.size.saturating_sub(self.executor.ledger.files().disk_bytes());
         let wanted = missing.max(message.piece.len() as u64);
         cx.common.space.wanted = if cx.common.lacks(wanted) > 0 { wanted } else { 0 };
         if cx.common.space.wanted > 0 {

@@ -208,7 +208,7 @@ impl OwnSnapshots {
 
     /// The replica's disk space and clean-up, for operators.
     pub(super) fn history_status(&self, ledger: &Ledger, rows_read: u64) -> HistoryStatus {
-        let (files, rows) = ledger.history_size();
+        let (files, rows) = ledger.files().size();
         let is_unknown = self.size == 0 && self.start > Slot(0);
         let snapshot = if is_unknown { ledger.view().used().disk_bytes() + rows * ROW_BYTES } else { self.size };
         let is_cleaning = self.cleaner.is_busy() || self.is_freeing;
@@ -258,7 +258,7 @@ impl OwnSnapshots {
     /// Offers the snapshot to a replica that requests entries from before it.
     pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
         self.sending.asked = Some(cx.common.now);
-        let size = ledger.view().used().disk_bytes().max(self.size) + ledger.history_bytes();
+        let size = ledger.view().used().disk_bytes().max(self.size) + ledger.files().disk_bytes();
         let offer =
             SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size, version: self.version(cx.common) };
         cx.send(node, PaxosMessage::SnapshotPiece(offer));
