@@ -25,6 +25,8 @@ const SIZE: u128 = 500;
 const UNDER_WAY: u128 = 8;
 /// The rounds for which the flood continues once nothing commits.
 const REFUSED_ROUNDS: u32 = 5;
+/// The ids of releases begin here, above those of the flood.
+const RELEASES: u128 = 1 << 64;
 
 /// A cgroup for each node, which is removed when this is dropped.
 struct Cgroups(Vec<PathBuf>);
@@ -105,8 +107,10 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
     let problems = |rig: &Rig| text(&rig.cli(&["health"]).stdout);
     let (mut next, mut refused, mut most, began) = (1 << 20, 0, 0, Instant::now());
+    let mut done = Vec::new();
     while refused < REFUSED_ROUNDS {
         assert!(began.elapsed() < 10 * PATIENCE, "{what}: nothing is refused");
+        let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
         let sent = Vec::from_iter((0..UNDER_WAY).map(|_| {
             next += SIZE + 1;
             send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), Duration::from_secs(1))
@@ -116,6 +120,7 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
             |it: &Status| !it.is_final() || *it == Status::Committed || Some(*it) == reason.map(Status::Rejected);
         assert!(statuses.iter().all(is_expected), "{what}: {statuses:?}");
         let committed = statuses.iter().filter(|it| **it == Status::Committed).count();
+        done.extend(statuses.iter().zip(ids).filter(|(status, _)| **status == Status::Committed).map(|(_, id)| id));
         most = rig.nodes().into_iter().map(|node| resident(&rig, node)).fold(most, u64::max);
         // A slow round is no refusal.
         let is_rejected = |reason| statuses.iter().all(|it| *it == Status::Rejected(reason));
@@ -125,7 +130,7 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     assert!(problems(&rig).contains(warning), "{what}: {}", problems(&rig));
     let release = |number| {
         let Operation::Pend(Pend { transfer, .. }) = hold(number) else { unreachable!() };
-        let (id, pending) = (TransferId(100 + number), transfer.id);
+        let (id, pending) = (TransferId(RELEASES + number), transfer.id);
         Operation::Void(VoidPending { id, pending, debit: transfer.debit, credit: transfer.credit })
     };
     assert!(commits(&rig, 11, vec![release(1)]) && commits(&rig, 12, vec![Operation::Delete(key(1))]), "{what}");
@@ -140,6 +145,14 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     println!(
         "{what}: refused at {accounts} accounts, {holds} holds, {bytes} bytes of keys; at most {most} MiB resident"
     );
+    if matches!(operation(1), Operation::Pend(_)) {
+        // Oldest first, so that the table cannot just shrink at its end.
+        for id in done {
+            assert!(commits(&rig, RELEASES + id, (1..=SIZE).map(|it| release(id + it)).collect()), "{what}");
+        }
+        let payment = Operation::Transfer(transfer(15, 1, 2, 1));
+        assert!(commits(&rig, 14, vec![payment, hold(3)]), "{what}: payments do not resume");
+    }
 }
 
 #[test]

@@ -56,6 +56,12 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
         &mut self.chunks[position / CHUNK].own()[position % CHUNK]
     }
 
+    /// Frees the full chunk with this number, and uses `rows` in its place until one of them changes.
+    pub(crate) fn replace_chunk(&mut self, chunk: usize, rows: &Arc<Vec<T>>) {
+        assert!(self.chunks[chunk].rows().len() == CHUNK && rows.len() == CHUNK, "only full chunks are replaced");
+        self.chunks[chunk] = Chunk::Shared(Arc::clone(rows));
+    }
+
     /// Whether a frozen copy may use the row at `position`, which must exist.
     pub(crate) fn is_shared(&self, position: usize) -> bool {
         matches!(self.chunks[position / CHUNK], Chunk::Shared(_))

@@ -8,6 +8,7 @@
 //! row is found by its id and side, and a shard may have two rows of a pending transfer.
 //!
 //! A row keeps its position while it exists, so that a move can copy the changes. A new row takes the first vacant position.
+//! Chunks without rows share their memory, so a node that holds have filled gets it back when they end (hazard D18).
 //!
 //! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the row ends
 //! at the beginning of an entry, like everything else that expires. Otherwise the group's coordinator begins a separate
@@ -233,13 +234,64 @@ pub(crate) struct Held {
     pub(crate) sides: u64,
 }
 
+/// The vacant positions of a table.
+#[derive(Clone, Default)]
+struct Vacancies {
+    /// For each chunk that has any: a bit for each position.
+    masks: BTreeMap<u32, u64>,
+    len: usize,
+    /// The chunk that has lost its last row most recently. It keeps its memory, or a single hold that begins and ends again and
+    /// again would allocate a chunk each time.
+    emptied: Option<u32>,
+    /// The rows of all other empty chunks.
+    blank: Option<Arc<Vec<Option<StoredRow>>>>,
+}
+const _: () = assert!(CHUNK == u64::BITS as usize);
+
+impl Vacancies {
+    fn place(position: u32) -> (u32, u64) {
+        (position / u64::BITS, 1 << (position % u64::BITS))
+    }
+
+    fn first(&self) -> Option<u32> {
+        self.masks.first_key_value().map(|(chunk, mask)| chunk * u64::BITS + mask.trailing_zeros())
+    }
+
+    /// Adds a position that is vacant in `rows`, and frees an empty chunk of them.
+    fn insert(&mut self, position: u32, rows: &mut StoredRows) {
+        let (chunk, bit) = Vacancies::place(position);
+        let mask = self.masks.entry(chunk).or_default();
+        self.len += usize::from(*mask & bit == 0);
+        *mask |= bit;
+        if *mask != u64::MAX {
+            return;
+        }
+        let earlier = self.emptied.replace(chunk);
+        if let Some(earlier) = earlier.filter(|it| *it != chunk && self.masks.get(it) == Some(&u64::MAX)) {
+            rows.replace_chunk(earlier as usize, self.blank.get_or_insert_with(|| Arc::new(vec![None; CHUNK])));
+        }
+    }
+
+    /// Returns whether the position was vacant.
+    fn remove(&mut self, position: u32) -> bool {
+        let (chunk, bit) = Vacancies::place(position);
+        let Some(mask) = self.masks.get_mut(&chunk).filter(|mask| **mask & bit != 0) else { return false };
+        *mask &= !bit;
+        if *mask == 0 {
+            self.masks.remove(&chunk);
+        }
+        self.len -= 1;
+        true
+    }
+}
+
 /// The open pending transfers of a shard.
 #[derive(Clone)]
 pub(crate) struct PendingTransfers {
     /// Vacant positions at the end make no difference, so replicas and copies may differ in them.
     rows: StoredRows,
     // The remaining fields are derived from the rows.
-    vacant: BTreeSet<u32>,
+    vacant: Vacancies,
     hasher: FixedState,
     /// Each [`entry`], after a hash of its id.
     by_id: BTreeSet<(u32, u32)>,
@@ -311,7 +363,7 @@ impl PendingTransfers {
 
     /// The number of rows.
     pub(crate) fn len(&self) -> u64 {
-        (self.rows.len() - self.vacant.len()) as u64
+        (self.rows.len() - self.vacant.len) as u64
     }
 
     /// The number of positions, including vacant ones.
@@ -341,7 +393,7 @@ impl PendingTransfers {
     }
 
     pub(super) fn insert(&mut self, row: PendingRow) {
-        self.set(self.vacant.first().copied().unwrap_or(self.positions()), Some(row));
+        self.set(self.vacant.first().unwrap_or(self.positions()), Some(row));
     }
 
     /// Removes and returns the row with this side.
@@ -350,7 +402,7 @@ impl PendingTransfers {
         let row = self.set(position, None).expect("the indexes only have the positions of rows");
         // A chunk at a time, so that the last of a million rows does not free them all in one step.
         for _ in 0..CHUNK {
-            if self.positions().checked_sub(1).is_none_or(|last| !self.vacant.remove(&last)) {
+            if self.positions().checked_sub(1).is_none_or(|last| !self.vacant.remove(last)) {
                 break;
             }
             self.rows.pop();
@@ -371,10 +423,11 @@ impl PendingTransfers {
         old.iter().for_each(|row| self.count(position, row, false));
         *self.rows.at_mut(position as usize) = new.as_ref().map(StoredRow::of);
         new.iter().for_each(|row| self.count(position, row, true));
-        match new {
-            Some(_) => self.vacant.remove(&position),
-            None => self.vacant.insert(position),
-        };
+        if new.is_some() {
+            self.vacant.remove(position);
+        } else {
+            self.vacant.insert(position, &mut self.rows);
+        }
         old
     }
 
@@ -477,5 +530,58 @@ impl Rows for PendingSnapshot {
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
         let (shard, rows) = &self.0[part];
         (shard, frozen_row(rows, row)).encode(out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hold(id: u128) -> PendingRow {
+        let (debit, credit) = (AccountId(1), AccountId(2));
+        let transfer = Transfer { id: TransferId(id), debit, credit, amount: 1, ..Transfer::default() };
+        let pending = PendingTransfer {
+            transfer,
+            sides: Sides::Both,
+            made_at: Date(1),
+            timeout: None,
+            expires_at: None,
+            state: PendingState::Open,
+            ended_at: None,
+            posted: 0,
+            begun_by: TxnId::from(&transfer),
+            ended_by: None,
+        };
+        PendingRow { pending, look_at: None, by: UserNumber::NONE }
+    }
+
+    fn allocated_chunks(table: &mut PendingTransfers) -> usize {
+        let chunks = Vec::from_iter(table.freeze().into_chunks());
+        BTreeSet::from_iter(chunks.iter().map(Arc::as_ptr)).len()
+    }
+
+    #[test]
+    fn d18_holds_that_end_free_their_chunks_although_a_later_one_stays() {
+        let last = 20 * CHUNK as u128;
+        for ended in [Vec::from_iter(0..last), Vec::from_iter((0..last).rev())] {
+            let (mut table, mut loaded) = (PendingTransfers::new(1), PendingTransfers::new(1));
+            (0..=last).for_each(|id| table.insert(hold(id)));
+            let (before, sum) = (table.freeze(), table.sum());
+            for id in ended {
+                assert!(table.remove(hold(id).txn(), Side::Debit) == hold(id));
+            }
+            let after = table.freeze();
+            for position in 0..after.len() {
+                assert!(loaded.load(position as u64, frozen_row(&after, position)).is_ok());
+                assert!(frozen_row(&before, position) == Some(hold(position as u128)));
+            }
+            for table in [&mut table, &mut loaded] {
+                // The last hold's chunk, the one that was emptied last, and the shared one.
+                assert_eq!((table.len(), allocated_chunks(table)), (1, 3));
+                (0..last).for_each(|id| table.insert(hold(id)));
+                assert_eq!((table.sum(), allocated_chunks(table)), (sum, 21));
+                assert!(table.iter().eq((0..=last).map(hold)));
+            }
+        }
     }
 }
