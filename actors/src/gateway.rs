@@ -607,6 +607,7 @@ impl GatewayActor {
         Vitals {
             space: disk.space(),
             memory: Some(self.about.memory.status()),
+            settings: self.about.memory.settings(),
             stalled: disk.stalled_for(now),
             damage: self.log.damage(),
             links: links.states(),

@@ -24,6 +24,10 @@ impl MemoryWatch {
         MemoryWatch { settings, groups, is_full: AtomicBool::new(false) }
     }
 
+    pub(crate) fn settings(&self) -> MemorySettings {
+        self.settings
+    }
+
     /// What roles are told.
     pub(crate) fn state(&self) -> MemoryState {
         let resident = anonymous();

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_config::MemorySettings;
+use drachma_config::{MemorySettings, sharing_groups};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near};
@@ -31,6 +32,8 @@ const CLOCK_ERROR: u64 = 1_000_000;
 pub(crate) struct Vitals {
     pub(crate) space: Option<Space>,
     pub(crate) memory: Option<MemoryStatus>,
+    /// What the limits of its groups follow from.
+    pub(crate) settings: MemorySettings,
     /// How long the disk has completed nothing.
     pub(crate) stalled: Span,
     /// The damage of the files that belong to no single replica.
@@ -103,10 +106,16 @@ pub(super) fn all(
     of_node(vitals, &mut found);
     of_placement(node, map, vitals, views, &mut found);
     let silent = GroupView::default();
+    let capacities = vitals.settings.capacities(sharing_groups(map, Some(node)));
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
         found.group = Some(fact.group);
         let view = views.get(&fact.group).unwrap_or(&silent);
         of_group(node, fact, view, &mut found);
+        if let (Some(_), Some(replica)) = (&view.leader, &view.replica) {
+            let may_lead = fact.is_data() && fact.voters.contains(&node) && !fact.witnesses.contains(&node);
+            let own = if may_lead { capacities.at(fact.level) } else { Capacity::ZERO };
+            near_limits(replica, own).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
+        }
         of_placer(view, &mut found);
         if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
             of_zones(map, fact, &mut found);
@@ -239,7 +248,6 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         );
     }
     leader.clocks.as_deref().into_iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));
-    near_limits(replica).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
     if leader.phase == LeaderPhase::Serving {
         of_leader(fact, leader, view, found);
     }
@@ -306,19 +314,23 @@ fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
     }
 }
 
-/// Resources used to at least four fifths of `[limits]`.
-fn near_limits(replica: &ReplicaStatus) -> Option<String> {
+/// Resources used to at least four fifths of `[limits]`: of those in force, or else of the lower ones that this node would set as the
+/// leader, at the latest after a restart. Rejections are final, so the warning must come before the limit drops.
+fn near_limits(replica: &ReplicaStatus, own: Capacity) -> Option<String> {
     let (used, most) = (&replica.used, &replica.capacity);
     let HoldsStatus { open, limit, ledger } = *replica.holds;
     let holds = ledger.map_or("holds".to_owned(), |ledger| format!("holds (most are in ledger {ledger})"));
     let parts = [
-        ("accounts", used.accounts, most.accounts),
-        ("key_bytes", used.key_bytes, most.key_bytes),
-        (&*holds, open, limit),
+        ("accounts", used.accounts, most.accounts, own.accounts),
+        ("key_bytes", used.key_bytes, most.key_bytes, own.key_bytes),
+        (&*holds, open, limit, own.holds),
     ];
-    let full = parts.into_iter().filter(|(_, used, most)| *most > 0 && is_near(*used, *most));
-    let text = |(name, used, most)| format!("{}% of [limits] {name}", u128::from(used) * 100 / u128::from(most));
-    let texts: Vec<String> = full.map(text).collect();
+    let text = |(name, used, most, own): (&str, u64, u64, u64)| {
+        let limits = [(most, ""), (own.min(most), " once this node restarts or leads")];
+        let (limit, when) = limits.into_iter().find(|(limit, _)| *limit > 0 && is_near(used, *limit))?;
+        Some(format!("{}% of [limits] {name}{when}", u128::from(used) * 100 / u128::from(limit)))
+    };
+    let texts: Vec<String> = parts.into_iter().filter_map(text).collect();
     (!texts.is_empty()).then(|| list(&texts))
 }
 

@@ -70,6 +70,25 @@ fn each_fault_is_one_problem() {
 }
 
 #[test]
+fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
+    let found = |mebibytes: u64, groups: &[u16]| {
+        let (mut vitals, (leader, mut replica)) = (Vitals::default(), follower());
+        vitals.settings.budget = Some(mebibytes << 20);
+        (replica.used.accounts, replica.capacity.accounts) = (300_000, 469_762);
+        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+        let (mut problems, views) = (Problems::default(), [(GroupId(1), view)].into());
+        let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
+        map.groups[0].level = 2;
+        problems.update(Time(0), (NodeId(1), &map), &vitals, &views);
+        problems.current().iter().find(|it| it.kind == "near_limit").map(|it| it.text.clone()).unwrap_or_default()
+    };
+    let warning = "127% of [limits] accounts once this node restarts or leads";
+    assert_eq!(found(512, &[1]), "");
+    assert_eq!(found(512, &[1, 2]), warning, "it has got another group");
+    assert_eq!(found(256, &[1]), warning, "it is smaller than the leader");
+}
+
+#[test]
 fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_continue() {
     let found = |change: &dyn Fn(&mut ReplicaStatus)| {
         let problems = after(2, |_, _, replica| change(replica)).current();
