@@ -384,6 +384,7 @@ impl Replica {
 impl Role for Replica {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         assert!(now >= self.common.now, "time does not go back");
+        snapshots::on_time(self, now, effects);
         (self.common.now, self.common.mark) = (now, learner::own_mark(self));
         match input {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
@@ -423,8 +424,7 @@ impl Role for Replica {
                 self.report.on_groups(&groups, self.common.config.group);
                 self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
             }
-            Input::Owners(_) => {}
-            Input::Map(_) => {}
+            Input::Owners(_) | Input::Map(_) => {}
             Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,

@@ -35,6 +35,8 @@ use super::common::{Common, Context};
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
 const HOLD: Span = Span::from_millis(1_000);
+/// A group with history files takes a snapshot at least this often, unless it has applied nothing.
+const DAY: Span = Span::from_millis(86_400_000);
 /// Maximum number of requests for pieces that wait for the disk.
 const READ_LIMIT: usize = 16;
 
@@ -355,6 +357,19 @@ impl Replica {
     }
 }
 
+/// Makes a snapshot due once a day. The scrubber only reads the files that a snapshot links, so those of a quiet group could otherwise
+/// decay on all replicas, until a snapshot links them and releases the entries from which a start would rebuild them.
+pub(super) fn on_time(replica: &mut Replica, now: Time, effects: &mut Effects) {
+    if is_another_day(replica.common.now, now) && replica.executor.ledger.files().size().0 > 0 {
+        replica.snapshots.on_due(effects);
+        effects.push(Effect::Continue);
+    }
+}
+
+fn is_another_day(before: Time, now: Time) -> bool {
+    before.0 / DAY.0 < now.0 / DAY.0
+}
+
 /// Handles a snapshot that has met a hole. One of the own state is taken again after the repair; a fetched one is fetched again.
 pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
     let snapshots = &mut replica.snapshots;
@@ -368,6 +383,14 @@ pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_day_begins_once_however_often_the_replica_steps() {
+        for step in [DAY.0 / 1_000, DAY.0 / 3, DAY.0] {
+            let days = (0..3 * DAY.0 / step).filter(|it| is_another_day(Time(it * step), Time((it + 1) * step)));
+            assert_eq!(days.count(), 3);
+        }
+    }
 
     #[test]
     fn the_log_grows_as_long_as_the_last_snapshot_and_the_replicas_take_turns() {
