@@ -57,10 +57,12 @@ impl Damage {
                 // The other replicas lack the same data, so they stop at the same entry.
                 let kind =
                     if is_stopped || replica.maybe_truncated { &kinds::DATA_LOST_STOPS } else { &kinds::DATA_LOST };
+                // It takes no snapshot within an entry, and the groups of a node share their log.
+                let log = if is_waiting { "; the node's log grows until this ends" } else { "" };
                 add(
                     Some(group),
                     kind,
-                    format!("no replica has a good copy of {}{effect}", name(damage, |it| it.is_lost)),
+                    format!("no replica has a good copy of {}{effect}{log}", name(damage, |it| it.is_lost)),
                 );
             }
             let kind = if is_stopped { &kinds::DISK_DAMAGED_STOPS } else { &kinds::DISK_DAMAGED };

@@ -110,6 +110,7 @@ fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_contin
     let lost = rows.lost_if(true);
     assert_eq!(with(&lost, false), "data_lost Warning: no replica has a good copy of rows 64 to 127");
     assert!(with(&lost, true).starts_with("data_lost Group: "));
+    assert!(with(&lost, true).ends_with("; applying waits; the node's log grows until this ends"));
     assert!(found(&|replica| replica.is_restoring = true).starts_with("disk_damaged Replica: no state"));
     assert!(found(&|replica| replica.damage.found = 10).contains("disk_failing Warning"));
 }
