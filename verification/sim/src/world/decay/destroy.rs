@@ -54,6 +54,8 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     if is_named || !destroyed.wounds.iter().all(is_open) {
         world.count(Kind::Decay, if is_named { "loss reported" } else { "saved from memory" });
         revive(world);
+    } else if world.healed && is_hidden(world, destroyed) && unreplaced(world, destroyed).is_none() {
+        revive(world);
     }
 }
 
@@ -168,6 +170,25 @@ pub(super) fn covers(world: &World<'_>, group: GroupId, hole: &Hole) -> bool {
 fn is_named(world: &World<'_>, destroyed: &Destroyed) -> bool {
     let mut holes = world.nodes.iter().flat_map(|host| host.damage(destroyed.group).holes);
     holes.any(|hole| hole.is_lost && destroyed.position.is_none_or(|it| (hole.start..hole.end).contains(&it)))
+}
+
+/// Whether a replica reports the destroyed row as a hole, but cannot know that it is lost.
+///
+/// A row is lost only if every full member has denied having it, because a silent one may have the last copy, and `data_lost` sends
+/// the operator to a backup. A member that the healing has left dead or cut off never responds, so an open hole is the right report.
+/// Nothing else is excused: the hole must be reported, and the answers until now and the recovery are judged as in any other run.
+fn is_hidden(world: &World<'_>, destroyed: &Destroyed) -> bool {
+    let (Place::Rows, Some(row), Some(group)) =
+        (destroyed.place, destroyed.position, world.census.get(destroyed.group))
+    else {
+        return false;
+    };
+    let fact = group.fact();
+    let is_silent = |node: &NodeId| !fact.witnesses.contains(node) && !world.healthy.contains(node);
+    let healthy = world.nodes.iter().filter(|host| world.healthy.contains(&host.id));
+    let mut holes = healthy.flat_map(|host| host.damage(destroyed.group).holes);
+    fact.voters.iter().chain(&fact.read_only).any(is_silent)
+        && holes.any(|hole| !hole.is_covered && (hole.start..hole.end).contains(&row))
 }
 
 /// A replica that lives with lost rows, and has not replaced a damaged snapshot (hazard D26). One that waits within an entry cannot.
