@@ -1,5 +1,6 @@
 //! The limits that `upgrade finish` brings to a cluster of 0.2.0, and what its clients learn of them.
 
+use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::hello::Hello;
@@ -31,13 +32,14 @@ fn holds_get_their_limit_with_the_raise_and_old_clients_get_the_reason_other() {
     assert_eq!(run(&rig, &hold(0x7703)), Outcome::Rejected(Reason::HoldsLimit).into());
     rig.until("the warning", || rig.says(0, "status").contains("of [limits] holds (most are in ledger"));
 
-    let leader = rig.leader(1);
+    // The accounts' shard has moved there.
+    let leader = rig.leader(2);
     let mut line = rig.line(leader);
     line.say(&hello_frame(&Hello { highest: frame::FIRST, ..client_hello() }));
     assert!(matches!(line.hear(), Heard::Welcome));
     let call = Call::Command(raw_command(CommandKind::Transaction, 1, to_vec(&hold(0x7703))));
     let mut out = Vec::new();
-    frame::encode(&mut out, frame::FIRST, Kind::Request, 1, &Request { group: rig.groups()[0], call });
+    frame::encode(&mut out, frame::FIRST, Kind::Request, 1, &Request { group: GroupId(2), call });
     line.say(&out);
     let Heard::Answer(_, Response::Transaction(done)) = line.hear() else { panic!("no result") };
     assert_eq!((done.result, done.replayed), (TransferResult::Done(Outcome::Rejected(Reason::Other)), true));
