@@ -22,7 +22,7 @@ use super::Replica;
 use super::acceptor::{are_well_formed, follow};
 use super::common::Context;
 use super::holes::{self, Holes};
-use super::restore::lacks_state;
+use super::restore::{lacks_from, lacks_state};
 use super::row_repair::RowRepair;
 
 /// Time after which a request for entries is repeated.
@@ -285,7 +285,7 @@ impl Replica {
         // The end of a hole may be unknown, so all entries are welcome that would be read from the disk.
         let until = if lacks_state(self) { self.snapshots.start() } else { self.acceptor.log().start() };
         let is_earlier = self.is_restoring() && message.start < until;
-        let chosen = if is_earlier { self.lacks_from() } else { self.acceptor.log().chosen() };
+        let chosen = if is_earlier { lacks_from(self) } else { self.acceptor.log().chosen() };
         if message.start > chosen {
             return; // A response to an earlier request.
         }
@@ -310,7 +310,7 @@ impl Replica {
         }
         if is_earlier {
             // Entries that the own log lacks are applied, but not written.
-            let wanted = until.distance_from(self.lacks_from());
+            let wanted = until.distance_from(lacks_from(self));
             effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len().min(wanted)));
             self.executor.backlog.extend(entries.into_iter().take(wanted));
             // The next part is requested once these are applied. A snapshot offered by another replica is no longer needed.
@@ -335,7 +335,7 @@ impl Replica {
         if chosen <= known {
             return;
         }
-        let (is_restoring, lacks) = (self.is_restoring(), self.lacks_from());
+        let (is_restoring, lacks) = (self.is_restoring(), lacks_from(self));
         let cx = &mut self.common.with(effects);
         if self.learner.catch_up.is_none() {
             self.learner.start(node, chosen, lacks, cx);
@@ -348,7 +348,7 @@ impl Replica {
     /// Requests the next page, until all chosen entries have arrived.
     pub(super) fn go_on_catching_up(&mut self, effects: &mut Effects) {
         let Some(CatchUp { target, .. }) = self.learner.catch_up else { return };
-        let lacks = self.lacks_from();
+        let lacks = lacks_from(self);
         let cx = &mut self.common.with(effects);
         if lacks < target {
             return self.learner.request(cx.common.fetch(lacks), cx);
@@ -364,7 +364,7 @@ impl Replica {
 
     /// Repeats the request, to each replica that may have the entries in turn.
     pub(super) fn retry_catch_up(&mut self, effects: &mut Effects) {
-        let (lacks, now) = (self.lacks_from(), self.common.now);
+        let (lacks, now) = (lacks_from(self), self.common.now);
         let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|it| now >= it.retry) else {
             return;
         };

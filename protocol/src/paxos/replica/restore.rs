@@ -20,6 +20,11 @@ pub(super) fn lacks_state(replica: &Replica) -> bool {
     replica.executor.ledger.applied() < replica.snapshots.start() && !replica.common.is_witness()
 }
 
+/// The start of the missing entries: of the state while it is being restored, otherwise of the log.
+pub(super) fn lacks_from(replica: &Replica) -> Slot {
+    if replica.is_restoring() { replica.executor.end() } else { replica.acceptor.log().chosen() }
+}
+
 impl Replica {
     /// Whether the next entry to apply is not in the own log: the state ends before that begins, or at a [hole](super::holes).
     pub(super) fn is_restoring(&self) -> bool {
@@ -38,16 +43,11 @@ impl Replica {
         if lacks_state(self) && self.snapshots.note_lost() {
             effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
         }
-        let lacks = self.lacks_from();
+        let lacks = lacks_from(self);
         if lacks_state(self) {
             self.learner.holes.on_before_start(lacks);
         }
         self.learner.start(other, start.max(lacks.next()), lacks, &mut self.common.with(effects));
-    }
-
-    /// The start of the missing entries: of the state while it is being restored, otherwise of the log.
-    pub(super) fn lacks_from(&self) -> Slot {
-        if self.is_restoring() { self.executor.end() } else { self.acceptor.log().chosen() }
     }
 }
 

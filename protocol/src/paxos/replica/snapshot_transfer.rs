@@ -19,6 +19,7 @@ use super::Replica;
 use super::common::{Common, Context};
 use super::executor::run_tasks;
 use super::learner::Learner;
+use super::restore::lacks_from;
 
 /// Maximum number of requests for a piece from the same replica.
 const TRIES: u32 = 5;
@@ -298,7 +299,7 @@ impl Replica {
             return self.on_chosen_hint(node, message.slot, effects); // It has asked around, and lacks more than entries.
         }
         let is_wanted = self.learner.source() == Some(node);
-        let is_newer = message.slot > self.executor.ledger.applied() && message.slot > self.lacks_from();
+        let is_newer = message.slot > self.executor.ledger.applied() && message.slot > lacks_from(self);
         if !is_wanted || !is_newer && !skips {
             return;
         }
