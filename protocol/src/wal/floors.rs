@@ -186,8 +186,10 @@ impl Floors {
 impl Group {
     /// Continues from a base after a break. `position` is that of its record, unless it is in the summary.
     fn take_floor(&mut self, base: &BaseRecord, position: Option<Position>) {
-        // An earlier replica of the group may have been replaced because its log had forked.
-        let is_same = self.log.as_ref().is_none_or(|log| log.incarnation() == base.incarnation);
+        // An earlier replica of the group may have been replaced because its log had forked. The empty log of a group that was
+        // judged without a floor says nothing about that.
+        let is_same =
+            self.log.as_ref().is_none_or(|log| [base.incarnation, Incarnation::default()].contains(&log.incarnation()));
         let mut salvage = self.salvage.take().filter(|_| is_same).unwrap_or_default();
         salvage.choose(base.chosen);
         let length = base.chosen.plus(base.tail.len());

@@ -7,6 +7,7 @@ use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::rng::{Rng, rounds};
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, LogDamage, Record, Recovered};
+use drachma_protocol::wal::segment::HEADER;
 use drachma_protocol::wal::store::{DamagedFile, Found, ReadOnly, Store};
 use drachma_protocol::wal::summary::Summary;
 
@@ -266,6 +267,24 @@ fn a_hole_keeps_the_damaged_segments_in_case_that_they_can_be_read_again() {
     device.wounds_mut(file).unwrap().0.clear();
     let (mut log, found) = Log::open(device);
     assert_eq!((found, log.read(G1, 0)), (Found::default(), Some(entry(0))));
+}
+
+#[test]
+fn entries_after_a_damaged_base_outlive_a_second_start() {
+    let mut log = Log::new(OWNER, true);
+    let last = log.fill(0..3)[2];
+    assert!(log.0.report(DamagedFile::Segment(Position { offset: 30_000, ..last })).unwrap());
+    let segment = log.fill(3..9)[1].segment;
+    log.snapshot(G1, Slot(5));
+    log.commit(G1, &[Record::Snapshot(Slot(5))]);
+    let mut device = log.stop();
+    assert!(device.durable(File::Segment(last.segment)).is_none(), "only the summary has another base");
+    flip(&mut device, Position { segment, offset: HEADER }, 41);
+    for start in 0..2 {
+        let (mut log, _) = Log::open(device);
+        assert_eq!(log.read(G1, 6), Some(entry(6)), "start {start}");
+        device = log.stop();
+    }
 }
 
 #[test]
