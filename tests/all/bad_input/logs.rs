@@ -35,10 +35,17 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
     for name in ["log", "summary"] {
         std::fs::rename(foreign.join(name), own.join(name)).unwrap();
     }
-    let files = || (content(&own.join("log")), std::fs::read(own.join("summary")).unwrap());
+    let files = || {
+        let mut files = content(&own);
+        // Every start writes the lock, and deletes temporary files.
+        files.retain(|path, _| {
+            !(path.ends_with("lock") || path.ends_with("log/unfinished") || path.starts_with(own.join("history")))
+        });
+        files
+    };
     let (before, start) = (files(), ["node", "--id", "n1", "--config", "data/cluster.toml", "--data", "data"]);
     one.scratch.refused(&start, 2, &["data/n1/log/0000000", "damaged at offset 16", "belongs to"]);
-    assert!(files() == before, "the log was changed");
+    assert!(files() == before, "the directory was changed");
 }
 
 #[test]
