@@ -70,15 +70,15 @@ impl Drop for Backup {
     }
 }
 
-/// Stops the nodes, and checks their directories.
+/// Stops the nodes, and checks their directories, and that enough bits were flipped.
 ///
 /// # Errors
 /// If a system call fails.
 pub(super) fn judge_disks(nodes: &mut Nodes) -> Result<Verdict, Failure> {
     let all = nodes.running();
     nodes.local.stop(&all)?;
-    let (local, count) = (&nodes.local, nodes.rot.count);
+    let local = &nodes.local;
     let check = |node| run(command(local, &["disk", "check"]).arg(data::directory(local.data(), node)));
-    let checked = all.into_iter().try_for_each(check);
-    Ok(Verdict::of("disks", checked.map(|()| format!("after {count} flipped bits, `disk check` finds no damage"))))
+    let checked = all.into_iter().try_for_each(check).and_then(|()| nodes.rot.flips());
+    Ok(Verdict::of("disks", checked.map(|count| format!("after {count} flipped bits, `disk check` finds no damage"))))
 }

@@ -15,6 +15,8 @@ const AT_TOP: [&str; 3] = ["identity", "map", "summary"];
 const REPLICATED: [&str; 2] = ["log", "history"];
 /// How many files are drawn until one may be hit.
 const TRIES: usize = 20;
+/// The percentage of the requested flips that must happen. A node nearly always has a file that may be hit, unless repairs lag.
+const MIN_PERCENT: usize = 80;
 
 struct Flip {
     node: NodeId,
@@ -47,7 +49,9 @@ impl Flip {
 pub(in crate::chaos) struct Rot {
     open: Vec<Flip>,
     /// The number of all flips.
-    pub(in crate::chaos) count: usize,
+    count: usize,
+    /// The number of flips that the script has asked for.
+    requested: usize,
 }
 
 impl Rot {
@@ -60,6 +64,7 @@ impl Rot {
         groups: &[Vec<NodeId>],
         rng: &mut Rng,
     ) -> Option<String> {
+        self.requested += 1;
         self.open.retain(|flip| flip.is_open());
         let flip = (0..TRIES).find_map(|_| {
             let part = PARTS[rng.below(PARTS.len() as u64) as usize];
@@ -89,6 +94,15 @@ impl Rot {
         }
         let is_whole = |peer: &NodeId| !self.open.iter().any(|flip| flip.node == *peer && flip.part == part);
         groups.iter().all(|peers| peers.iter().any(is_whole))
+    }
+
+    /// The number of flips; an error if there were too few to prove anything.
+    pub(in crate::chaos) fn flips(&self) -> Result<usize, String> {
+        let (count, requested) = (self.count, self.requested);
+        if count == 0 || 100 * count < MIN_PERCENT * requested {
+            return Err(format!("only {count} of {requested} bits were flipped; {MIN_PERCENT} % are required"));
+        }
+        Ok(count)
     }
 
     /// The files that still have a flipped bit. A history file that no snapshot links ends with its process, and is not scrubbed.
