@@ -19,6 +19,8 @@ x-config: &config ./cluster.toml:/etc/drachma/cluster.toml:ro,z
 x-node: &node
   <<: *drachma
   restart: unless-stopped
+  # The node's memory budget. Without it, each node would plan with all of the host's memory.
+  mem_limit: ${NODE_MEMORY:-1g}
   # As in the Dockerfile, because Podman's default image format has no health checks.
   healthcheck: { test: [CMD, drachma-ready], interval: 5s, timeout: 3s, start_period: 1m }
   depends_on:
