@@ -107,24 +107,33 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
     let problems = |rig: &Rig| text(&rig.cli(&["health"]).stdout);
     let (mut next, mut refused, mut most, began) = (1 << 20, 0, 0, Instant::now());
-    let mut done = Vec::new();
+    let (mut done, mut is_warned) = (Vec::new(), false);
+    // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their deadline.
+    let deadline = if reason.is_some() { PATIENCE } else { Duration::from_secs(1) };
     while refused < REFUSED_ROUNDS {
         assert!(began.elapsed() < 10 * PATIENCE, "{what}: nothing is refused");
         let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
         let sent = Vec::from_iter((0..UNDER_WAY).map(|_| {
             next += SIZE + 1;
-            send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), Duration::from_secs(1))
+            send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), deadline)
         }));
         let statuses = Vec::from_iter(sent.into_iter().map(|task| rig.block_on(task).unwrap()));
-        let is_expected =
-            |it: &Status| !it.is_final() || *it == Status::Committed || Some(*it) == reason.map(Status::Rejected);
+        let is_rejected = |it: &Status| Some(*it) == reason.map(Status::Rejected);
+        let is_expected = |it: &Status| !it.is_final() || *it == Status::Committed || is_rejected(it);
         assert!(statuses.iter().all(is_expected), "{what}: {statuses:?}");
+        // The last fifth of a limit takes several rounds, so the warning was seen after an earlier one.
+        assert!(is_warned || !statuses.iter().any(is_rejected), "{what}: a rejection before the warning");
         let committed = statuses.iter().filter(|it| **it == Status::Committed).count();
         done.extend(statuses.iter().zip(ids).filter(|(status, _)| **status == Status::Committed).map(|(_, id)| id));
         most = rig.nodes().into_iter().map(|node| resident(&rig, node)).fold(most, u64::max);
+        let needs_report = if reason.is_some() { !is_warned } else { committed == 0 };
+        let report = if needs_report { problems(&rig) } else { String::new() };
+        is_warned |= report.contains(warning);
         // A slow round is no refusal.
-        let is_rejected = |reason| statuses.iter().all(|it| *it == Status::Rejected(reason));
-        let is_refused = committed == 0 && reason.map_or_else(|| problems(&rig).contains("memory_full"), is_rejected);
+        let is_refused =
+            if reason.is_some() { statuses.iter().all(is_rejected) } else { report.contains("memory_full") };
+        // One allocation may cross both marks of the memory, so this warning may come with the first refusal, but no later.
+        assert!(is_warned || !is_refused, "{what}: a refusal without a warning: {report}");
         refused = if is_refused { refused + 1 } else { 0 };
     }
     assert!(problems(&rig).contains(warning), "{what}: {}", problems(&rig));
