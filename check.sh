@@ -323,7 +323,10 @@ step_fuzzers() { verification/fuzz/run.sh 120; }
 
 step_many-seeds() {
   build_release
-  "$target/release/drachma" sim --seeds 2000 --from "$from"
+  local seeds=2000 damaged
+  "$target/release/drachma" sim --seeds "$seeds" --from "$from" | tee "$work/seeds-report"
+  damaged=$(sed -n 's/^\([0-9]*\) seeds damaged a majority .*/\1/p' "$work/seeds-report")
+  [ $((2 * ${damaged:-0})) -gt "$seeds" ] || { echo "more than half of the seeds must damage a majority of some group"; return 1; }
   "$target/release/drachma" sim --seeds 100 --from "$from" --with greedy=1
 }
 
