@@ -76,7 +76,7 @@ step_tests() {
 step_slow-tests() {
   build_debug
   # Most of them compute, so each gets a processor.
-  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip disks:: --skip memory::d18
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip every_fault_of_the_matrix_heals --skip memory::d18
 }
 
 step_docs() {
@@ -257,7 +257,7 @@ step_scenarios() {
 }
 
 # The matrix of disk faults, on real processes.
-step_disks() { cargo test --workspace --quiet --test all disks:: -- --ignored --nocapture; }
+step_disks() { cargo test --workspace --quiet --test all every_fault_of_the_matrix_heals -- --ignored --nocapture; }
 
 # A flipped bit every second, for ten minutes or DRACHMA_ROT_FOR.
 step_rot() {
