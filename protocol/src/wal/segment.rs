@@ -30,6 +30,8 @@ pub struct Owner {
 /// Recovery searches the bytes after damage for the next record, and these bytes include clients' values. So from version 2
 /// on, a record depends on the directory's random id, which clients do not know (hazard D24). The id also masks the segment's
 /// number, so that forged heads cannot make the search compute a checksum for each.
+///
+/// Nodes and operators know the id: the cluster map has it for nodes that joined. So the seed does not protect against them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Seed {
     version: u8,
