@@ -280,7 +280,7 @@ fn try_fault(base: &Base, fault: &Fault) -> Checked {
 #[test]
 #[ignore = "takes a quarter of an hour; `./check.sh disks` runs it"]
 fn every_fault_of_the_matrix_heals() {
-    let mut rng = Rng::new(seed("disks::"));
+    let mut rng = Rng::new(seed("every_fault_of_the_matrix_heals"));
     let mut faults = faults::all(&mut rng, setting("DRACHMA_RANDOM_FAULTS", 20));
     if let Ok(parts) = std::env::var("DRACHMA_FAULTS") {
         faults.retain(|fault| parts.split(',').any(|part| fault.to_string().contains(part)));
