@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::ledger::snapshot::Log;
+use drachma_protocol::wal::segment::HEADER;
 
 use super::super::World;
 use super::super::census::Group;
@@ -81,7 +82,17 @@ pub(super) fn allows(world: &World<'_>, node: usize, wound: &Wound) -> bool {
     let is_log = matches!(wound.loss, Loss::Entries(_));
     let keeps_copies =
         || world.census.open().filter(|it| concerns(wound, it.id())).all(|it| keeps_copies(world, it, None));
-    wound.loss != Loss::Node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
+    let keeps_node = wound.loss != Loss::Node && keeps_a_floor(host, &wounds);
+    keeps_node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
+}
+
+/// A vote has two copies: the summary, and the bases at the beginning of the last segment. Without both, a log may have no record left.
+fn keeps_a_floor(host: &Node, wounds: &[(Spot, Wound)]) -> bool {
+    let takes_bases = |(spot, wound): &(Spot, Wound)| {
+        matches!(spot, Spot::File(File::Segment(it)) if host.disk.is_last(*it))
+            && wound.change.range(usize::MAX).start <= HEADER as usize
+    };
+    !(wounds.iter().any(|(spot, _)| *spot == Spot::File(File::Summary)) && wounds.iter().any(takes_bases))
 }
 
 /// Writes after the last summary that vanish without a trace look like writes never made.
