@@ -269,7 +269,9 @@ fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
         start(&rig) > Slot(0)
     });
     rig.restart(N3);
-    assert_eq!(std::fs::read_dir(rig.cluster.data().join("n3/snapshots")).unwrap().count(), 0);
+    // It is a full replica of g0.
+    let mut snapshots = std::fs::read_dir(rig.cluster.data().join("n3/snapshots")).unwrap();
+    assert!(snapshots.all(|file| file.unwrap().file_name().to_string_lossy().starts_with("g0-")));
     let leader = rig.leader(1);
     rig.cluster.kill(leader).unwrap();
     rig.assert_serves(seed + 1);
