@@ -37,15 +37,15 @@ impl Replica {
         if !self.is_restoring() || self.learner.source().is_some() || has_work {
             return;
         }
-        let (own, start) = (self.common.config.node, self.snapshots.start());
+        let (own, start, lacks) = (self.common.config.node, self.snapshots.start(), lacks_from(self));
+        // Also without another replica: then the state is lost at once.
+        if lacks_state(self) {
+            self.learner.holes.on_before_start(lacks);
+        }
         let leader = self.common.leader_node().filter(|node| *node != own);
         let Some(other) = leader.or_else(|| holes::sources(self).first().copied()) else { return };
         if lacks_state(self) && self.snapshots.note_lost() {
             effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
-        }
-        let lacks = lacks_from(self);
-        if lacks_state(self) {
-            self.learner.holes.on_before_start(lacks);
         }
         self.learner.start(other, start.max(lacks.next()), lacks, &mut self.common.with(effects));
     }
@@ -173,6 +173,21 @@ mod tests {
         assert!((0..100).any(|_| !step(Input::Turn).0), "the replica finishes restoring");
         let (_, applied, _, totals) = step(Input::Turn);
         assert_eq!((applied, totals.digest), (length, expected.view().totals().digest));
+    }
+
+    #[test]
+    fn a_snapshot_is_lost_at_once_only_if_there_is_no_other_replica() {
+        let (node, start) = (config().node, Slot(4));
+        for (founders, is_lost) in [(vec![node], true), (config().founders, false)] {
+            let recovered = Recovered { start, chosen: start, ..Recovered::default() };
+            let mut replica = Replica::new(ReplicaConfig { founders, ..config() }, recovered);
+            replica.step(
+                Time(1),
+                Input::Turn,
+                &mut Effects::new(Address { node, group: GROUP, role: RoleKind::Replica }),
+            );
+            assert_eq!(holes::is_lost(&replica), is_lost);
+        }
     }
 
     #[test]
