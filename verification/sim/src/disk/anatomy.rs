@@ -9,7 +9,7 @@ use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::summary::Summary;
 
 use super::device::File;
-use super::wounds::{Change, Loss, Spot, Wound, Wounds};
+use super::wounds::{Change, Loss, Risk, Spot, Wound, Wounds};
 use super::{Disk, State};
 
 /// The end of the log after a commit, with each group's slots that were not known to be chosen then.
@@ -140,18 +140,25 @@ impl Disk {
         let gone =
             found.iter().filter(|(spot, wound)| wound.change == Change::Missing && !self.is_missed(*spot, wound));
         let gone = Vec::from_iter(gone.map(|(spot, _)| *spot));
-        found.retain(|(spot, _)| !gone.contains(spot));
+        found.retain(|(spot, wound)| !gone.contains(spot) && !self.is_like_torn(*spot, wound));
         found
+    }
+
+    /// Whether a wound has only spoiled the end of a segment that the log has left since. A start cannot tell that from a torn write, so
+    /// the node rightly ignores these bytes for ever. If it does report them, `disk check` fails until the segment is gone.
+    fn is_like_torn(&self, spot: Spot, wound: &Wound) -> bool {
+        let (Spot::File(File::Segment(segment)), Loss::Entries(all)) = (spot, &wound.loss) else { return false };
+        wound.is_read && wound.risk > Risk::None && !self.is_last(segment) && !self.wants(all)
+    }
+
+    fn wants(&self, entries: &[(GroupId, Range<Slot>)]) -> bool {
+        entries.iter().any(|(group, slots)| self.acknowledged(*group).is_some_and(|it| it.start < slots.end))
     }
 
     /// Whether a missing file is still wanted. A node cannot delete it when it no longer is.
     fn is_missed(&self, spot: Spot, wound: &Wound) -> bool {
-        let is_wanted =
-            |(group, slots): &(GroupId, Range<Slot>)| self.acknowledged(*group).is_some_and(|it| it.start < slots.end);
         match (spot, &wound.loss) {
-            (Spot::File(File::Segment(segment)), Loss::Entries(all)) => {
-                self.is_last(segment) || all.iter().any(is_wanted)
-            }
+            (Spot::File(File::Segment(segment)), Loss::Entries(all)) => self.is_last(segment) || self.wants(all),
             (Spot::File(File::Promise(group)), _) => self.hosted.contains_key(&group),
             (Spot::File(_), _) => self.is_needed(spot),
             (Spot::History(_), _) => true,
