@@ -109,7 +109,7 @@ pub(super) struct Wound {
 
 /// How to recognise it.
 enum Sign {
-    /// The file is missing, and g1 still has the snapshot of this slot.
+    /// The file is missing, and g1 has no snapshot after this slot.
     Missing(Option<u64>),
     /// The file has these bytes at this offset, or none can be read there. It stays open, so that no other gets its inode.
     Bytes(fs::File, u64, Option<Vec<u8>>),
@@ -124,7 +124,7 @@ fn sample(file: &fs::File, offset: u64) -> Option<Vec<u8>> {
 impl Wound {
     pub(super) fn is_open(&self) -> bool {
         match &self.sign {
-            Sign::Missing(slot) => !self.path.exists() && snapshot_slot(&self.directory) == *slot,
+            Sign::Missing(slot) => !self.path.exists() && snapshot_slot(&self.directory) <= *slot,
             Sign::Bytes(file, offset, bytes) => {
                 let inode = file.metadata().unwrap().ino();
                 let is_live = |path: &PathBuf| !path.starts_with(self.directory.join("aside"));
