@@ -117,7 +117,7 @@ enum Sign {
 
 /// Some bytes of a file, with zeros beyond its end.
 fn sample(file: &fs::File, offset: u64) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; 16];
+    let mut bytes = vec![0; 80];
     file.read_at(&mut bytes, offset).ok().map(|_| bytes)
 }
 
@@ -183,6 +183,8 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     let range = changed[0].min(bad.len())..(changed[changed.len() - 1] + 1).min(bad.len());
     file.write_all_at(&bad[range.clone()], range.start as u64).unwrap();
     file.set_len(bad.len() as u64).unwrap();
-    let bytes = sample(&file, changed[0] as u64);
-    wound(Sign::Bytes(file, changed[0] as u64, bytes))
+    // With the checksum before it: a flipped bit in a promise's counter may equal the next write.
+    let from = changed[0].saturating_sub(64) as u64;
+    let bytes = sample(&file, from);
+    wound(Sign::Bytes(file, from, bytes))
 }
