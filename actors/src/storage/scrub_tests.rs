@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::scrub::{Busy, Cursor, DataFile, Flaw, Inventory, ReadError, ScrubDevice, Scrubber};
 use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wal::record::Record;
 
 use super::files::{Layout, entries};
 use super::history_tests::{LINKED, with_snapshot};
 use super::scrub::{ScrubFiles, path};
-use super::tests::{Directory, G1, Log, accept, flip};
+use super::tests::{Directory, G1, Log, accept, ballot, flip};
 use super::{StorageError, check};
 
 const HOUR: u64 = 3_600_000_000;
@@ -153,6 +154,18 @@ fn a_read_error_is_damage_of_its_page_and_a_passing_failure_is_none() {
         assert_eq!(Hooked::new(&directory, &log, once).pass(), [], "{error:?}");
         assert!(reads > 2 * LINKED);
     }
+}
+
+#[test]
+fn a_lost_write_of_a_promise_is_found() {
+    let directory = Directory::formatted();
+    let (mut log, _ledger) = with_snapshot(&directory);
+    let path = directory.0.join("promises/g1");
+    let older = fs::read(&path).unwrap();
+    log.append(G1, vec![Record::Promise(ballot(9))]);
+    assert_eq!(Hooked::new(&directory, &log, |_, _| Ok(())).pass(), []);
+    fs::write(&path, older).unwrap();
+    assert_eq!(Hooked::new(&directory, &log, |_, _| Ok(())).pass(), [(path, Flaw::Contents)]);
 }
 
 #[test]

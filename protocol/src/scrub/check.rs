@@ -325,7 +325,9 @@ fn summary(inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> 
 
 fn promise(group: GroupId, inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
     let (replica, _) = inventory.replicas.get(&group).ok_or(Stop::Intact)?;
-    if PromiseSlots::decode(*replica, group, reader.read(0, promise::FILE)?).is_whole() {
+    let slots = PromiseSlots::decode(*replica, group, reader.read(0, promise::FILE)?);
+    // A lost write leaves an intact, older slot.
+    if slots.is_whole() && slots.promise() >= inventory.outline.promises.get(&group).copied() {
         return Err(Stop::Intact);
     }
     // The replica may have been deleted, and its group may have come back.

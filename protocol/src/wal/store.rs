@@ -106,12 +106,15 @@ pub struct Outline {
     pub has_summary: bool,
     /// Where the records of each earlier segment end, unless it is known to be damaged. A torn write may follow them.
     pub ends: BTreeMap<u32, u32>,
+    /// The promise that was last written to each group's file. Empty for a stopped node, whose crash may have come before that write.
+    pub promises: BTreeMap<GroupId, Ballot>,
 }
 
 impl Outline {
     fn of(appender: &Appender, is_damaged: impl Fn(u32) -> bool) -> Outline {
         let ends = appender.ends.range(..appender.segment).filter(|(segment, _)| !is_damaged(**segment));
-        Outline { has_summary: appender.is_second, ends: ends.map(|(segment, end)| (*segment, *end)).collect() }
+        let ends = ends.map(|(segment, end)| (*segment, *end)).collect();
+        Outline { has_summary: appender.is_second, ends, promises: BTreeMap::new() }
     }
 }
 
@@ -295,7 +298,8 @@ impl<D: Device> Store<D> {
 
     /// See [`Outline`].
     pub fn outline(&self) -> Outline {
-        Outline::of(&self.appender, |segment| self.damaged.contains(&segment))
+        let promises = self.promises.iter().filter_map(|(group, slots)| Some((*group, slots.promise()?))).collect();
+        Outline { promises, ..Outline::of(&self.appender, |segment| self.damaged.contains(&segment)) }
     }
 
     /// Heals damage, or begins to; see [`take_damage`](Self::take_damage). Returns false if it is known, or the file is no longer needed.
