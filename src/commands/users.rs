@@ -253,7 +253,12 @@ pub(super) fn advised(error: Error) -> Failure {
 
 /// Makes every node that responds refuse a token or certificate, and says which ones do.
 pub(super) async fn deny(admin: &Admin, denial: &Denial) -> Outcome {
-    let exit = report(&format!("Revoked {denial} directly"), &access::deny(admin, denial.to_string()).await?);
+    let coverage = access::deny(admin, denial.to_string()).await?;
+    let exit = print_coverage(&format!("Revoked {denial} directly"), &coverage);
+    if exit != Exit::Done {
+        let nodes = output::list(coverage.lacking.keys().copied());
+        output::remark(format!("hint: {nodes} may still accept it, and will not catch up: repeat this command"));
+    }
     output::remark(
         "hint: a node that joins, or gets a new disk, does not know of this: revoke it without --direct, too",
     );
@@ -261,12 +266,17 @@ pub(super) async fn deny(admin: &Admin, denial: &Denial) -> Outcome {
 }
 
 /// Prints where a change is in force. The exit status is 3 unless that is everywhere.
-pub(super) fn report(what: &str, Coverage { nodes, lacking }: &Coverage) -> Exit {
+fn print_coverage(what: &str, Coverage { nodes, lacking }: &Coverage) -> Exit {
     output::remark(format!("{what}: in force on {} of {nodes} nodes", nodes - lacking.len()));
     for (node, why) in lacking {
         output::remark(format!("{node}: {why}"));
     }
-    if lacking.is_empty() {
+    if lacking.is_empty() { Exit::Done } else { Exit::Unavailable }
+}
+
+/// The same for a list, which the other nodes fetch by themselves.
+pub(super) fn report(what: &str, coverage: &Coverage) -> Exit {
+    if print_coverage(what, coverage) == Exit::Done {
         return Exit::Done;
     }
     output::remark(
