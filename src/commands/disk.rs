@@ -47,6 +47,9 @@ pub fn disk(DiskCommand::Check { directory }: &DiskCommand, format: Format) -> O
         output::remark(
             "hint: delete nothing, and start the node: it repairs these files from its own copies and from its peers",
         );
+        if damaged.keys().filter(|path| path.ends_with("access")).count() > 1 {
+            output::remark("hint: both copies of `access` are lost, so repeat all direct revocations afterwards");
+        }
     }
     Ok(Exit::Failed)
 }
