@@ -133,6 +133,12 @@ impl RightsArgs {
         };
         let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
         let posts = roles.iter().any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer));
+        if max_amount.is_some()
+            && users_level(users, globals).await.is_some_and(|level| MaxAmount::default_at(level).is_none())
+        {
+            return Err(Failure::failed("--max-amount needs format level 2: version 0.2.0 would not start with it")
+                .hint("run `drachma upgrade finish` first"));
+        }
         let max_amount =
             if max_amount.is_none() && posts { default_max_amount(name, users, globals).await } else { max_amount };
         Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names, max_amount }))
@@ -141,10 +147,7 @@ impl RightsArgs {
 
 /// The bound of a new poster. Nodes of version 0.2.0 would refuse the file, so it is left out while they may come back.
 async fn default_max_amount(name: &UserName, users: &Users<'_>, globals: &Globals) -> Option<MaxAmount> {
-    // A file that cannot be read gets its own error.
-    let is_new = users.is_adopted() || users.directory.read_access().map_or(true, |it| it.access().has_max_amounts());
-    let found =
-        if is_new { Some(FORMAT) } else { level(users.directory, globals).await }.and_then(MaxAmount::default_at);
+    let found = users_level(users, globals).await.and_then(MaxAmount::default_at);
     if found.is_none() {
         output::remark(format!(
             "warning: {name} gets no max_amount, because the cluster is not known to have format level 2; set it after \
@@ -152,6 +155,13 @@ async fn default_max_amount(name: &UserName, users: &Users<'_>, globals: &Global
         ));
     }
     found
+}
+
+/// The format level that the users' settings may assume, if it is known.
+async fn users_level(users: &Users<'_>, globals: &Globals) -> Option<u8> {
+    // A file that cannot be read gets its own error.
+    let is_new = users.is_adopted() || users.directory.read_access().map_or(true, |it| it.access().has_max_amounts());
+    if is_new { Some(FORMAT) } else { level(users.directory, globals).await }
 }
 
 /// The lowest format level of the cluster's groups: from the running cluster, or else from data directories on this machine.

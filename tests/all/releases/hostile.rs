@@ -128,6 +128,7 @@ fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let mut names = play(&rig, &mut hostile);
     // Nodes of 0.2.0 must be able to read the file, until they cannot come back.
     rig.expect(0, "token create earlier --role poster", "earlier gets no max_amount");
+    rig.expect(1, "token create bounded --role poster --max-amount 100", "needs format level 2");
     assert!(!std::fs::read_to_string(rig.cluster.tls().access()).unwrap().contains("max_amount"));
     rig.says(0, "upgrade finish");
     rig.says(0, "token create later --role poster");
