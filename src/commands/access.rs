@@ -20,6 +20,10 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::output::{self, Cell, Format};
 
+/// The advice if nodes are silent that may be healthy.
+const UPGRADE_FIRST: &str =
+    "nodes of version 0.2.0 do not respond to this: upgrade them, and run `drachma upgrade finish` first";
+
 /// `drachma access`.
 #[derive(Args, Clone, Debug)]
 pub struct AccessArgs {
@@ -82,7 +86,13 @@ pub fn access(args: AccessArgs, globals: &Globals) -> Outcome {
 
 async fn adopt(admin: &Admin, directory: &Directory, file: Option<&Path>) -> Outcome {
     let survey = users::survey(admin).await?;
-    if let Some(list) = survey.current().map_err(advised)? {
+    let unanswered = |error: Error| match error {
+        Error::PlacementDown(_) if !survey.is_adopted() => {
+            Failure::unavailable("too few nodes of the placement group respond").hint(UPGRADE_FIRST)
+        }
+        error => advised(error),
+    };
+    if let Some(list) = survey.current().map_err(unanswered)? {
         users::remember(directory, &list);
         return Err(Failure::failed(format!("the cluster already has access list {}", list.version))
             .hint("`drachma access export` and `drachma access apply` change it"));
@@ -219,6 +229,9 @@ async fn status(admin: &Admin, format: Format) -> Outcome {
     };
     let rows = Vec::from_iter(survey.nodes.iter().map(row));
     output::print(format, &["node", "list", "state", "revoked_directly", "rescue"], &rows)?;
+    if format == Format::Table && !survey.is_adopted() && survey.pages().count() < survey.nodes.len() {
+        output::remark(format!("hint: {UPGRADE_FIRST}"));
+    }
     let is_good = survey.nodes.values().all(|page| ["newest", "access.toml"].contains(&state(page)));
     Ok(if is_good { Exit::Done } else { Exit::Unavailable })
 }
