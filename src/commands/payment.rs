@@ -34,6 +34,7 @@ pub(super) async fn pay(context: &Context, at: &LevelArgs, name: &TxnName, payme
         }
         _ => {
             rights::explain(context, status, &[]).await;
+            output::remark("No final answer; `drachma health` may show why.");
             output::remark(format!("Outcome unknown. Repeat the command with `--name {name}`: it never pays twice."));
             output::remark("Or get a final answer (cancels the transaction if it has not committed):");
             output::remark(format!("  drachma lookup --name {name} --cancel"));

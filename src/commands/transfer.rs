@@ -167,6 +167,7 @@ async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId, done: &Wit
     output::outcome(context.format, [json::Outcome { blame, ..row(id, &done.answer, requests.met(done.level_met)) }])?;
     explain_conflict(id, done.answer.status);
     if exit == Exit::Unavailable {
+        output::remark("No final answer; `drachma health` may show why.");
         output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
         output::remark(format!("  drachma lookup {id} --at {first} --cancel"));
     }

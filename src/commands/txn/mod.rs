@@ -194,6 +194,7 @@ pub(super) async fn outcome(
     output::outcome(context.format, [row])?;
     explain_conflict(id, done.status);
     if exit == Exit::Unavailable {
+        output::remark("No final answer; `drachma health` may show why.");
         output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
         output::remark(format!("  drachma lookup {id} {} --cancel", at(context, transaction)));
     }
