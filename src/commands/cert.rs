@@ -206,8 +206,9 @@ pub(super) fn unbounded_posters(all: &AccessText) -> Option<String> {
     let users = Vec::from_iter(all.access().unbounded_posters().into_iter().map(UserName::as_str));
     (!users.is_empty()).then(|| {
         format!(
-            "{} can block an account for good, by paying a huge amount to and fro: after `drachma upgrade finish`, add \
-             `max_amount = \"{DEFAULT_MAX_AMOUNT}\"` or less to each in {}; `max_amount = \"unlimited\"` accepts the risk",
+            "{} can block an account for good, by paying a huge amount to and fro: add \
+             `max_amount = \"{DEFAULT_MAX_AMOUNT}\"` or less to each in {}; `max_amount = \"unlimited\"` accepts the risk. \
+             Both need format level 2",
             users.join(", "),
             all.place().display()
         )

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Subcommand;
+use drachma_config::MemorySettings;
 use drachma_protocol::placement::layout::Layout;
 
 use super::join::Survey;
@@ -45,6 +46,11 @@ pub fn check(globals: &Globals) -> Outcome {
     let users =
         users.iter().flat_map(|it| [super::cert::shared_names(it), super::cert::unbounded_posters(it)]).flatten();
     let memory = settings.memory();
+    let small = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
+        let (budget, least) = (budget >> 20, MemorySettings::RECOMMENDED >> 20);
+        format!("`memory` is {budget} MiB; below {least} MiB, `drachma health` reports memory_low")
+    });
+    let users = users.chain(small);
     // A budget that is set holds for the nodes' machines, whatever this one has.
     let memory = if memory.budget.is_some() { memory } else { memory.on_this_machine(1) };
     let users = users.chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
