@@ -25,6 +25,9 @@ nodes = ["n1"]
 [tls]
 mode = "required"
 END
+"$drachma" cert create >/dev/null
+# Random amounts may exceed the owner's bound.
+sed -i 's/max_amount = ".*"/max_amount = "unlimited"/' data/tls/access.toml
 "$drachma" up --detach >/dev/null
 api=http://127.0.0.1:$((port - 1))/v1 token="Authorization: Bearer $(cat data/tls/owner.token)"
 

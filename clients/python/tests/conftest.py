@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import socket
 import subprocess
 import threading
@@ -63,6 +64,9 @@ class Node:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     assert BINARY.is_file(), f"there is no {BINARY}: run cargo build, or set DRACHMA_BIN"
     node = Node(tmp_path_factory.mktemp("node"))
+    node.run("cert", "create")
+    access = node.directory / "data/tls/access.toml"
+    access.write_text(re.sub('max_amount = ".*"', 'max_amount = "unlimited"', access.read_text()))
     try:
         node.run("up", "--detach")
         yield node
