@@ -1,6 +1,7 @@
 //! Creates the next segment ahead of time, on a separate thread.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -51,10 +52,10 @@ impl Preparer {
     /// Returns segment `number`, of at least `least` bytes. Waits for it if necessary.
     pub(super) fn take(&mut self, number: u32, size: u32, least: u32) -> Made {
         loop {
-            if let Some((file, size)) = self.spare.take_if(|(_, size)| *size >= least) {
+            if let Some((file, size)) = self.spare.take_if(|(file, size)| *size >= least && is_intact(file, *size)) {
                 return Ok((file, size));
             }
-            // It is missing, or too small for the record, so create one with the same name. The log waits for it, so it is
+            // It is missing, damaged or too small for the record, so create one with the same name. The log waits for it, so it is
             // small: a new node has no spare when its first large record arrives.
             self.spare = None;
             if !self.busy {
@@ -70,6 +71,11 @@ impl Preparer {
         ask.send((number, size)).expect("the thread lives until the channel is closed");
         self.busy = true;
     }
+}
+
+/// Whether a prepared segment still has a name and its size. Writes to a deleted file succeed, and vanish with the process.
+fn is_intact(file: &File, size: u32) -> bool {
+    file.metadata().is_ok_and(|it| it.nlink() > 0 && it.len() == u64::from(size))
 }
 
 impl Drop for Preparer {

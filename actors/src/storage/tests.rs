@@ -577,6 +577,31 @@ fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
 }
 
 #[test]
+fn a_prepared_segment_that_vanishes_is_made_again() {
+    for is_restarted in [false, true] {
+        let directory = Directory::formatted();
+        let mut log = Log::start(directory.open().unwrap());
+        let (mut slot, entry) = (0, vec![7; 100_000]);
+        let mut write = |log: &mut Log| {
+            log.append(G1, vec![accept(slot, slot, &entry)]);
+            slot += 1;
+        };
+        while !directory.segment(2).exists() {
+            write(&mut log);
+        }
+        if is_restarted {
+            log.handle.close();
+            log = Log::start(directory.open().unwrap());
+        }
+        fs::remove_file(directory.segment(2)).unwrap();
+        (0..45).for_each(|_| write(&mut log));
+        log.handle.close();
+        let recovered = &directory.open().unwrap().groups[&G1];
+        assert_eq!((recovered.chosen, recovered.maybe_truncated), (Slot(slot - 1), false));
+    }
+}
+
+#[test]
 fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
     let (directory, log) = second_format();
     let (owner, begun) = (log.handle.inventory().unwrap().owner, std::time::Instant::now());

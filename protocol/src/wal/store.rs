@@ -641,9 +641,11 @@ impl<D: Device> Store<D> {
 
     /// Creates the next segment if necessary, and returns its size.
     fn next_segment(&mut self, least: u32) -> Result<u32, D::Error> {
+        let next = self.appender.position().segment + 1;
         match self.spare.take() {
-            Some(size) if size >= least => Ok(size),
-            _ => self.device.create(self.appender.position().segment + 1, self.segment_bytes, least),
+            // It may have vanished since the start. Once the log announces it, that would prove a loss.
+            Some(size) if size >= least && self.device.segments()?.contains(&next) => Ok(size),
+            _ => self.device.create(next, self.segment_bytes, least),
         }
     }
 
