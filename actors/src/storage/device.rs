@@ -107,6 +107,7 @@ impl Files {
 
     fn promise(&mut self, group: GroupId) -> Result<&File, StorageError> {
         if !self.promises.contains_key(&group) {
+            self.layout.make_directory(&self.layout.promises())?;
             let path = self.layout.promise(group);
             let open = private::options().read(true).write(true).create(true).truncate(false).open(&path);
             self.promises.insert(group, open.map_err(StorageError::io(&path))?);
@@ -202,9 +203,11 @@ impl Device for Files {
     }
 
     fn sync_names(&mut self) -> Result<(), StorageError> {
-        files::sync_directory(&self.layout.log())?;
-        self.layout.sync_snapshots()?;
-        files::sync_directory(&self.layout.promises())
+        for directory in [self.layout.log(), self.layout.promises()] {
+            self.layout.make_directory(&directory)?;
+            files::sync_directory(&directory)?;
+        }
+        self.layout.sync_snapshots()
     }
 
     fn read_promise(&mut self, group: GroupId) -> Result<Vec<u8>, StorageError> {

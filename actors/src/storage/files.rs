@@ -254,6 +254,7 @@ impl Steps {
 /// Creates a segment filled with zeros. All of it is on disk, so that later syncs need not update metadata. Replaces an
 /// existing segment with the same number.
 pub(super) fn make_segment(layout: &Layout, number: u32, size: u32) -> Result<File, StorageError> {
+    layout.make_directory(&layout.log())?;
     let unfinished = layout.unfinished();
     let file = make_file(&unfinished, |file| {
         let (zeros, mut steps, mut left) = (vec![0; STEP], Steps::default(), size as usize);
