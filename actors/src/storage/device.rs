@@ -11,6 +11,7 @@ use std::time::Instant;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::wal::device::{Device, fill_unreadable};
 use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::segment::MAX_SEGMENT;
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wal::summary::Summary;
 
@@ -259,7 +260,8 @@ fn read_whole(path: &Path, into: &mut Vec<u8>) -> Result<bool, StorageError> {
     into.clear();
     let mut read = || {
         let file = File::open(path)?;
-        into.resize(file.metadata()?.len() as usize, 0);
+        // No intact file is as large, so the rest would make no difference.
+        into.resize(file.metadata()?.len().min(u64::from(MAX_SEGMENT) + 1) as usize, 0);
         let count = read_around(|at, into| files::read_at(&file, at, into), 0, into)?;
         into.truncate(count);
         Ok(())

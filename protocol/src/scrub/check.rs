@@ -319,7 +319,7 @@ impl Check {
 }
 
 fn summary(inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
-    let is_intact = Summary::decode(inventory.owner, reader.read(0, usize::MAX)?).is_ok();
+    let is_intact = Summary::decode(inventory.owner, reader.read(0, segment::MAX_SEGMENT as usize)?).is_ok();
     Err(if is_intact { Stop::Intact } else { Stop::Flaw(Flaw::Contents) })
 }
 
