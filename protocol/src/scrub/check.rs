@@ -326,13 +326,15 @@ fn summary(inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> 
 fn promise(group: GroupId, inventory: &Inventory, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
     let (replica, _) = inventory.replicas.get(&group).ok_or(Stop::Intact)?;
     let slots = PromiseSlots::decode(*replica, group, reader.read(0, promise::FILE)?);
-    // A lost write leaves an intact, older slot.
-    if slots.is_whole() && slots.promise() >= inventory.outline.promises.get(&group).copied() {
+    // A lost or misdirected write leaves an intact, older slot.
+    let written = inventory.outline.promises.get(&group);
+    if slots.is_whole() && written.is_none_or(|written| *written == slots) {
         return Err(Stop::Intact);
     }
-    // The replica may have been deleted, and its group may have come back.
+    // The replica may have promised since. Or it may have been deleted, and its group may have come back.
     let current = reader.device.inventory().map_err(|Busy| Stop::Busy)?;
-    let is_same = current.replicas.get(&group).is_some_and(|(current, _)| current == replica);
+    let is_same = current.replicas.get(&group).is_some_and(|(current, _)| current == replica)
+        && (!slots.is_whole() || current.outline.promises.get(&group) == written);
     Err(if is_same { Stop::Flaw(Flaw::Contents) } else { Stop::Intact })
 }
 

@@ -106,8 +106,8 @@ pub struct Outline {
     pub has_summary: bool,
     /// Where the records of each earlier segment end, unless it is known to be damaged. A torn write may follow them.
     pub ends: BTreeMap<u32, u32>,
-    /// The promise that was last written to each group's file. Empty for a stopped node, whose crash may have come before that write.
-    pub promises: BTreeMap<GroupId, Ballot>,
+    /// What was last written to each group's file of promises. Empty for a stopped node.
+    pub promises: BTreeMap<GroupId, PromiseSlots>,
 }
 
 impl Outline {
@@ -298,7 +298,7 @@ impl<D: Device> Store<D> {
 
     /// See [`Outline`].
     pub fn outline(&self) -> Outline {
-        let promises = self.promises.iter().filter_map(|(group, slots)| Some((*group, slots.promise()?))).collect();
+        let promises = self.promises.clone();
         Outline { promises, ..Outline::of(&self.appender, |segment| self.damaged.contains(&segment)) }
     }
 
