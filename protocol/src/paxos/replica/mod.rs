@@ -196,6 +196,10 @@ impl Replica {
             PaxosMessage::Prepare(prepare) => self.on_prepare(node, prepare, effects),
             PaxosMessage::Heartbeat(heartbeat) => self.on_heartbeat(node, heartbeat, effects),
             PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
+            // A leader's hint looks like the response of a replica that lacks the entry.
+            PaxosMessage::ChosenEntries(hint) if from.role == RoleKind::Leader && hint.entries.is_empty() => {
+                self.on_chosen_hint(node, hint.chosen, effects);
+            }
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
             PaxosMessage::FetchRows(fetch) if !is_witness => row_repair::on_fetch(self, node, &fetch, effects),

@@ -191,6 +191,22 @@ mod tests {
     }
 
     #[test]
+    fn a_leaders_hint_is_no_refusal() {
+        let (start, at) = (Slot(4), |node, role| Address { node: NodeId(node), group: GROUP, role });
+        for (role, is_lost) in [(RoleKind::Leader, false), (RoleKind::Replica, true)] {
+            let mut replica = Replica::new(config(), Recovered { start, chosen: start, ..Recovered::default() });
+            let none = |node| {
+                let none = ChosenEntries { start: Slot(0), entries: Vec::new(), chosen: start };
+                Input::Message { from: at(node, role), message: Message::Paxos(PaxosMessage::ChosenEntries(none)) }
+            };
+            for input in [Input::Turn].into_iter().chain([1, 2, 1, 2].map(none)) {
+                replica.step(Time(1), input, &mut Effects::new(at(3, RoleKind::Replica)));
+            }
+            assert_eq!(holes::is_lost(&replica), is_lost, "{role:?}");
+        }
+    }
+
+    #[test]
     fn a_log_is_read_back_ahead_and_applied_without_other_inputs() {
         let entries = log();
         let length = Slot(entries.len() as u64);
