@@ -12,7 +12,7 @@ use super::destroy;
 use crate::checkers::Class;
 use crate::coverage::Kind;
 use crate::disk::device::File;
-use crate::disk::wounds::{Risk, Spot};
+use crate::disk::wounds::{Loss, Risk, Spot};
 use crate::node::Node;
 
 /// The name of these checks in reports.
@@ -87,7 +87,14 @@ fn overlooked(world: &mut World<'_>, passed: u64) -> Option<String> {
         // A file is replaced as a whole, and a snapshot with its twin. So its first wound is enough.
         let wounds = host.wounds();
         let is_found = |spot: Spot| wounds.iter().any(|(other, it)| it.is_read && unit(*other) == unit(spot));
-        for (spot, wound) in wounds.iter().filter(|(spot, _)| !is_found(*spot) && host.disk.is_needed(*spot)) {
+        // Only a snapshot names its history files, and a start that cannot read it drops them.
+        let is_unnamed = |spot: Spot| {
+            let Spot::History(file) = spot else { return false };
+            let group = host.disk.history().get(file).and_then(|it| Some(it.content().label.as_ref()?.group));
+            wounds.iter().any(|(_, it)| matches!(it.loss, Loss::State(of, _) if Some(of) == group))
+        };
+        let is_due = |spot: Spot| !is_found(spot) && host.disk.is_needed(spot) && !is_unnamed(spot);
+        for (spot, wound) in wounds.iter().filter(|(spot, _)| is_due(*spot)) {
             let known = before.get(&wound.id).filter(|(boot, _)| *boot == host.boot);
             let age = known.map_or(0, |(_, age)| age + passed);
             unread.insert(wound.id, (host.boot, age));
