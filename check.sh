@@ -262,7 +262,9 @@ step_disks() { cargo test --workspace --quiet --test all every_fault_of_the_matr
 # A flipped bit every second, for ten minutes or DRACHMA_ROT_FOR.
 step_rot() {
   build_release
-  "$target/release/drachma" chaos run verification/scenarios/rotting-disks.toml --seed "$from" --http --for "${DRACHMA_ROT_FOR:-10m}"
+  "$target/release/drachma" chaos run verification/scenarios/rotting-disks.toml --seed "$from" --for "${DRACHMA_ROT_FOR:-10m}"
+  # Clients over HTTP have no rate. With files of 64 rows, ten minutes of them would leave each snapshot 20,000 files to link.
+  "$target/release/drachma" chaos run verification/scenarios/rotting-disks.toml --seed "$from" --http --for 1m
 }
 
 step_release() {
