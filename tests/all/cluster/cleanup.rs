@@ -48,7 +48,9 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
         let rows = rig.columns(line, &[name, "disk_bytes"]);
         rows.split([' ', ',']).nth(1).unwrap().parse().unwrap()
     };
-    assert!(bytes("group list", "group") > 2 * 16 * TRANSFERS as u64);
+    // The ids alone take 16 bytes each, in the log or in each of a snapshot's two files.
+    let limit = 24 * TRANSFERS as u64;
+    assert!(bytes("group list", "group") > limit);
     let shard = bytes("shard move s0 g2 --dry-run", "shard");
     assert!((800_000..1_200_000).contains(&shard), "an eighth of the rows, and those of its partners: {shard}");
     let list = |rig: &Rig| rig.says(0, "transfer list --account 12 --limit 1000 --output json");
@@ -63,12 +65,10 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
     rig.start_node(late);
     let read: u64 = nodes.iter().map(|node| history(&rig, *node).rows_read).sum();
     assert!(read >= TRANSFERS as u64, "the moves have read {read} rows");
-    // The ids alone took this much in each of a snapshot's two files. A third of the rows still counts, and
-    // the last chunk is not swept.
-    let limit = 16 * TRANSFERS as u64;
+    // A third of the rows still counts, and the last chunk is not swept.
     for node in &nodes {
-        let is_clean = |status: HistoryStatus| !status.is_cleaning && status.disk_bytes < 2 * limit;
-        until("the space is back", || is_clean(history(&rig, *node)) && snapshot_bytes(&rig, *node) < limit);
+        let is_clean = |status: HistoryStatus| !status.is_cleaning && status.disk_bytes < limit;
+        until("the space is back", || is_clean(history(&rig, *node)) && snapshot_bytes(&rig, *node) < limit / 2);
     }
 
     rig.says(0, "shard move s0-s5 g1");
