@@ -172,6 +172,8 @@ fn b10_a_token_holds_many_polls_and_each_gets_its_own_change(rig: &Rig, api: &Ap
 
 fn idle_polls_end_with_their_cursors_when_the_node_stops(rig: &mut Rig, api: &Api) {
     let (from, polls) = (now(api), idle_polls(api, &["code=999"; 200]));
+    // Small polls read side by side, and one that is still in its first read has no cursor. This one outlasts those reads.
+    api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999")).is(200);
     rig.cluster.stop_all().unwrap();
     let ended = json!({"transactions": [], "cursor": from, "has_more": true});
     polls.into_iter().for_each(|poll| drop(Reply::read(poll).is(200).has(ended.clone())));
