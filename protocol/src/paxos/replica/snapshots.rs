@@ -8,9 +8,10 @@
 //!
 //! **Sending one.** A replica that no longer has the requested entries offers its snapshot instead. The other replica
 //! requests it piece by piece, each with a checksum, and repeats requests for lost pieces. Meanwhile no newer snapshot
-//! replaces this one, unless it turns out to be damaged; the state itself is in memory.
+//! replaces this one, unless it turns out to be damaged; the state itself is in memory. A replica that keeps starting over loses
+//! that privilege, because repairs and the deletion of the node's log wait for the next snapshot.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -35,6 +36,8 @@ use super::common::{Common, Context};
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
 const HOLD: Span = Span::from_millis(1_000);
+/// The number of offers of one snapshot that hold it, and of attempts by one replica to fetch it.
+const HOLD_LIMIT: u8 = 16;
 /// A group with history files takes a snapshot at least this often, unless it has applied nothing.
 const DAY: Span = Span::from_millis(86_400_000);
 /// Maximum number of requests for pieces that wait for the disk.
@@ -108,6 +111,37 @@ struct Sending {
     asked: Option<Time>,
     // The nodes for which pieces are being read, with the versions that they asked for.
     readers: VecDeque<(NodeId, u64)>,
+    // How often this snapshot was offered, and how often each node has requested its first piece.
+    offers: u8,
+    attempts: BTreeMap<NodeId, u8>,
+}
+
+impl Sending {
+    /// A replica that can send but not receive asks for offers for ever.
+    fn on_offer(&mut self, now: Time) {
+        self.offers = self.offers.saturating_add(1);
+        if self.offers <= HOLD_LIMIT {
+            self.asked = Some(now);
+        }
+    }
+
+    /// A replica that cannot use the snapshot starts over for ever. A single attempt may take any time.
+    fn on_fetch(&mut self, node: NodeId, offset: u64, now: Time) {
+        let attempts = self.attempts.entry(node).or_default();
+        *attempts = attempts.saturating_add(u8::from(offset == 0));
+        if *attempts <= HOLD_LIMIT {
+            self.asked = Some(now);
+        }
+    }
+
+    fn on_replaced(&mut self) {
+        self.offers = 0;
+        self.attempts.clear();
+    }
+
+    fn is_held(&self, now: Time) -> bool {
+        self.asked.is_some_and(|at| now < at + HOLD)
+    }
 }
 
 impl OwnSnapshots {
@@ -155,6 +189,7 @@ impl OwnSnapshots {
     pub(super) fn begin_log_at(&mut self, slot: Slot, acceptor: &mut Acceptor, effects: &mut Effects) {
         assert!(slot >= self.start, "snapshots are taken in ascending order");
         self.start = slot;
+        self.sending.on_replaced();
         acceptor.persist(vec![Record::Snapshot(slot)], effects);
     }
 
@@ -225,7 +260,7 @@ impl OwnSnapshots {
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
         let patience = self.patience(common);
-        let held = self.sending.asked.is_some_and(|at| common.now < at + HOLD) && self.applied / 4 < patience;
+        let held = self.sending.is_held(common.now) && self.applied / 4 < patience;
         self.damage.is_urgent
             || self.damage.is_open
             || !held && (self.is_swept || (self.applied >= patience || self.due) && applied > self.start)
@@ -259,7 +294,7 @@ impl OwnSnapshots {
 
     /// Offers the snapshot to a replica that requests entries from before it.
     pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
-        self.sending.asked = Some(cx.common.now);
+        self.sending.on_offer(cx.common.now);
         let size = ledger.view().used().disk_bytes().max(self.size) + ledger.files().disk_bytes();
         let offer =
             SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size, version: self.version(cx.common) };
@@ -275,7 +310,7 @@ impl OwnSnapshots {
             cx.effects.trace(Event::SnapshotGone, || format!("{} for {node}", fetch.slot));
             return;
         }
-        self.sending.asked = Some(cx.common.now);
+        self.sending.on_fetch(node, fetch.offset, cx.common.now);
         if self.sending.readers.len() < READ_LIMIT {
             self.sending.readers.push_back((node, fetch.version));
             cx.effects.push(Effect::ReadSnapshot { slot: fetch.slot, offset: fetch.offset });
@@ -389,6 +424,30 @@ mod tests {
         for step in [DAY.0 / 1_000, DAY.0 / 3, DAY.0] {
             let days = (0..3 * DAY.0 / step).filter(|it| is_another_day(Time(it * step), Time((it + 1) * step)));
             assert_eq!(days.count(), 3);
+        }
+    }
+
+    #[test]
+    fn a_replica_that_keeps_starting_over_does_not_hold_a_snapshot_for_ever() {
+        let (mut sending, mut now) = (Sending::default(), Time(0));
+        let mut holds = |sending: &mut Sending, request: &dyn Fn(&mut Sending, Time)| {
+            let mut held = 0_u32;
+            for _ in 0..300 {
+                now = Time(now.0 + HOLD.0);
+                request(sending, now);
+                held += u32::from(sending.is_held(now));
+            }
+            held
+        };
+        let start_over = |it: &mut Sending, now: Time| {
+            it.on_fetch(NodeId(1), 0, now);
+            it.on_fetch(NodeId(1), 64, now);
+        };
+        for _ in 0..2 {
+            assert_eq!(holds(&mut sending, &Sending::on_offer), u32::from(HOLD_LIMIT));
+            assert_eq!(holds(&mut sending, &start_over), u32::from(HOLD_LIMIT));
+            assert_eq!(holds(&mut sending, &|it, now| it.on_fetch(NodeId(2), 64, now)), 300, "one long attempt");
+            sending.on_replaced();
         }
     }
 
