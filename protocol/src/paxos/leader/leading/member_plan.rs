@@ -144,7 +144,10 @@ pub(super) fn may_lose_last_copy(
 
 /// Whether a member's replica can still send what it has. A witness has entries.
 fn is_source(node: NodeId, members: &Members, replication: &Replication, common: &Common) -> bool {
-    let is_replaced = |it: &Follower| members.voter(node).zip(it.promised).is_some_and(|(old, new)| !old.is(new));
+    // A new replica votes as soon as its admission is proposed, before these members show it.
+    let is_replaced = |it: &Follower| {
+        it.voter.is_none() && members.voter(node).zip(it.promised).is_some_and(|(old, new)| !old.is(new))
+    };
     let runs = |it: &Follower| common.now.since(it.heard) < SOURCE_TIMEOUT && !is_replaced(it);
     planted!(Bug::RemovedBesideHole => false, else replication.followers.get(node).is_some_and(runs))
 }
