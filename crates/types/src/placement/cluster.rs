@@ -192,8 +192,10 @@ impl GroupFact {
 
     /// Whether the group needs the replica that a node has.
     pub(super) fn needs(&self, node: NodeId, replica: Incarnation) -> bool {
-        // The node was away while it was removed, and then added as the other kind.
-        let is_wrong_kind = self.joining.contains(&node) && self.witnesses.contains(&node) != replica.is_witness()
+        // The node was away while it was removed, and then added as the other kind. Or it has created the replica from an older map,
+        // such as the one in its configuration. No leader admits such a replica.
+        let has_seat = self.voters.contains(&node) || self.joining.contains(&node);
+        let is_wrong_kind = has_seat && self.witnesses.contains(&node) != replica.is_witness()
             || self.read_only.contains(&node) && replica.is_witness();
         self.stage != GroupStage::Closed && (self.may_found() || self.has(node) && !is_wrong_kind)
     }
@@ -685,6 +687,18 @@ mod tests {
         assert_eq!(duties(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)), [Duty::Leave(G1)]);
         let hosted = [(G1, full), (GroupId(9), full)];
         assert_eq!(founded().duties(NodeId(4), hosted), [], "a map that knows nothing deletes nothing");
+    }
+
+    #[test]
+    fn a_voter_replaces_a_replica_of_the_wrong_kind() {
+        for is_witness in [false, true] {
+            let witnesses = if is_witness { nodes(&[3]) } else { Vec::new() };
+            let mut map = founded();
+            map.learn_group(&GroupFact { witnesses, ..at(9, &[1, 2, 3]) });
+            let duties = |kind| map.duties(NodeId(3), [(G1, Incarnation::new(7, kind))]);
+            assert_eq!(duties(is_witness), []);
+            assert_eq!(duties(!is_witness), [Duty::Leave(G1), Duty::Enter { group: G1, is_witness }]);
+        }
     }
 
     #[test]
