@@ -126,9 +126,12 @@ pub(super) fn is_lost(replica: &Replica) -> bool {
     if *slot != replica.executor.end() || !replica.transfer.is_idle() {
         return false;
     }
-    // Only the present members count, because a former one may never respond.
-    let members = |fact: &GroupFact| [&fact.voters[..], &fact.read_only].concat();
-    let mut members = replica.learner.rows.mapped.as_ref().map_or_else(|| sources(replica), members);
+    // Only the present members count, because a former one may never respond. The map may lag, and the entries from the hole on may have
+    // admitted a node that was joining.
+    let newest = replica.learner.rows.newest(&replica.executor.ledger, &replica.common.config);
+    let members = |fact: GroupFact| [fact.voters, fact.joining, fact.read_only].concat();
+    let mut members = newest.map_or_else(|| sources(replica), members);
+    members.extend(replica.common.leader_node());
     members.retain(|node| *node != replica.common.config.node);
     refused.are_from_all(&members)
 }

@@ -66,6 +66,7 @@ mod tests {
     use crate::message::{Message, PaxosMessage};
     use crate::model::{Grant, Member, Transfer};
     use crate::paxos::ReplicaConfig;
+    use crate::placement::cluster::GroupFact;
     use crate::placement::layout::{AccountRange, Layout};
     use crate::placement::map::ShardMap;
     use crate::role::{Effect, Input, Role};
@@ -188,6 +189,23 @@ mod tests {
             );
             assert_eq!(holes::is_lost(&replica), is_lost);
         }
+    }
+
+    #[test]
+    fn nothing_is_lost_until_a_joining_node_has_refused_too() {
+        let (node, start) = (config().node, Slot(4));
+        let at = |node| Address { node, group: GROUP, role: RoleKind::Replica };
+        let fact = GroupFact { joining: vec![NodeId(2)], ..GroupFact::founding(GROUP, vec![node], Vec::new()) };
+        let mut replica = Replica::new(config(), Recovered { start, chosen: start, ..Recovered::default() });
+        let none = || {
+            let none = ChosenEntries { start: Slot(0), entries: Vec::new(), chosen: start };
+            Input::Message { from: at(NodeId(2)), message: Message::Paxos(PaxosMessage::ChosenEntries(none)) }
+        };
+        let is_lost = [Input::Groups(vec![fact]), Input::Turn, none(), none()].map(|input| {
+            replica.step(Time(1), input, &mut Effects::new(at(node)));
+            holes::is_lost(&replica)
+        });
+        assert_eq!(is_lost, [false, false, false, true]);
     }
 
     #[test]

@@ -12,9 +12,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::Replica;
 use super::common::Context;
-use super::learner;
+use super::{Replica, ReplicaConfig, learner};
 use crate::ids::{GroupId, NodeId, Slot};
 use crate::ledger::Ledger;
 use crate::ledger::snapshot::{Log, RowAt};
@@ -275,13 +274,16 @@ impl RowRepair {
         lost
     }
 
+    /// The members by the applied entries or by the map, whichever are newer.
+    pub(super) fn newest(&self, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
+        let applied = ledger.view().members().map(|it| GroupFact::of(config.group, config.founders.clone(), it));
+        applied.into_iter().chain(self.mapped.clone()).max_by_key(|fact| fact.version)
+    }
+
     /// The other replicas that may have rows, and those among them that must have all.
     fn peers(&self, ledger: &Ledger, cx: &Context<'_>) -> (Vec<NodeId>, Vec<NodeId>) {
         let config = &cx.common.config;
-        let applied = ledger.view().members().map(|it| GroupFact::of(config.group, config.founders.clone(), it));
-        let Some(group) = applied.iter().chain(&self.mapped).max_by_key(|fact| fact.version) else {
-            return Default::default();
-        };
+        let Some(group) = self.newest(ledger, config) else { return Default::default() };
         let is_full = |node: &NodeId| *node != config.node && !group.witnesses.contains(node);
         let members: Vec<NodeId> = group.voters.iter().chain(&group.read_only).copied().filter(is_full).collect();
         let others = group.joining.iter().chain(&group.retired).copied().chain(cx.common.leader_node());
