@@ -96,6 +96,13 @@ impl Disk {
         }
     }
 
+    /// Whether a wound lies after the last record of an earlier segment. A start has taken it for a torn write, and the log has continued
+    /// in the next segment. No record needs these bytes, so they stay like those of any torn write, until their segment is deleted.
+    pub fn is_abandoned(&self, spot: Spot, wound: &Wound) -> bool {
+        let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, spot) else { return false };
+        store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= wound.change.range(usize::MAX).start)
+    }
+
     fn with_wounds(&mut self, spot: Spot, change: impl FnOnce(&mut Wounds)) {
         match spot {
             Spot::File(file) => self.device_mut().wounds_mut(file).map(change),

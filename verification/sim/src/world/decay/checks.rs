@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::lsm::readable;
 use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::damage::Hole;
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::role::Input;
 
 use super::super::World;
@@ -68,10 +70,24 @@ fn false_alarm(world: &World<'_>) -> Option<String> {
     world.nodes.iter().filter(|host| !host.damaged).find_map(|host| {
         host.disk.hosted().keys().filter(|group| is_covered(world, **group)).find_map(|group| {
             let mut lost = host.damage(*group).holes.into_iter().filter(|hole| hole.is_lost);
-            let hole = lost.find(|hole| !destroy::covers(world, *group, hole))?;
+            let hole =
+                lost.find(|hole| !destroy::covers(world, *group, hole) && !misses_voter(world, host, *group, hole))?;
             Some(format!("{group} on {} reports {hole} as lost, but there is a good copy", host.id))
         })
     })
+}
+
+/// Whether a replica cannot know that a voter exists, and so cannot wait for its copy. The admission is among the entries that the hole
+/// keeps it from applying, and its node's map lags. The report ends with the next map.
+fn misses_voter(world: &World<'_>, host: &Node, group: GroupId, hole: &Hole) -> bool {
+    let applied = host.ledgers().filter(|(of, _)| *of == group);
+    let applied = applied.filter_map(|(_, it)| it.view().members().map(|it| GroupFact::of(group, Vec::new(), it)));
+    let mapped = host.disk.map.groups.iter().filter(|it| it.group == group).cloned();
+    let Some(known) = applied.chain(mapped).max_by_key(|it| it.version) else { return false };
+    // A joining node is asked for rows, but not awaited: lost rows may be what keeps it from joining.
+    let joining = if hole.what.starts_with("rows of") { Vec::new() } else { known.joining };
+    let awaited = [known.voters, known.read_only, joining].concat();
+    world.census.voters(group).iter().any(|node| *node != host.id && !awaited.contains(node))
 }
 
 /// Whether the budget holds for a group. The replicas of a closed one are deleted in any order.
@@ -94,7 +110,7 @@ fn overlooked(world: &mut World<'_>, passed: u64) -> Option<String> {
             wounds.iter().any(|(_, it)| matches!(it.loss, Loss::State(of, _) if Some(of) == group))
         };
         let is_due = |spot: Spot| !is_found(spot) && host.disk.is_needed(spot) && !is_unnamed(spot);
-        for (spot, wound) in wounds.iter().filter(|(spot, _)| is_due(*spot)) {
+        for (spot, wound) in wounds.iter().filter(|(spot, it)| is_due(*spot) && !host.disk.is_abandoned(*spot, it)) {
             let known = before.get(&wound.id).filter(|(boot, _)| *boot == host.boot);
             let age = known.map_or(0, |(_, age)| age + passed);
             unread.insert(wound.id, (host.boot, age));
@@ -130,7 +146,9 @@ pub(in crate::world) fn unrest(world: &World<'_>) -> Option<String> {
             Spot::History(_) => !host.damaged || world.healthy_replicas().any(|(other, ..)| other.id == host.id),
             Spot::File(file) => !(host.damaged || keeps_log && matches!(file, File::Segment(_))),
         };
-        if let Some((spot, wound)) = host.wounds().iter().find(|(spot, _)| is_due(spot)) {
+        if let Some((spot, wound)) =
+            host.wounds().iter().find(|(spot, it)| is_due(spot) && !host.disk.is_abandoned(*spot, it))
+        {
             return Some(format!("{} has not repaired {spot}: {wound}", host.id));
         }
         if host.damaged || keeps_log {

@@ -162,11 +162,13 @@ fn all_snapshots(world: &World<'_>, group: GroupId) -> Option<Flips> {
 
 /// Whether a hole that a replica of a group calls lost is a part of what was destroyed.
 ///
-/// A replica only asks for the next entry to apply, and names its whole hole if nobody has that. Other damage may have made the hole longer.
+/// A replica only asks for the next entry to apply, and names its whole hole if nobody has that. Other damage may have made the hole longer
+/// at either end.
 pub(super) fn covers(world: &World<'_>, group: GroupId, hole: &Hole) -> bool {
     let is_within = |it: &Destroyed| {
         it.position.is_none()
             || it.around.contains(&hole.start) && (it.place == Place::Log || hole.end <= it.around.end)
+            || it.place == Place::Log && (hole.start..hole.end).contains(&it.around.start)
     };
     world.newest.decay.destroyed.as_ref().is_some_and(|it| it.group == group && is_within(it))
 }
