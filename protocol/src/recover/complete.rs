@@ -67,6 +67,32 @@ pub(super) fn verdict<'a>(
     })
 }
 
+/// Whether an operation can have made a posting or a transition. `derived` is the id of its posting if it has none of its own.
+fn makes(operation: &Operation, derived: TransferId, row: &Changed) -> bool {
+    let with_id = |it: Transfer| if it.id == TransferId(0) { Transfer { id: derived, ..it } } else { it };
+    let ends = |state| {
+        hold_of(row).is_some_and(|it| it.state == state && operation.pending() == Some(TxnId::from(&it.transfer)))
+    };
+    let switches =
+        |account, is_closed| switch_of(row).is_some_and(|it| (it.account, it.is_closed) == (account, is_closed));
+    match (operation, row) {
+        (Operation::Transfer(own), Changed::Posted(it)) => with_id(*own) == it.transfer,
+        (Operation::Post(post), Changed::Posted(it)) => {
+            with_id(post.posted(&Transfer { debit: post.debit, credit: post.credit, ..it.transfer })) == it.transfer
+        }
+        (Operation::Post(_), _) => ends(PendingState::Posted),
+        (Operation::Void(_), _) => ends(PendingState::Voided),
+        (Operation::Pend(pend), _) => hold_of(row)
+            .is_some_and(|it| (it.state, it.transfer, it.timeout) == (PendingState::Open, pend.transfer, pend.timeout)),
+        (Operation::Create(own), Changed::Transition(it)) => {
+            matches!(&**it, Transition::Created((new, _)) if new == own)
+        }
+        (Operation::Close(account), _) => switches(*account, true),
+        (Operation::Open(account), _) => switches(*account, false),
+        _ => false,
+    }
+}
+
 /// Adds what another copy of the same row knows.
 fn absorb(row: &mut Changed, other: &Changed) {
     let joined = |one: Sides, other: Sides| if one == other { one } else { Sides::Both };
@@ -143,12 +169,20 @@ impl Draft {
         if expires && doubt.transaction.is_some() {
             return false;
         }
-        let uses = |subject| doubt.transaction.iter().flat_map(Transaction::subjects).any(|it| it == subject);
-        let accounts = self.rows.iter().filter_map(accounts).flat_map(|(accounts, _)| accounts.map(Subject::Account));
-        match self.verdict() {
-            Some(verdict) => verdict == (Outcome::Committed, Some(doubt.digest)),
-            None => accounts.chain(self.written.iter().map(Subject::Key)).all(uses),
+        if let Some(verdict) = self.verdict() {
+            return verdict == (Outcome::Committed, Some(doubt.digest));
         }
+        // The home may have given up on the attempt, and committed another content under its id. So it must explain every row.
+        let operations = doubt.transaction.as_ref().map_or(&[][..], |it| &it.operations[..]);
+        let is_made = |row: &Changed| {
+            matches!(row, Changed::Outcome(_))
+                || operations.iter().enumerate().any(|(index, it)| makes(it, self.txn.posting(index), row))
+        };
+        let is_written = |key: &Key| {
+            let subjects = operations.iter().filter(|it| it.writes()).flat_map(Operation::subjects);
+            subjects.flatten().any(|it| it == Subject::Key(key))
+        };
+        self.rows.iter().all(is_made) && self.written.iter().all(is_written)
     }
 
     /// Whether it is a committed transaction, as opposed to a single transfer, an expiry or a new account.

@@ -413,11 +413,14 @@ impl<'a> Merge<'a> {
         let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.is_write, it.repeat, it.row)));
         let mut doubts = self.doubts.get(&txn).cloned().unwrap_or_default();
         doubts.retain(|(_, doubt)| draft.commits(doubt));
+        // Rows without an outcome may fit several contents, but an id commits only one.
+        let digest = doubts.first().map(|(_, doubt)| doubt.digest);
+        doubts.retain(|(_, doubt)| Some(doubt.digest) == digest);
         if planted!(Bug::RecoverPresumesAbort => doubts.iter().any(|(_, it)| it.since.is_some()), else false) {
             return Ok(());
         }
         let action = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
-        draft.add_outcome(doubts.first().map(|(_, doubt)| doubt.digest));
+        draft.add_outcome(digest);
         let (name, loss) = self.complete(&mut draft, action, has_home);
         let is_unsafe = || is_forked || self.is_complete_at(at) || self.journal.is_tight(&draft);
         let is_refuted = || (evidence == Evidence::Tail && is_unsafe()) || !self.admits(&draft, action);

@@ -271,6 +271,16 @@ fn rows_that_have_moved_with_an_account_give_their_transaction_an_outcome_and_it
 }
 
 #[test]
+fn moved_rows_commit_no_other_content_under_their_id() {
+    let (mut g1, mut g2) = pair();
+    g2.one(Over::new(of(1, &[pay(1, 2, 1), pay(11, 12, 5)]), 1).prepare());
+    g1.time = 50;
+    g1.committed(&of(1, &[pay(1, 2, 3)]));
+    move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
+    assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).balances([1, 2, 11, 12]), [7, 13, 10, 10]);
+}
+
+#[test]
 fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
     let (mut g1, mut g2) = pair();
     let key = key_of(G1, 0);
