@@ -242,7 +242,8 @@ pub struct Details {
     pub hold: Option<HoldState>,
     /// For each transfer: the captured amount, if it was held.
     pub captured: Vec<Option<Amount>>,
-    /// For each transfer: the amount reversed so far, if it can be reversed.
+    /// For each transfer: the amount reversed so far, if it can be reversed. It may be too low if the user loses the right to
+    /// read the ledger during the lookup.
     pub reversed: Vec<Option<Amount>>,
     /// Its committed reversals that the user may see, oldest first.
     pub reversals: Vec<TxnName>,

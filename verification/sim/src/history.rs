@@ -381,6 +381,8 @@ pub struct History {
     pub hostile: BTreeMap<TxnId, Vec<HostileRecord>>,
     /// The calls of the shop, in the order in which they began.
     pub calls: Vec<CallRecord>,
+    /// The reads of outcomes by users who could read only one ledger: when each arrived, the id's first account, and that ledger.
+    pub bounded_reads: Vec<(u64, AccountId, u32)>,
     /// In the order in which they ended.
     pub queries: Vec<QueryRecord>,
     /// In the order of their responses, including those of snapshots.

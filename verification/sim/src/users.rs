@@ -47,6 +47,11 @@ impl Rights {
         self.roles == UserRole::OF_DATA
     }
 
+    /// The only ledger that the user may read, if there is such a bound. Operators read everything.
+    pub fn only_readable_ledger(&self) -> Option<u32> {
+        self.ledger.filter(|_| !self.roles.contains(&UserRole::Operator))
+    }
+
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
     pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &Shape) -> Rights {
         use UserRole::{Importer, Manager, Operator, Poster, Reader};

@@ -9,6 +9,7 @@
 //! It knows only requests, results and the ledger's rows. It reads no note, so it shares no code with the rules that it checks.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use drachma_payments::{
     AccountRef, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Kind, Line, Payment, Quantity,
@@ -18,7 +19,7 @@ use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
 
 use super::{Checker, End, Verdict};
-use crate::history::{Asked, CallRecord, Ended};
+use crate::history::{Asked, CallRecord, Ended, History};
 use crate::shop::CODE;
 
 /// See the module.
@@ -64,7 +65,7 @@ impl Checker for Payments {
             let checked = books.ledger(name).and_then(|()| books.hold(name)).and_then(|()| books.reversals(name));
             checked.map_err(|text| format!("{}: {text}; its receipt is {:?}", name.receipt.name, name.receipt))?;
             for call in &name.calls {
-                let checked = books.call(name, call, end.history.has_users);
+                let checked = books.call(name, call, end.history);
                 checked
                     .map_err(|text| format!("{}: {text}: {call:?}; its receipt is {:?}", call.name, name.receipt))?;
             }
@@ -230,8 +231,9 @@ impl<'a> Books<'a> {
     }
 
     /// Checks the result of a call.
-    fn call(&self, name: &Name<'_>, call: &CallRecord, has_users: bool) -> Verdict {
-        let Some((_, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
+    fn call(&self, name: &Name<'_>, call: &CallRecord, history: &History) -> Verdict {
+        let Some((end, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
+        let (has_users, during) = (history.has_users, call.invoked..=*end);
         let is_same = |it: &Receipt| Receipt { replayed: name.receipt.replayed, ..it.clone() } == *name.receipt;
         require(ended.receipt().is_none_or(is_same), || "it has another receipt".to_owned())?;
         require(has_users || !call.misses_account, || "an account that exists was missing".to_owned())?;
@@ -256,7 +258,7 @@ impl<'a> Books<'a> {
             (_, Ended::Settled(cancellation)) => {
                 (*cancellation == Cancellation::from(name.receipt.outcome), "the cancel has found another outcome")
             }
-            (_, Ended::Found(details)) => (self.are_true(name, details, call.invoked), "the details are not true"),
+            (_, Ended::Found(details)) => (self.are_true(name, details, &during, history), "the details are not true"),
             (_, Ended::Failed(Error::Unknown(_))) => (true, ""),
             (asked, Ended::Failed(Error::Refused(refusal))) => {
                 let wanted = if let Asked::Pay(payment) = asked { payment.action.of() } else { Some(&call.name) };
@@ -305,11 +307,13 @@ impl<'a> Books<'a> {
     }
 
     /// Whether a lookup shows all that was known when it began, and nothing that never happened. It is no snapshot.
-    fn are_true(&self, name: &Name<'_>, details: &Details, invoked: u64) -> bool {
-        let of = &name.receipt.name;
+    fn are_true(&self, name: &Name<'_>, details: &Details, during: &RangeInclusive<u64>, history: &History) -> bool {
+        let (of, invoked, lines) = (&name.receipt.name, *during.start(), name.reversible());
         let reversed = Vec::from_iter(details.reversed.iter().flatten().map(|amount| amount.digits()));
         let is_between = |(index, it): (usize, &u128)| {
-            (self.reversed(of, index, invoked)..=self.reversed(of, index, u64::MAX)).contains(it)
+            let is_hidden = lines.get(index).is_some_and(|line| hides_reversals(history, line, during));
+            let least = if is_hidden { 0 } else { self.reversed(of, index, invoked) };
+            (least..=self.reversed(of, index, u64::MAX)).contains(it)
         };
         let is_reversal = |it: &TxnName| {
             self.0.get(&it.id()).is_some_and(|it| it.has_committed() && it.receipt.kind == Kind::Reversal(of.clone()))
@@ -325,13 +329,20 @@ impl<'a> Books<'a> {
             hold.ended_by.as_ref().is_none_or(|by| end.is_some_and(|end| end.receipt.name == *by))
                 && if is_open { !has_ended } else { name.held.iter().any(|row| row.state == hold.state) }
         });
-        reversed.len() == name.reversible().len()
+        reversed.len() == lines.len()
             && reversed.iter().enumerate().all(is_between)
             && details.reversals.iter().all(is_reversal)
             && details.captured.iter().flatten().count() == name.holds().len()
             && details.captured.iter().flatten().enumerate().all(is_taken)
             && is_state
     }
+}
+
+/// Whether the reversals of a transfer were read without the right to its ledger. A user may lose that right after its lookup has got
+/// the record, and a node must then answer as if they did not exist. That cannot pay back twice, because their ids are taken.
+fn hides_reversals(history: &History, line: &Line, during: &RangeInclusive<u64>) -> bool {
+    let (own, payer) = (line.ledger.number, line.to.id(line.ledger.number));
+    history.bounded_reads.iter().any(|(at, account, ledger)| during.contains(at) && *account == payer && *ledger != own)
 }
 
 /// What a request may take with a sweep: the available amount in any read of its calls, less its other transfers from the account.

@@ -7,7 +7,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
-use drachma_protocol::model::Grant;
+use drachma_protocol::model::{Grant, Operation};
 use drachma_protocol::role::Input;
 use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
@@ -294,6 +294,11 @@ impl World<'_> {
         };
         let found = self.checkers.ask(|checker| checker.on_arrival(origin, request, &rights));
         self.check(found);
+        if let (Call::Query(query), Some(ledger)) = (&request.call, rights.only_readable_ledger()) {
+            let ids =
+                query.operations.iter().filter_map(|it| if let Operation::Outcome(id) = it { Some(id) } else { None });
+            self.history.bounded_reads.extend(ids.map(|id| (self.now, id.first, ledger)));
+        }
         rights.grant()
     }
 
