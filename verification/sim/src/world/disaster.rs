@@ -10,6 +10,7 @@ use std::error::Error;
 use bytes::Bytes;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
+use drachma_protocol::lsm::readable;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::recover::{
@@ -250,7 +251,7 @@ impl Remains {
         }
     }
 
-    /// Collects a survivor, from the real snapshot if its disk still has it.
+    /// Collects a survivor, from the real snapshot if its disk still has it with all rows.
     fn collect(&self, world: &World<'_>, survivor: &Survivor) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
         let (Survivor { group, node, recovered, log }, mut blocks) = (survivor, Vec::new());
         if recovered.incarnation.is_witness() {
@@ -262,6 +263,9 @@ impl Remains {
             None => {
                 let start = Some(recovered.start).filter(|start| (Slot(1)..=recovered.chosen).contains(start));
                 let loaded = start.and_then(|slot| world.nodes[node.0].disk.peek(slot, &genesis, parts));
+                // Undoing the wounds does not bring back a file that was missing when it was linked, or pages that a repair lacked.
+                // A merge rightly refuses such a survivor without a backup.
+                let loaded = loaded.filter(|ledger| readable(|| ledger.files().add_up()).is_ok());
                 let ledger = loaded.unwrap_or_else(|| Ledger::with_parts(0, &genesis, parts));
                 Collector::new(ledger, recovered.chosen, None)
             }
