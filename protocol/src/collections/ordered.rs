@@ -18,6 +18,11 @@ impl Ordered {
         (chunk, self.chunks.get(chunk).map_or(0, |numbers| numbers.partition_point(|number| is_before(*number))))
     }
 
+    /// The number with the least key.
+    pub(crate) fn first(&self) -> Option<u32> {
+        self.chunks.first().map(|numbers| numbers[0])
+    }
+
     pub(crate) fn insert<K: Ord>(&mut self, number: u32, key: impl Fn(u32) -> K) {
         let own = key(number);
         let (chunk, index) = self.place(|other| key(other) < own);

@@ -114,37 +114,44 @@ impl PendingRow {
 }
 
 /// A [`PendingRow`] as it is kept in memory: without the fields of its end, and without padding.
-#[derive(Clone, Eq, PartialEq)]
+#[derive(Clone)]
 pub(crate) struct StoredRow {
-    txn: TxnId,
+    id: TransferId,
     credit: AccountId,
     amount: u128,
     ledger: u32,
     code: u16,
-    user_data: UserData,
-    begun_by: TxnId,
-    times: Times,
-    /// A bit for each of the optional times that it has.
+    /// The expiry and `look_at`, which only the debit side has; 0 for each that it lacks.
+    expiry: [u64; 2],
+    /// A bit each for having a timeout, an expiry and `look_at`.
     has: u8,
     sides: Sides,
+    terms: Arc<Terms>,
+}
+// With the counts of an `Arc`, both are sizes of the allocator's blocks.
+const _: () = assert!(size_of::<Option<StoredRow>>() <= 80 && size_of::<Terms>() <= 112);
+
+/// The fields that are the same in the rows of both sides, and usually in all legs that a transaction holds from one account. Rows
+/// share them where they can; no result depends on that.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) struct Terms {
+    debit: AccountId,
+    user_data: UserData,
+    begun_by: TxnId,
+    effective_at: Date,
+    made_at: Date,
+    /// 0 if there is none.
+    timeout: u64,
     by: UserNumber,
 }
-const _: () = assert!(size_of::<Option<StoredRow>>() <= 176);
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 #[repr(Rust, packed(4))]
 struct UserData(u128, u64, u32);
 
-#[derive(Clone, Copy, Eq, PartialEq)]
-struct Times {
-    effective_at: Date,
-    made_at: Date,
-    /// The timeout, the expiry and `look_at`; 0 for each that it lacks.
-    optional: [u64; 3],
-}
-
 impl StoredRow {
-    fn of(PendingRow { pending, look_at, by }: &PendingRow) -> StoredRow {
+    /// Shares the `last` terms if they are the row's, and otherwise replaces them.
+    fn of(PendingRow { pending, look_at, by }: &PendingRow, last: &mut Option<Arc<Terms>>) -> StoredRow {
         let PendingTransfer { transfer, sides, made_at, timeout, expires_at, begun_by, .. } = *pending;
         let Transfer {
             id,
@@ -159,16 +166,24 @@ impl StoredRow {
             effective_at,
         } = transfer;
         let optional = [timeout.map(|it| it.0), expires_at.map(|it| it.0), look_at.map(|it| it.0)];
-        let times = Times { effective_at, made_at, optional: optional.map(Option::unwrap_or_default) };
-        let (txn, user_data) = (TxnId { id, first: debit }, UserData(user_data_128, user_data_64, user_data_32));
         let has = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
-        StoredRow { txn, credit, amount, ledger, code, user_data, begun_by, times, has, sides, by: *by }
+        let [timeout, expiry @ ..] = optional.map(Option::unwrap_or_default);
+        let user_data = UserData(user_data_128, user_data_64, user_data_32);
+        let own = Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by: *by };
+        let terms = last.take().filter(|last| **last == own).unwrap_or_else(|| Arc::new(own));
+        *last = Some(Arc::clone(&terms));
+        StoredRow { id, credit, amount, ledger, code, expiry, has, sides, terms }
+    }
+
+    fn txn(&self) -> TxnId {
+        TxnId { id: self.id, first: self.terms.debit }
     }
 
     pub(crate) fn row(&self) -> PendingRow {
-        let StoredRow { txn, credit, amount, ledger, code, user_data, begun_by, times, has, sides, by } = *self;
-        let (TxnId { id, first: debit }, UserData(user_data_128, user_data_64, user_data_32)) = (txn, user_data);
-        let Times { effective_at, made_at, optional } = times;
+        let StoredRow { id, credit, amount, ledger, code, expiry, has, sides, ref terms } = *self;
+        let Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **terms;
+        let UserData(user_data_128, user_data_64, user_data_32) = user_data;
+        let optional = [timeout, expiry[0], expiry[1]];
         let [timeout, expires_at, look_at] = [0, 1, 2].map(|index| (has >> index & 1 == 1).then_some(optional[index]));
         let transfer = Transfer {
             id,
@@ -220,7 +235,12 @@ fn entry(position: u32, side: Side) -> u32 {
 /// What the entries are sorted by in the index of accounts.
 fn account_key(rows: &StoredRows, entry: u32) -> (AccountId, Rank) {
     let row = stored(rows, entry / 2);
-    (if entry % 2 == Side::Debit as u32 { row.txn.first } else { row.credit }, (row.times.made_at, row.txn))
+    (if entry % 2 == Side::Debit as u32 { row.terms.debit } else { row.credit }, (row.terms.made_at, row.txn()))
+}
+
+/// What the positions of rows with a `look_at` are sorted by in the index of expiries.
+fn due_key(rows: &StoredRows, position: u32) -> (Date, u32) {
+    (Date(stored(rows, position).expiry[1]), position)
 }
 
 /// What is reserved in a ledger.
@@ -297,9 +317,12 @@ pub(crate) struct PendingTransfers {
     by_id: BTreeSet<(u32, u32)>,
     /// Each entry, by [`account_key`].
     by_account: Ordered,
-    due: BTreeSet<(Date, u32)>,
+    /// The position of each row that has to be looked at, by [`due_key`].
+    due: Ordered,
     held: BTreeMap<u32, Held>,
     sum: u128,
+    /// The terms that the next row will share if they are its own: those of the row before it, or of its other side.
+    pub(super) next_terms: Option<Arc<Terms>>,
 }
 
 impl PendingTransfers {
@@ -307,7 +330,7 @@ impl PendingTransfers {
     pub(crate) fn new(seed: u64) -> PendingTransfers {
         let (vacant, by_id, by_account, due, held) = Default::default();
         let hasher = FixedState::with_seed(seed);
-        PendingTransfers { rows: Arena::new(), vacant, hasher, by_id, by_account, due, held, sum: 0 }
+        PendingTransfers { rows: Arena::new(), vacant, hasher, by_id, by_account, due, held, sum: 0, next_terms: None }
     }
 
     /// The row with one side of the pending transfer with this identity.
@@ -320,10 +343,15 @@ impl PendingTransfers {
         self.get(txn, Side::Debit).or_else(|| self.get(txn, Side::Credit))
     }
 
+    /// The terms of the row with one side of a pending transfer.
+    pub(super) fn terms(&self, txn: TxnId, side: Side) -> Option<Arc<Terms>> {
+        self.position(txn, side).map(|position| Arc::clone(&stored(&self.rows, position).terms))
+    }
+
     fn position(&self, txn: TxnId, side: Side) -> Option<u32> {
         let hash = self.hasher.hash_one(txn) as u32;
         let mut entries = self.by_id.range((hash, 0)..=(hash, u32::MAX)).map(|(_, entry)| *entry);
-        entries.find(|it| it % 2 == side as u32 && stored(&self.rows, it / 2).txn == txn).map(|it| it / 2)
+        entries.find(|it| it % 2 == side as u32 && stored(&self.rows, it / 2).txn() == txn).map(|it| it / 2)
     }
 
     /// The rows of an account with these ranks, in order.
@@ -383,13 +411,13 @@ impl PendingTransfers {
 
     /// One whose expiry has to be handled by now, with that date and its position.
     pub(crate) fn due(&self, now: Date) -> Option<(Date, u32, PendingTransfer)> {
-        let (time, position) = self.due.first().copied().filter(|(time, _)| *time <= now)?;
-        Some((time, position, self.at(position).pending))
+        let (time, position) = due_key(&self.rows, self.due.first()?);
+        (time <= now).then(|| (time, position, self.at(position).pending))
     }
 
     /// The date of the next expiry.
     pub(crate) fn next_due(&self) -> Option<Date> {
-        self.due.first().map(|(time, _)| *time)
+        self.due.first().map(|position| due_key(&self.rows, position).0)
     }
 
     pub(super) fn insert(&mut self, row: PendingRow) {
@@ -421,7 +449,7 @@ impl PendingTransfers {
         }
         let old = self.rows.at(position as usize).as_ref().map(StoredRow::row);
         old.iter().for_each(|row| self.count(position, row, false));
-        *self.rows.at_mut(position as usize) = new.as_ref().map(StoredRow::of);
+        *self.rows.at_mut(position as usize) = new.as_ref().map(|row| StoredRow::of(row, &mut self.next_terms));
         new.iter().for_each(|row| self.count(position, row, true));
         if new.is_some() {
             self.vacant.remove(position);
@@ -452,11 +480,12 @@ impl PendingTransfers {
                 self.by_account.remove(entry, key);
             }
         }
-        if let Some(date) = row.look_at {
+        if row.look_at.is_some() {
+            let key = |position| due_key(&self.rows, position);
             match is_added {
-                true => self.due.insert((date, position)),
-                false => self.due.remove(&(date, position)),
-            };
+                true => self.due.insert(position, key),
+                false => self.due.remove(position, key),
+            }
         }
     }
 
@@ -483,7 +512,17 @@ impl PendingTransfers {
     /// A copy of the current rows, which shares their chunks.
     pub(super) fn freeze(&mut self) -> FrozenRows {
         // The remaining fields are derived from the rows.
-        let PendingTransfers { rows, vacant: _, hasher: _, by_id: _, by_account: _, due: _, held: _, sum: _ } = self;
+        let PendingTransfers {
+            rows,
+            vacant: _,
+            hasher: _,
+            by_id: _,
+            by_account: _,
+            due: _,
+            held: _,
+            sum: _,
+            next_terms: _,
+        } = self;
         rows.freeze()
     }
 }
@@ -558,6 +597,24 @@ mod tests {
     fn allocated_chunks(table: &mut PendingTransfers) -> usize {
         let chunks = Vec::from_iter(table.freeze().into_chunks());
         BTreeSet::from_iter(chunks.iter().map(Arc::as_ptr)).len()
+    }
+
+    #[test]
+    fn rows_share_equal_terms_and_stay_as_they_were() {
+        let (mut table, mut rows) = (PendingTransfers::new(1), [1, 2, 3].map(hold));
+        (rows[1].pending.transfer.credit, rows[1].pending.transfer.amount) = (AccountId(7), 9);
+        rows[2].pending.transfer.user_data_32 = 1;
+        for (row, date) in rows.iter_mut().zip([30, 10, 20].map(Date)) {
+            row.pending.begun_by = hold(1).txn();
+            (row.pending.timeout, row.pending.expires_at, row.look_at) = (Some(Span(5)), Some(date), Some(date));
+            table.insert(row.clone());
+        }
+        let terms = rows.each_ref().map(|row| table.terms(row.txn(), Side::Debit).unwrap());
+        assert!(Arc::ptr_eq(&terms[0], &terms[1]) && !Arc::ptr_eq(&terms[1], &terms[2]));
+        assert!(table.iter().eq(rows));
+        assert_eq!(table.next_due(), Some(Date(10)));
+        table.look_at(1, Date(40));
+        assert_eq!(table.due(Date(50)).map(|(date, position, _)| (date, position)), Some((Date(20), 2)));
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Reserves and releases the amounts of pending transfers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::accounts::{Lookup, Residence};
-use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow};
+use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow, Terms};
 use super::scope::Scope;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
@@ -54,9 +55,14 @@ impl Shards {
             begun_by,
             ended_by: None,
         };
+        let mut terms: Option<Arc<Terms>> = None;
         for (shard, sides) in rows(debit, credit) {
             let pending = whole.with_sides(sides);
-            change(self, shard, |rows| rows.insert(PendingRow { pending, look_at: pending.expires_at, by }));
+            change(self, shard, |rows| {
+                rows.next_terms = terms.take().or_else(|| rows.next_terms.take());
+                rows.insert(PendingRow { pending, look_at: pending.expires_at, by });
+                terms.clone_from(&rows.next_terms);
+            });
         }
         Some(whole.with_sides(Sides::of(debit.is_some(), credit.is_some())?))
     }
@@ -282,7 +288,22 @@ pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(),
     if !shards.own.has(shard) || !row.iter().all(fits) {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
-    change(shards, shard, |rows| rows.load(rows.positions().into(), row)).map(drop)
+    let terms = row.as_ref().and_then(|row| terms_of_other_side(shards, row));
+    change(shards, shard, |rows| {
+        rows.next_terms = terms.or_else(|| rows.next_terms.take());
+        rows.load(rows.positions().into(), row).map(drop)
+    })
+}
+
+/// The terms of the row that another shard of this group has of the same pending transfer.
+fn terms_of_other_side(shards: &Shards, row: &PendingRow) -> Option<Arc<Terms>> {
+    let (side, account) = match row.pending.sides {
+        Sides::Debit => (Side::Credit, row.pending.transfer.credit),
+        Sides::Credit => (Side::Debit, row.pending.transfer.debit),
+        Sides::Both => return None,
+    };
+    let Lookup::Local(place) = shards.lookup(account) else { return None };
+    shards.own.get(place.shard)?.pending.terms(row.txn(), side)
 }
 
 /// Whether each account's pending balances equal the amounts of its open pending transfers.
