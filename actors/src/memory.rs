@@ -59,6 +59,17 @@ pub(crate) fn resident() -> Option<(u64, u64)> {
     bytes(1).zip(bytes(2))
 }
 
+/// Returns freed memory to the operating system. The allocator, mimalloc, only does so while it is in use, so an idle node would keep
+/// its peak, and count it against its budget.
+///
+/// `mi_collect` would need unsafe code. But mimalloc also collects before it fails an allocation, so this requests one that cannot
+/// succeed. With any other allocator, it does nothing.
+pub(crate) fn give_back() {
+    let mut never = Vec::<u8>::new();
+    let is_reserved = never.try_reserve_exact(usize::MAX / 4).is_ok();
+    std::hint::black_box((is_reserved, never));
+}
+
 /// The resident bytes that the kernel cannot drop; 0 if they are unknown.
 fn anonymous() -> u64 {
     resident().map_or(0, |(all, files)| all.saturating_sub(files))

@@ -35,7 +35,7 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry, name};
-use crate::memory::MemoryWatch;
+use crate::memory::{self, MemoryWatch};
 use crate::panics;
 use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError, StoredAccess};
 use crate::transport::Links;
@@ -307,6 +307,8 @@ pub(crate) struct Shell {
     // Bytes of entries accepted since the last turn, which may not have reached the log yet.
     admitted: usize,
     again: bool,
+    // Whether this is a replica that has not replayed its log yet.
+    is_starting: bool,
     // When the role gets the wall-clock time again.
     clock_at: Time,
     quota: LogQuota,
@@ -325,6 +327,7 @@ impl Shell {
             backlog: VecDeque::new(),
             admitted: 0,
             again: false,
+            is_starting: me.role == RoleKind::Replica,
             clock_at: Time(0),
             quota: LogQuota::default(),
         }
@@ -396,6 +399,10 @@ impl Shell {
         }
         if !self.replies.is_empty() {
             self.wiring.registry.gateway().deliver(std::mem::take(&mut self.replies));
+        }
+        if self.is_starting && self.role.finish_start() {
+            self.is_starting = false;
+            memory::give_back();
         }
         std::mem::take(&mut self.again)
     }

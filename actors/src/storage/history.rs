@@ -21,7 +21,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use super::fatal::{AbortOnPanic, fail};
 use super::files::{self, Layout, Steps};
 use super::{LogEvent, StorageError, private};
-use crate::factory;
+use crate::{factory, memory};
 
 /// The history files of a data directory.
 #[derive(Clone)]
@@ -216,6 +216,8 @@ impl Drop for Written {
 
 /// How long the files of merged runs may remain when no other task arrives.
 const IDLE: Duration = Duration::from_secs(1);
+/// While no history is flushed, freed memory is given back after every this many periods of [`IDLE`]. A busy node reuses it instead.
+const GIVE_BACK_EVERY: u64 = 5;
 
 /// A task, or `None` to stop.
 type Work = Option<(GroupId, StorageTask)>;
@@ -260,17 +262,23 @@ pub(super) fn start(
     let mut start = |name: &str| {
         let (queue, work) = unbounded::<Work>();
         let (files, lock, sink) = (files.clone(), lock.clone(), sink.clone());
+        let flushes = name == "history";
         threads.push(std::thread::Builder::new().name(name.into()).spawn(move || {
             let _guard = AbortOnPanic;
             let _lock = lock;
             // Keep the last task until the next one, because dropping it frees memory, which takes a while and must not
             // happen on the replica's thread.
             let mut _last = None;
+            let mut idle = 0u64;
             loop {
                 let (group, task) = match work.recv_timeout(IDLE) {
                     Ok(Some(next)) => next,
                     Err(RecvTimeoutError::Timeout) => {
                         _last = None;
+                        idle += 1;
+                        if flushes && idle.is_multiple_of(GIVE_BACK_EVERY) {
+                            memory::give_back();
+                        }
                         continue;
                     }
                     Ok(None) | Err(RecvTimeoutError::Disconnected) => return,
@@ -282,6 +290,7 @@ pub(super) fn start(
                     Err(error) => fail(&error),
                 }
                 _last = Some(task);
+                idle = 0;
             }
         })?);
         Ok::<_, Error>(queue)

@@ -126,6 +126,16 @@ pub(crate) fn limit_backlog(ledger: &mut Ledger, bytes: u64) {
     ledger.state.history.backlog_limit = bytes;
 }
 
+/// The number of rows in the history.
+pub(crate) fn history_rows(ledger: &Ledger) -> u64 {
+    ledger.state.history.len()
+}
+
+/// Compresses one chunk of the history in memory; returns whether there was one. No result depends on it.
+pub(crate) fn compress_history(ledger: &mut Ledger) -> bool {
+    history::compress_chunk(&mut ledger.state.history)
+}
+
 impl Ledger {
     /// The state before the first entry. `seed` is for the hash tables and may differ between replicas.
     ///

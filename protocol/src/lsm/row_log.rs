@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexed, look};
 use super::file::{Page, PageWriter, Pages, RowDevice, RowFile, other_version};
@@ -59,13 +59,38 @@ pub(super) const NIL: u8 = 0xc0;
 pub(super) struct RowBlock {
     bytes: Vec<u8>,
     ends: Vec<u32>,
+    /// Takes the place of `bytes` in a full chunk that has been compressed.
+    compressed: Option<Box<Compressed>>,
+}
+
+#[derive(Clone)]
+struct Compressed {
+    lz4: Arc<[u8]>,
+    /// The rows, from the first read on.
+    plain: OnceLock<Vec<u8>>,
 }
 
 impl RowBlock {
+    /// The same rows in less memory, unless they are compressed and have not been read since.
+    fn smaller(&self) -> Option<RowBlock> {
+        let lz4: Arc<[u8]> = match &self.compressed {
+            Some(it) => it.plain.get().map(|_| Arc::clone(&it.lz4))?,
+            None => lz4_flex::block::compress_prepend_size(&self.bytes).into(),
+        };
+        let compressed = Some(Box::new(Compressed { lz4, plain: OnceLock::new() }));
+        Some(RowBlock { bytes: Vec::new(), ends: self.ends.clone(), compressed })
+    }
+
+    fn plain(&self) -> &[u8] {
+        let Some(it) = &self.compressed else { return &self.bytes };
+        let decompress = || lz4_flex::block::decompress_size_prepended(&it.lz4).expect("it was compressed here");
+        it.plain.get_or_init(decompress).as_slice()
+    }
+
     /// An empty block with room for as many rows of the same size.
     fn room_like(&self) -> RowBlock {
         let bytes = self.bytes.len() + self.bytes.len() / 16;
-        RowBlock { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(self.ends.len()) }
+        RowBlock { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(self.ends.len()), compressed: None }
     }
 
     fn push(&mut self, row: &impl Encode) {
@@ -92,7 +117,7 @@ impl RowBlock {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes.len() as u64
+        self.ends.last().copied().map_or(0, u64::from)
     }
 
     pub(super) fn has_row(&self, index: usize) -> bool {
@@ -101,7 +126,7 @@ impl RowBlock {
 
     fn row(&self, index: usize) -> &[u8] {
         let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[start as usize..self.ends[index] as usize]
+        &self.plain()[start as usize..self.ends[index] as usize]
     }
 }
 
@@ -568,6 +593,18 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         }
     }
 
+    /// Compresses one full chunk that no flush is about to take; returns whether there was one. A read decompresses it again.
+    pub(crate) fn compress_chunk(&mut self) -> bool {
+        let first = self.kept.full.len() / CHUNKS * CHUNKS;
+        for chunk in self.kept.full.range_mut(first..) {
+            if let Some(smaller) = chunk.smaller() {
+                *chunk = Arc::new(smaller);
+                return true;
+            }
+        }
+        false
+    }
+
     /// Has the rows that are in memory now compressed when they are flushed.
     pub(crate) fn pack(&mut self) {
         self.packed_until = self.len();
@@ -773,6 +810,22 @@ mod tests {
         (again.len()..log.len()).for_each(|position| again.push(&row(position), position.into()));
         assert_eq!(again.sums(), log.sums());
         again
+    }
+
+    #[test]
+    fn compressed_chunks_are_read_and_flushed_like_the_others() {
+        let batch = (ROWS_PER_PART * CHUNKS) as u64;
+        let mut log = RowLog::new(1, 1);
+        (0..batch - 1).for_each(|position| log.push(&row(position), position.into()));
+        for _ in 0..2 {
+            check(&log, batch - 1);
+            assert_eq!((0..2 * CHUNKS).filter(|_| log.compress_chunk()).count(), CHUNKS - 1);
+        }
+        (batch - 1..=batch).for_each(|position| log.push(&row(position), position.into()));
+        assert!(!log.compress_chunk());
+        log.next_task().unwrap().carry_out(&mut MemoryDevice::default()).unwrap();
+        assert!(log.collect_finished());
+        check(&log, batch + 1);
     }
 
     #[test]

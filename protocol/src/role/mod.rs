@@ -159,6 +159,12 @@ pub trait Role {
     /// The latest time at which this role needs [`Input::Timer`].
     fn deadline(&self) -> Option<Time>;
 
+    /// Returns whether this role has replayed its log, and then makes its state smaller, which takes longer than a step. The shell asks
+    /// until it has. No result depends on it.
+    fn finish_start(&mut self) -> bool {
+        true
+    }
+
     /// What the shell needs to know when it stops this role.
     fn last_state(&self) -> LastState {
         LastState::default()

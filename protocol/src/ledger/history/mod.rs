@@ -201,6 +201,11 @@ impl History {
     }
 }
 
+/// Compresses one chunk of the rows in memory; returns whether there was one.
+pub(crate) fn compress_chunk(history: &mut History) -> bool {
+    Log::ALL.into_iter().any(|log| in_log!(&mut *history, log, rows => rows.compress_chunk()))
+}
+
 /// The rows with which loading a later snapshot can begin.
 pub(crate) fn into_known(mut history: History) -> History {
     (history.is_stale, history.prefetch) = (sweep::is_needed(&history), Prefetch::default());

@@ -45,6 +45,10 @@ pub(super) struct Space {
     // The bytes that the last offered snapshot needs, if it was refused.
     pub(super) wanted: u64,
     pub(super) is_memory_full: bool,
+    // The rows of the history at the last report about memory.
+    pub(super) history_rows: u64,
+    // The reports since that number has changed.
+    pub(super) idle_reports: u32,
 }
 
 /// Everything that a handler may use besides the fields of its part.
@@ -64,7 +68,13 @@ impl Common {
             leader: None,
             announced: None,
             mark: None,
-            space: Space { disk: FreeSpace::UNLIMITED, wanted: 0, is_memory_full: false },
+            space: Space {
+                disk: FreeSpace::UNLIMITED,
+                wanted: 0,
+                is_memory_full: false,
+                history_rows: 0,
+                idle_reports: 0,
+            },
             hint: Follow { leader: None, no_quorum: false },
             answers: ReplyQueue::default(),
             config,

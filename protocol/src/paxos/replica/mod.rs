@@ -456,6 +456,10 @@ impl Role for Replica {
         [self.learner.deadline(), self.reads.deadline(), local_reads].into_iter().chain(storage).flatten().min()
     }
 
+    fn finish_start(&mut self) -> bool {
+        space::finish_start(self)
+    }
+
     fn last_state(&self) -> LastState {
         let owns_shards = !self.common.is_witness() && self.executor.ledger.has_shards();
         LastState { owns_shards, applying: self.executor.applying }

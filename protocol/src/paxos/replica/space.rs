@@ -5,16 +5,36 @@
 
 use crate::format::SECOND;
 use crate::ids::NodeId;
+use crate::ledger::{compress_history, history_rows, limit_backlog};
 use crate::message::PaxosMessage;
 use crate::role::MemoryState;
 
 use super::Replica;
 use super::common::Common;
 
-/// Handles a report about the node's memory.
+/// After this many reports about memory without a new row, a group is idle: two seconds.
+const IDLE_REPORTS: u32 = 20;
+
+/// Handles a report about the node's memory. An idle group compresses its newest rows, which no flush will take, a chunk at a time.
 pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
-    replica.common.space.is_memory_full = memory.is_full;
-    crate::ledger::limit_backlog(&mut replica.executor.ledger, memory.backlog);
+    let (space, ledger) = (&mut replica.common.space, &mut replica.executor.ledger);
+    space.is_memory_full = memory.is_full;
+    limit_backlog(ledger, memory.backlog);
+    let rows = history_rows(ledger);
+    space.idle_reports = if rows == space.history_rows { space.idle_reports.saturating_add(1) } else { 0 };
+    space.history_rows = rows;
+    if space.idle_reports >= IDLE_REPORTS {
+        compress_history(ledger);
+    }
+}
+
+/// See [`Role::finish_start`](crate::role::Role::finish_start).
+pub(super) fn finish_start(replica: &mut Replica) -> bool {
+    let is_replayed = replica.executor.ledger.applied() >= replica.acceptor.log().chosen();
+    if is_replayed {
+        while compress_history(&mut replica.executor.ledger) {}
+    }
+    is_replayed
 }
 
 impl Common {
