@@ -267,7 +267,7 @@ impl Replica {
         // Install a fetched state before anything else uses the old one.
         self.install(effects);
         // When restoring a lost state: if nothing is left to apply, request the next part.
-        self.restore(effects);
+        super::restore::request_next(self, effects);
         // The members are in the snapshot from which this replica starts.
         if self.executor.ledger.view().members() != self.common.membership.known() {
             self.on_state(effects);

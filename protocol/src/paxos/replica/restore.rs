@@ -30,25 +30,25 @@ impl Replica {
     pub(super) fn is_restoring(&self) -> bool {
         lacks_state(self) || self.learner.holes.needs(self.executor.ledger.applied())
     }
+}
 
-    /// Requests the next missing part, once the previous one is applied.
-    pub(super) fn restore(&mut self, effects: &mut Effects) {
-        let has_work = self.executor.ledger.is_busy() || !self.executor.backlog.is_empty();
-        if !self.is_restoring() || self.learner.source().is_some() || has_work {
-            return;
-        }
-        let (own, start, lacks) = (self.common.config.node, self.snapshots.start(), lacks_from(self));
-        // Also without another replica: then the state is lost at once.
-        if lacks_state(self) {
-            self.learner.holes.on_before_start(lacks);
-        }
-        let leader = self.common.leader_node().filter(|node| *node != own);
-        let Some(other) = leader.or_else(|| holes::sources(self).first().copied()) else { return };
-        if lacks_state(self) && self.snapshots.note_lost() {
-            effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
-        }
-        self.learner.start(other, start.max(lacks.next()), lacks, &mut self.common.with(effects));
+/// Requests the next missing part, once the previous one is applied.
+pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
+    let has_work = replica.executor.ledger.is_busy() || !replica.executor.backlog.is_empty();
+    if !replica.is_restoring() || replica.learner.source().is_some() || has_work {
+        return;
     }
+    let (own, start, lacks) = (replica.common.config.node, replica.snapshots.start(), lacks_from(replica));
+    // Also without another replica: then the state is lost at once.
+    if lacks_state(replica) {
+        replica.learner.holes.on_before_start(lacks);
+    }
+    let leader = replica.common.leader_node().filter(|node| *node != own);
+    let Some(other) = leader.or_else(|| holes::sources(replica).first().copied()) else { return };
+    if lacks_state(replica) && replica.snapshots.note_lost() {
+        effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
+    }
+    replica.learner.start(other, start.max(lacks.next()), lacks, &mut replica.common.with(effects));
 }
 
 #[cfg(test)]
