@@ -77,6 +77,8 @@ fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced
     for node in NODES {
         let files = || named(&directory(&rig, node).join("history"), "", ".rows").len();
         until("the rows are in files", || files() >= 3 && directory(&rig, node).join("summary").exists());
+        // The raise of the level has ended the first segment, which may be deleted before the scrubber reads it.
+        repair_log(&rig, node);
         repair_log(&rig, node);
     }
     let is_repaired = |said: &str| said.contains("healthy") && has_line(said, &["disk_damaged", "n1", "was repaired"]);
