@@ -159,7 +159,7 @@ pub trait Role {
     /// The latest time at which this role needs [`Input::Timer`].
     fn deadline(&self) -> Option<Time>;
 
-    /// Returns whether this role has replayed its log, and then makes its state smaller, which takes longer than a step. The shell asks
+    /// Makes this role's state smaller, which can take longer than a step, and returns whether it has replayed its log. The shell asks
     /// until it has. No result depends on it.
     fn finish_start(&mut self) -> bool {
         true

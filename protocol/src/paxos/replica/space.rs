@@ -30,11 +30,9 @@ pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
 
 /// See [`Role::finish_start`](crate::role::Role::finish_start).
 pub(super) fn finish_start(replica: &mut Replica) -> bool {
-    let is_replayed = replica.executor.ledger.applied() >= replica.acceptor.log().chosen();
-    if is_replayed {
-        while compress_history(&mut replica.executor.ledger) {}
-    }
-    is_replayed
+    // Also during the replay: the allocator cannot return all of a peak.
+    while compress_history(&mut replica.executor.ledger) {}
+    replica.executor.ledger.applied() >= replica.acceptor.log().chosen()
 }
 
 impl Common {
