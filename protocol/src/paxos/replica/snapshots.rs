@@ -117,7 +117,7 @@ struct Sending {
 }
 
 impl Sending {
-    /// A replica that can send but not receive asks for offers for ever.
+    /// A replica that can send but not receive keeps asking for offers.
     fn on_offer(&mut self, now: Time) {
         self.offers = self.offers.saturating_add(1);
         if self.offers <= HOLD_LIMIT {
@@ -125,7 +125,7 @@ impl Sending {
         }
     }
 
-    /// A replica that cannot use the snapshot starts over for ever. A single attempt may take any time.
+    /// A replica that cannot use the snapshot keeps starting over. A single attempt may take any time.
     fn on_fetch(&mut self, node: NodeId, offset: u64, now: Time) {
         let attempts = self.attempts.entry(node).or_default();
         *attempts = attempts.saturating_add(u8::from(offset == 0));
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_keeps_starting_over_does_not_hold_a_snapshot_for_ever() {
+    fn a_replica_that_keeps_starting_over_does_not_hold_a_snapshot_indefinitely() {
         let (mut sending, mut now) = (Sending::default(), Time(0));
         let mut holds = |sending: &mut Sending, request: &dyn Fn(&mut Sending, Time)| {
             let mut held = 0_u32;

@@ -162,7 +162,7 @@ fn all_snapshots(world: &World<'_>, group: GroupId) -> Option<Flips> {
 
 /// Whether a hole that a replica of a group calls lost is a part of what was destroyed.
 ///
-/// A replica only asks for the next entry to apply, and names its whole hole if nobody has that. Other damage may have made the hole longer
+/// A replica only asks for the next entry to apply, and names its whole hole if no peer has it. Other damage may have made the hole longer
 /// at either end.
 pub(super) fn covers(world: &World<'_>, group: GroupId, hole: &Hole) -> bool {
     let is_within = |it: &Destroyed| {
