@@ -65,6 +65,8 @@ pub(crate) trait Log: Send + Sync {
     fn compare_snapshot(&self, _group: GroupId, _slot: Slot) {}
     /// Begins a task on a group's history; completed by `TaskDone`.
     fn run_task(&self, group: GroupId, task: StorageTask);
+    /// See [`LogHandle::give_back`].
+    fn give_back(&self) {}
     /// The status of each group's snapshots.
     fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
         Vec::new()
@@ -254,6 +256,10 @@ impl Log for LogHandle {
         LogHandle::run_task(self, group, task);
     }
 
+    fn give_back(&self) {
+        LogHandle::give_back(self);
+    }
+
     fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
         LogHandle::snapshots(self)
     }
@@ -402,7 +408,9 @@ impl Shell {
         }
         if self.is_starting && self.role.finish_start() {
             self.is_starting = false;
+            // The replay has flushed history, too, and only the thread that has allocated memory can return it.
             memory::give_back();
+            self.wiring.log.give_back();
         }
         std::mem::take(&mut self.again)
     }

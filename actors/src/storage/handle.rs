@@ -309,6 +309,11 @@ impl LogHandle {
         self.history.run_task(group, task);
     }
 
+    /// Has the threads of the history return their free memory to the operating system, after the tasks that they have now.
+    pub(crate) fn give_back(&self) {
+        self.history.give_back();
+    }
+
     /// The status of each group's snapshots.
     pub fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
         self.snapshots.states()

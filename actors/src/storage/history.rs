@@ -219,8 +219,11 @@ const IDLE: Duration = Duration::from_secs(1);
 /// While no history is flushed, freed memory is given back after every this many periods of [`IDLE`]. A busy node reuses it instead.
 const GIVE_BACK_EVERY: u64 = 5;
 
-/// A task, or `None` to stop.
-type Work = Option<(GroupId, StorageTask)>;
+enum Work {
+    Task(GroupId, StorageTask),
+    GiveBack,
+    Stop,
+}
 
 /// Passes tasks to the threads. Never blocks.
 #[derive(Clone)]
@@ -235,14 +238,21 @@ impl HistoryHandle {
     /// Begins a task on a group's history; completed by `LogEvent::TaskDone`.
     pub(super) fn run_task(&self, group: GroupId, task: StorageTask) {
         // Once the threads have ended, no caller waits for the result.
-        let _ = self.queues[task.priority() as usize].send(Some((group, task)));
+        let _ = self.queues[task.priority() as usize].send(Work::Task(group, task));
+    }
+
+    /// Has each thread [give back](memory::give_back) the memory of the tasks that it has received so far, when they are done.
+    pub(super) fn give_back(&self) {
+        for queue in &self.queues {
+            let _ = queue.send(Work::GiveBack);
+        }
     }
 
     /// Ends the threads, and abandons unfinished tasks.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         for queue in &self.queues {
-            let _ = queue.send(None);
+            let _ = queue.send(Work::Stop);
         }
         let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
@@ -272,7 +282,12 @@ pub(super) fn start(
             let mut idle = 0u64;
             loop {
                 let (group, task) = match work.recv_timeout(IDLE) {
-                    Ok(Some(next)) => next,
+                    Ok(Work::Task(group, task)) => (group, task),
+                    Ok(Work::GiveBack) => {
+                        _last = None;
+                        memory::give_back();
+                        continue;
+                    }
                     Err(RecvTimeoutError::Timeout) => {
                         _last = None;
                         idle += 1;
@@ -281,7 +296,7 @@ pub(super) fn start(
                         }
                         continue;
                     }
-                    Ok(None) | Err(RecvTimeoutError::Disconnected) => return,
+                    Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 };
                 let mut files = files.clone();
                 match task.carry_out(&mut files) {
