@@ -30,6 +30,7 @@ fn check(title: &str) -> usize {
         "crates/admin/src",
         "crates/backup/src",
         "crates/http/src",
+        "crates/payments/src",
         "crates/trace/src",
         "crates/types/src",
         "actors/src",
@@ -77,6 +78,11 @@ fn every_hazard_of_the_http_api_has_the_tests_that_are_listed() {
 #[test]
 fn every_hazard_of_backups_has_the_tests_that_are_listed() {
     assert_eq!(check("The change stream and backups\n"), 32);
+}
+
+#[test]
+fn every_hazard_of_lists_reports_and_events_has_the_tests_that_are_listed() {
+    assert_eq!(check("Lists, reports and events\n"), 16);
 }
 
 #[test]
