@@ -271,6 +271,7 @@ bugs! {
     ClaimedLedgerTrusted = "claimed-ledger-trusted", Safety:
         "Only the ledger that a transfer names is checked, not that of its accounts.";
     KeysUnbounded = "keys-unbounded", Safety: "Every user may use every key.";
+    LedgerKeysOpen = "ledger-keys-open", Safety: "A ledger's chart is governed like any other key (hazard R20).";
     AmountsUnbounded = "amounts-unbounded", Safety: "Every user may move every amount.";
     ParticipantTrusts = "participant-trusts", Safety: "A participant leaves the user's rights to the coordinator.";
     CancelUnchecked = "cancel-unchecked", Safety: "A user may cancel the ids of any ledger.";

@@ -14,6 +14,7 @@
 //!   Reading its outcome needs no ledger, or a home elsewhere could hide a payment from the readers of its ledger. Prefixes protect it.
 //! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, is not denied, but
 //!   looks missing. Where a missing account is denied, both are. Entries do this from format level 2 on.
+//! - **A reserved key belongs to its ledger**, whose readers read it, and whose managers write it. Entries do this from format level 2 on.
 //! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no funds. A transaction
 //!   may have many: each leaves its row in the history, so they fill an account no faster than single transfers. Releases always pass.
 
@@ -99,7 +100,7 @@ pub(super) struct Access<'a> {
     grant: &'a Grant,
     /// Whether other groups check their own accounts.
     is_part: bool,
-    /// The grant again, if named accounts are hidden instead of denied.
+    /// The grant again, if the rules of format level 2 apply: named accounts are hidden instead of denied.
     viewer: Option<&'a Grant>,
 }
 
@@ -269,7 +270,8 @@ impl<'a> Access<'a> {
             Subject::Account(_) if self.grant.has_in_all_ledgers(role) => Ok(()),
             Subject::Account(account) => self.account(role, account, self.state.shards.lookup(account)),
             Subject::Key(key) => {
-                planted!(Bug::KeysUnbounded => Ok(()), else require(self.grant.has_for_key(role, key)))
+                let has = if self.viewer.is_some() { Grant::has_for_key } else { Grant::has_for_part };
+                planted!(Bug::KeysUnbounded => Ok(()), else require(has(self.grant, role, key)))
             }
             Subject::Name(name) if role == Reader => require(self.grant.may_see(name)),
             Subject::Name(name) => require(self.grant.may_decide(name)),

@@ -354,8 +354,18 @@ impl Grant {
         self.0.as_ref()?.keys.as_deref()
     }
 
-    /// Whether the user has this role for a key.
+    /// Whether the user has this role for a key. A ledger's readers read its [reserved keys](Key::is_reserved), and its managers
+    /// write them, whatever their parts of keys are (hazard R20).
     pub fn has_for_key(&self, role: UserRole, key: &Key) -> bool {
+        if planted!(Bug::LedgerKeysOpen => true, else !key.is_reserved()) {
+            return self.has_for_part(role, key);
+        }
+        let role = if role == UserRole::Reader { role } else { UserRole::Manager };
+        key.ledger().map_or_else(|| self.has_in_all_ledgers(role), |ledger| self.has_in_ledger(role, ledger))
+    }
+
+    /// Whether the user has this role for the part of a key. At format level 1, that decides for reserved keys, too.
+    pub fn has_for_part(&self, role: UserRole, key: &Key) -> bool {
         let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
         self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
     }

@@ -24,6 +24,25 @@ const SEPARATOR: u8 = b'/';
 pub struct Key(Bytes);
 
 impl Key {
+    /// The start of the keys that belong to a ledger, such as its chart. It is not UTF-8, so no text is such a key by accident.
+    pub const RESERVED: &'static [u8] = b"\xffdrachma:";
+
+    /// One of a ledger's keys: the reserved start, the ledger's number, a `/` and the name.
+    pub fn of_ledger(ledger: u32, name: &'static str) -> Key {
+        Key([Key::RESERVED, format!("{ledger}/{name}").as_bytes()].concat().into())
+    }
+
+    /// Whether rights to a ledger govern it, from format level 2 on.
+    #[inline]
+    pub fn is_reserved(&self) -> bool {
+        self.0.starts_with(Key::RESERVED)
+    }
+
+    /// The ledger of a reserved key, if its part names one.
+    pub fn ledger(&self) -> Option<u32> {
+        std::str::from_utf8(self.part().strip_prefix(Key::RESERVED)?).ok()?.parse().ok()
+    }
+
     /// Creates a key; `None` if it is empty or too long.
     pub fn new(bytes: impl Into<Bytes>) -> Option<Key> {
         let bytes = bytes.into();

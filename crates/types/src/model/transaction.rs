@@ -235,6 +235,12 @@ impl Transaction {
         self.naming.is_some() || self.operations.iter().any(Operation::writes)
     }
 
+    /// Whether it may give a value to a [reserved key](super::Key::is_reserved).
+    pub fn sets_reserved_key(&self) -> bool {
+        let setting = self.operations.iter().filter(|it| it.writes() && !matches!(it, Operation::Delete(_)));
+        setting.flat_map(Operation::subjects).any(|it| matches!(it, Some(Subject::Key(key)) if key.is_reserved()))
+    }
+
     /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers of accounts.
     pub fn is_within(&self, by: &Grant) -> bool {
         self.has_names_within(by)

@@ -3,6 +3,9 @@
 //! An entry must do what it did in 0.2.0, and a retry must get its stored outcome, which the leader does not know. So it logs a
 //! cancel of the id before the request, with the rights of its user. That changes nothing if the id has an outcome, and otherwise
 //! rejects the request as `cancelled`. It costs one more decoding of each request, until the level is raised.
+//!
+//! It also keeps values out of reserved keys, which that level does not protect. So none appears after `upgrade finish` has looked
+//! for them (hazard R20).
 
 use crate::ids::TxnId;
 use crate::message::command::{Cancel, ClientCommand, Command, CommandKind, Submission};
@@ -55,7 +58,9 @@ impl Door<'_> {
     }
 
     fn of(&self, transaction: &Transaction, by: &Grant) -> Option<Cancel> {
-        transaction.misleading(|| transaction.txn(self.map), self.today)?;
+        if !transaction.sets_reserved_key() {
+            transaction.misleading(|| transaction.txn(self.map), self.today)?;
+        }
         Some(Cancel { txn: transaction.txn(self.map), by: by.clone(), name: transaction.name().cloned() })
     }
 }
