@@ -44,6 +44,10 @@ pub enum Code {
     AccountsLimit,
     /// A shard or an account has moved since the cursor was issued. Begin the list again.
     CursorExpired,
+    /// The ledger has no chart of accounts.
+    NoSuchChart,
+    /// A report would have more than 10,000 lines.
+    TooManyLines,
 }
 
 impl Code {
@@ -60,6 +64,8 @@ impl Code {
             Code::NotEmpty => "not_empty",
             Code::AccountsLimit => "accounts_limit",
             Code::CursorExpired => "cursor_expired",
+            Code::NoSuchChart => "no_such_chart",
+            Code::TooManyLines => "too_many_lines",
         }
     }
 }

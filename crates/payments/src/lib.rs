@@ -13,6 +13,7 @@
 //! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
 //! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
+//! | `report` | the lines, signs and totals of a report |
 
 mod amount;
 mod caution;
@@ -23,6 +24,7 @@ mod note;
 mod payer;
 mod plan;
 mod question;
+mod report;
 mod request;
 mod slots;
 mod stored;
@@ -39,6 +41,7 @@ pub use note::reference_hash;
 pub use payer::Payer;
 pub use plan::check_reference;
 pub use question::{Answer, Question, Titles};
+pub use report::{Figures, Report, ReportLine, ReportRequest};
 pub use request::{
     AccountRef, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT,
     METADATA_LIMIT, Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write,

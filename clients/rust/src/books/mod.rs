@@ -52,6 +52,7 @@ mod accounts;
 mod ledgers;
 mod lists;
 mod pay;
+mod reports;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -61,7 +62,8 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use drachma_types::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
-pub use drachma_types::time::Date;
+pub use drachma_types::model::{AccountType, By, Chart, ChartError, ChartLine, Pattern, Selector};
+pub use drachma_types::time::{Date, Dated};
 
 pub use drachma_payments::{
     Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details,
@@ -70,6 +72,7 @@ pub use drachma_payments::{
     Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sum, Sums, TrialBalance,
     Write, reference, with_home,
 };
+pub use drachma_payments::{Figures, Report, ReportLine, ReportRequest};
 
 use crate::Client;
 

@@ -20,6 +20,8 @@ kinds! {
         "An amount is a string, with a point if its ledger has a scale, and is never rounded: \"50.00\" in EUR, \"5000\" in JPY.";
     IDEMPOTENCY_KEY_REQUIRED 400 "idempotency_key_required" "Idempotency key required"
         "Name the transaction in the header Idempotency-Key, such as order-4711, and send the same key with every retry.";
+    TOO_MANY_LINES 400 "too_many_lines" "Too many lines"
+        "A report has at most 10,000 lines. Ask for a smaller `depth` or a narrower `match`, or use `drachma report`.";
     UNAUTHENTICATED 401 "unauthenticated" "Not authenticated"
         "Send the header `Authorization: Bearer drm_...`; `drachma token create USER` issues a token.";
     DENIED 403 "denied" "Denied"
@@ -30,6 +32,8 @@ kinds! {
         "No ledger has this name. Define it with PUT /v1/ledgers/{ledger}.";
     NO_SUCH_ACCOUNT 404 "no_such_account" "No such account"
         "The ledger has no such account. Create it with PUT /v1/ledgers/{ledger}/accounts/{name}.";
+    NO_SUCH_CHART 404 "no_such_chart" "No chart of accounts"
+        "The ledger has no chart of accounts. Give it one with PUT /v1/ledgers/{ledger}/chart, or report by name or by code.";
     NO_SUCH_TRANSACTION 404 "no_such_transaction" "No such transaction"
         "The name has no outcome that the user may see. That is not final: a request may still be on its way. To be sure, cancel the name.";
     METHOD_NOT_ALLOWED 405 "method_not_allowed" "Method not allowed"

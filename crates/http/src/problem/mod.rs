@@ -192,6 +192,8 @@ impl Problem {
             Code::NotEmpty => &kinds::NOT_EMPTY,
             Code::AccountsLimit => &kinds::ACCOUNTS_LIMIT,
             Code::CursorExpired => &kinds::CURSOR_EXPIRED,
+            Code::NoSuchChart => &kinds::NO_SUCH_CHART,
+            Code::TooManyLines => &kinds::TOO_MANY_LINES,
         };
         // The library's detail says what to do.
         let mut problem = kind.with_detail(detail);

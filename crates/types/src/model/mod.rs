@@ -5,6 +5,7 @@
 mod account;
 mod action;
 mod change;
+mod chart;
 pub mod checksum;
 mod digest;
 mod grant;
@@ -29,6 +30,8 @@ mod tests;
 pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, LEDGERS_LIMIT, NewAccount, OPENING};
 pub use action::{Action, EncodedAction};
 pub use change::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind};
+pub use chart::{AccountType, CHART_LIMIT, Chart, ChartError, ChartLine, LABEL_LIMIT, Pattern, Selector, UNASSIGNED};
+pub use chart::{By, Grouping, LINES_LIMIT, LineKey, LineSums, Turnover};
 pub use checksum::Checksums;
 pub use digest::ContentDigest;
 pub use grant::is_within_share;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::{AddAssign, SubAssign};
 
+use crate::wire::codec::wire_struct;
+
 /// A sum of fewer than 2^64 amounts, in smallest units: `carries * 2^128 + low`. It wraps around, so the order of additions and
 /// subtractions does not matter.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -12,6 +14,7 @@ pub struct Total {
     /// Its lowest 128 bits.
     pub low: u128,
 }
+wire_struct!(Total { low; carries });
 
 impl Total {
     /// Nothing.

@@ -1,0 +1,265 @@
+//! What a report asks for, and how the sums of its lines become a balance sheet and an income statement.
+
+use std::collections::BTreeMap;
+
+use drachma_types::model::{
+    AccountType, By, Chart, Grouping, LineKey, LineSums, Pattern, Selector, Turnover, UNASSIGNED,
+};
+use drachma_types::time::{Date, Dated};
+
+use crate::amount::Sum;
+use crate::error::{Code, Error};
+use crate::view::Ledger;
+
+/// In a report by name, the label of the accounts that have none. No name has a blank.
+const UNNAMED: &str = "unnamed accounts";
+
+/// Asks for the sums of a ledger's accounts in a period.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ReportRequest {
+    /// What the lines are.
+    pub by: By,
+    /// Only the accounts with a matching name.
+    pub pattern: Option<Pattern>,
+    /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that line.
+    pub line: Option<String>,
+    /// The start of the period, inclusive; `None` for the beginning of the ledger.
+    pub since: Option<Date>,
+    /// Its end, exclusive; `None` for everything that is posted.
+    pub until: Option<Date>,
+    /// Which date of a transfer counts.
+    pub dates: Dated,
+    /// Whether it has opening and closing amounts. Without them, only the period's postings are read.
+    pub balances: bool,
+}
+
+impl ReportRequest {
+    /// A report of all accounts as they are now.
+    pub fn new(by: By) -> ReportRequest {
+        ReportRequest { by, pattern: None, line: None, since: None, until: None, dates: Dated::Posted, balances: true }
+    }
+
+    /// Whether it depends on the ledger's chart.
+    pub fn needs_chart(&self) -> bool {
+        self.by == By::Chart || self.line.is_some()
+    }
+
+    /// Checks the request, and returns the rule for its lines.
+    ///
+    /// # Errors
+    /// [`Code::NoSuchChart`] if it needs a chart; [`Code::Invalid`] for an unknown line, a depth of 0, or a period that ends before
+    /// it begins.
+    pub fn grouping(&self, chart: Option<&Chart>) -> Result<Grouping, Error> {
+        let invalid = |detail: &str| Error::refused(Code::Invalid, detail);
+        if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
+            return Err(invalid("the period ends before it begins: `since` is after `until`"));
+        }
+        if self.by == By::Name(0) {
+            return Err(invalid("the depth is at least 1"));
+        }
+        let lines = match chart {
+            _ if !self.needs_chart() => &[][..],
+            Some(chart) => chart.lines(),
+            None => {
+                let detail = "the ledger has no chart of accounts; give it one, or report by name or by code";
+                return Err(Error::refused(Code::NoSuchChart, detail));
+            }
+        };
+        let index = |label: &str| {
+            let mut labels = lines.iter().map(|it| it.label.as_str()).chain([UNASSIGNED]);
+            let index = labels.position(|it| it == label).map(|index| index as u8);
+            index.ok_or_else(|| invalid("`line` is neither the label of a line of the chart, nor `unassigned`"))
+        };
+        let only = self.line.as_deref().map(index).transpose()?;
+        let chart = lines.iter().map(|it| it.selector.clone()).collect();
+        Ok(Grouping { by: self.by, pattern: self.pattern.clone(), chart, only })
+    }
+}
+
+/// The amounts of a line or a total. Those of assets and expenses are debits less credits; all others are credits less debits.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Figures {
+    /// The balance at the start of the period, if the report has balances.
+    pub opening: Option<Sum>,
+    /// The debits of the period.
+    pub debits: Sum,
+    /// Its credits.
+    pub credits: Sum,
+    /// By how much they have changed the balance.
+    pub change: Sum,
+    /// The balance at the end of the period, if the report has balances.
+    pub closing: Option<Sum>,
+}
+
+/// A line of a [`Report`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ReportLine {
+    /// The label in the chart or `unassigned`; the code; the name as far as the depth, or `unnamed accounts`.
+    pub label: String,
+    /// Its type, if it belongs to a line of the chart.
+    pub kind: Option<AccountType>,
+    /// By chart, what the line selects; by code, the code.
+    pub selector: Selector,
+    /// Its amounts.
+    pub figures: Figures,
+}
+
+/// The sums of a ledger in a period, at one moment in all groups. By chart, the closing amounts of assets, liabilities and equity
+/// are the balance sheet, and the changes of income and expenses are the income statement.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Report {
+    /// The ledger.
+    pub ledger: Ledger,
+    /// Whether no posting can join the period. Never by effective dates. A new chart still regroups it.
+    pub complete: bool,
+    /// All lines of the chart in its order; other lines only if they have postings, and sorted.
+    pub lines: Vec<ReportLine>,
+    /// By chart, the total of each of the five types.
+    pub types: Vec<(AccountType, Figures)>,
+    /// By chart, income less expenses.
+    pub earnings: Option<Figures>,
+    /// The total of all lines. For a whole ledger, its balances are zero.
+    pub all: Figures,
+}
+
+impl Report {
+    /// The report with these sums, which [`ReportRequest::grouping`] has grouped by the same `chart`.
+    pub fn of(
+        ledger: Ledger,
+        request: &ReportRequest,
+        chart: Option<&Chart>,
+        mut sums: BTreeMap<LineKey, LineSums>,
+        complete: bool,
+    ) -> Report {
+        let (chart, is_by_chart) = (chart.map_or(&[][..], Chart::lines), request.by == By::Chart);
+        let only = chart.iter().find(|it| Some(&it.label) == request.line.as_ref()).map(|it| it.kind);
+        // An account that is created later must not change a past report (hazard R8).
+        sums.retain(|_, it| !it.during.is_zero() || (request.balances && !it.before.is_zero()));
+        for (line, index) in chart.iter().zip(0u8..).filter(|_| is_by_chart) {
+            if request.line.as_ref().is_none_or(|label| *label == line.label) {
+                sums.entry(LineKey::Chart(index)).or_default();
+            }
+        }
+        let figures = |sums, kind| Figures::of(sums, kind, ledger.scale, request.balances);
+        let line = |(key, sums): (&LineKey, &LineSums)| {
+            let other = |label: &str, code| (label.to_owned(), only, Selector { pattern: None, code });
+            let (label, kind, selector) = match key {
+                LineKey::Chart(index) if usize::from(*index) < chart.len() => {
+                    let line = &chart[usize::from(*index)];
+                    (line.label.clone(), Some(line.kind), line.selector.clone())
+                }
+                LineKey::Code(code) => other(&code.to_string(), Some(*code)),
+                LineKey::Name(name) => other(name, None),
+                LineKey::Chart(_) | LineKey::Unassigned => other(if is_by_chart { UNASSIGNED } else { UNNAMED }, None),
+            };
+            ReportLine { label, kind, selector, figures: figures(*sums, kind) }
+        };
+        let lines = Vec::from_iter(sums.iter().map(line));
+        let total = |has: &dyn Fn(Option<AccountType>) -> bool, sign| {
+            let mut total = LineSums::default();
+            for (_, sums) in lines.iter().zip(sums.values()).filter(|(line, _)| has(line.kind)) {
+                total += *sums;
+            }
+            figures(total, sign)
+        };
+        let kinds = AccountType::ALL.iter().map(|(kind, _)| *kind).filter(|_| is_by_chart);
+        let types = kinds.map(|kind| (kind, total(&|it| it == Some(kind), Some(kind)))).collect();
+        let earnings =
+            is_by_chart.then(|| total(&|it| matches!(it, Some(AccountType::Income | AccountType::Expense)), None));
+        let all = total(&|_| true, only);
+        Report { ledger, complete, lines, types, earnings, all }
+    }
+}
+
+impl Figures {
+    fn of(LineSums { before, during }: LineSums, kind: Option<AccountType>, scale: u8, balances: bool) -> Figures {
+        let sum = |units| Sum { units, scale, is_negative: false };
+        let net = |Turnover { debits, credits }: Turnover| {
+            let is_negative =
+                if kind.is_some_and(AccountType::grows_by_debits) { debits < credits } else { credits < debits };
+            Sum { is_negative, ..sum(debits.abs_diff(credits)) }
+        };
+        let mut both = before;
+        both += during;
+        let [opening, closing] = [before, both].map(|it| balances.then(|| net(it)));
+        Figures { opening, debits: sum(during.debits), credits: sum(during.credits), change: net(during), closing }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_types::model::AccountType::{Asset, Equity, Expense, Income, Liability};
+    use drachma_types::model::ChartLine;
+
+    use super::*;
+
+    fn chart() -> Chart {
+        let line = |(label, kind): (&str, AccountType)| ChartLine {
+            label: label.to_uppercase(),
+            kind,
+            selector: Selector { pattern: format!("{label}*").parse().ok(), code: None },
+        };
+        let lines = [("bank", Asset), ("customer", Liability), ("owner", Equity), ("fees", Income), ("rent", Expense)];
+        Chart::new(lines.map(line).into()).unwrap()
+    }
+
+    /// The lines and totals of a small bank, each with its opening amount, its change and its closing amount.
+    fn report(request: &ReportRequest) -> Vec<String> {
+        let accounts: [(&str, [u128; 4]); 7] = [
+            ("bank", [100, 0, 900, 50]),
+            ("customer:a", [0, 100, 20, 895]),
+            ("customer:b", [7, 7, 0, 0]),
+            ("customer:new", [0; 4]),
+            ("fees", [0, 0, 0, 20]),
+            ("rent", [0, 0, 50, 0]),
+            ("suspense", [0, 0, 0, 5]),
+        ];
+        let (grouping, mut sums) = (request.grouping(Some(&chart())).unwrap(), BTreeMap::<_, LineSums>::new());
+        for (name, amounts) in accounts {
+            let Some(key) = grouping.line_of(Some(name), 0) else { continue };
+            let (line, [a, b, c, d]) = (sums.entry(key.owned()).or_default(), amounts.map(Into::into));
+            line.before += Turnover { debits: a, credits: b };
+            line.during += Turnover { debits: c, credits: d };
+        }
+        let it = Report::of(Ledger { name: None, number: 1, scale: 0 }, request, Some(&chart()), sums, false);
+        let rows = it.lines.iter().map(|line| (&*line.label, line.figures));
+        let rows = rows.chain(it.types.iter().map(|(kind, figures)| (kind.name(), *figures)));
+        let rows = rows.chain(it.earnings.map(|figures| ("earnings", figures))).chain([("all", it.all)]);
+        let show = |sum: Option<Sum>| sum.map_or("-".to_owned(), |sum| sum.to_string());
+        rows.map(|(label, it)| format!("{label} {} {} {}", show(it.opening), it.change, show(it.closing))).collect()
+    }
+
+    #[test]
+    fn assets_and_expenses_grow_by_debits() {
+        assert_eq!(
+            report(&ReportRequest::new(By::Chart)).join(", "),
+            "BANK 100 850 950, CUSTOMER 100 875 975, OWNER 0 0 0, FEES 0 20 20, RENT 0 50 50, unassigned 0 5 5, \
+             asset 100 850 950, liability 100 875 975, equity 0 0 0, income 0 20 20, expense 0 50 50, \
+             earnings 0 -30 -30, all 0 0 0"
+        );
+        let of_line =
+            |label: &str| report(&ReportRequest { line: Some(label.to_owned()), ..ReportRequest::new(By::Name(1)) });
+        assert_eq!(of_line("BANK"), ["bank 100 850 950", "all 100 850 950"]);
+        assert_eq!(of_line("unassigned"), ["suspense 0 5 5", "all 0 5 5"]);
+    }
+
+    #[test]
+    fn r8_a_name_without_postings_has_no_line() {
+        let request = ReportRequest { pattern: "customer:*".parse().ok(), ..ReportRequest::new(By::Name(2)) };
+        assert_eq!(report(&request), ["customer:a 100 875 975", "customer:b 0 0 0", "all 100 875 975"]);
+        assert_eq!(report(&ReportRequest { balances: false, ..request }), ["customer:a - 875 -", "all - 875 -"]);
+    }
+
+    #[test]
+    fn an_impossible_request_is_refused() {
+        let code = |request: ReportRequest, chart: Option<&Chart>| request.grouping(chart).unwrap_err().code().unwrap();
+        let by_code = ReportRequest::new(By::Code);
+        assert_eq!(code(ReportRequest::new(By::Chart), None), Code::NoSuchChart);
+        assert_eq!(code(ReportRequest::new(By::Name(0)), None), Code::Invalid);
+        assert_eq!(
+            code(ReportRequest { line: Some("bank".to_owned()), ..by_code.clone() }, Some(&chart())),
+            Code::Invalid
+        );
+        assert_eq!(code(ReportRequest { since: Some(Date(2)), until: Some(Date(1)), ..by_code }, None), Code::Invalid);
+    }
+}
