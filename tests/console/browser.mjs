@@ -116,6 +116,30 @@ export class Browser {
     await this.press('Enter');
   }
 
+  /** Clicks the first element whose text matches, once there is one. */
+  async click(selector, pattern) {
+    const click = (it, source) => {
+      const found = [...document.querySelectorAll(it)].find(element => new RegExp(source).test(element.innerText));
+      found?.focus();
+      found?.click();
+      return Boolean(found);
+    };
+    await until(`${pattern} in ${selector}`, () => this.run(click, selector, pattern.source));
+  }
+
+  /** Changes the field with this name, as a user does. */
+  fill(name, value) {
+    return this.run((it, text) => Object.assign(document.querySelector(`main [name=${it}]`), { value: text }).dispatchEvent(new Event('change')), name, value);
+  }
+
+  /** Waits until the elements that match have exactly these texts. */
+  async lists(selector, wanted) {
+    let texts;
+    await until(`${wanted} in ${selector}`, async () => String((texts = await this.texts(selector))) === String(wanted)).catch(async error => {
+      throw new Error(`${error.message}; found ${texts} on this page: ${await this.texts('body')}`);
+    });
+  }
+
   /** The label or text of the focused element. */
   focused() {
     return this.run(() => document.activeElement.ariaLabel ?? (document.activeElement === document.body ? '' : document.activeElement.textContent));

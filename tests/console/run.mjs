@@ -17,7 +17,13 @@ const MARKUP = '<img src=x onerror="document.title=1"><script>document.title=1</
 /** More digits than a JavaScript number has. */
 const DEPOSIT = '123456789012345678901.23';
 const CUSTOMERS = Array.from({ length: 12 }, (_, at) => `customer:${at}`);
-const CONTROLS = ['link', 'button', 'textbox', 'searchbox', 'combobox', 'slider', 'image'];
+/** More than a page. */
+const CARDS = Array.from({ length: 30 }, (_, at) => `card:eu:${10 + at}`);
+const CHART = [
+  { label: 'Cash', type: 'asset', match: 'cash' }, { label: MARKUP, type: 'liability', match: 'card:eu:39' },
+  { label: 'Deposits', type: 'liability', match: 'card:*' }, { label: 'Fees', type: 'income', code: 4 }, { label: 'Rent', type: 'expense', match: 'rent' },
+];
+const CONTROLS = ['link', 'button', 'textbox', 'spinbutton', 'searchbox', 'combobox', 'slider', 'image'];
 /** g2 and the placement group lose their quorum without n2 and n3, and g1 does not. The timers suit a busy machine. */
 const GROUPS = [[1], [1, 2, 3]];
 const SETTINGS = '[placement]\nnodes = ["n1", "n2", "n3"]\nshards = 8\n[timers]\nheartbeat = "200ms"\nleader_timeout = "1s"\ndeadline = "20s"';
@@ -77,6 +83,19 @@ async function prepare() {
   await pay('capture-2', { amounts: ['6.00'] }, 201, '/auth-2/capture');
   // More than a page of entries for the bank.
   await pay('top-ups', { transfers: Array.from({ length: 100 }, (_, at) => leg('bank', CUSTOMERS[at % CUSTOMERS.length], '1.00')) });
+
+  // A second ledger, with imported books for March and April 2024.
+  await cluster.expect([200, 201], 'PUT', '/ledgers/USD', { number: 840, scale: 2 });
+  const usd = (from, to, amount) => ({ ...leg(from, to, amount), ledger: 'USD' });
+  const named = [{ name: 'cash', rule: 'none' }, { name: 'rent', rule: 'none' }, { name: 'earned', code: 4 }, ...['card:dana', 'stray', ...CARDS].map(name => ({ name }))];
+  const booked = day => ({ effective_at: `2024-${day}T12:00:00Z` });
+  await pay('april', { ...booked('04-02'), create: named.map(it => ({ ledger: 'USD', ...it })), transfers: [usd('rent', 'cash', '3.00'), usd('cash', 'stray', '1.00')] });
+  await pay('march', { ...booked('03-05'), transfers: [usd('cash', 'card:dana', '100.00'), ...CARDS.map(name => usd('cash', name, '10.00'))] });
+  await pay('fee-1', { ...booked('03-31'), transfers: [usd('card:dana', 'earned', '8.00')] });
+  await pay('stay-1@840:card:dana', { metadata: { merchant: 'Hotel Aurora' }, transfers: [usd('card:dana', 'cash', '187.50')] }, 402);
+  // More entries for one account than its chart has steps, and more than a page of payments.
+  const drips = Array.from({ length: 26 }, (_, at) => ({ id: `drip-${at}`, transfers: Array(8).fill(usd('cash', 'card:eu:10', '0.01')) }));
+  await until('the drips', async () => (await cluster.expect(200, 'POST', '/batch', { transactions: drips })).committed === drips.length);
 }
 
 const checks = {
@@ -97,7 +116,7 @@ const checks = {
     await browser.sees('[aria-label="Group g2"]', /Serving.*leader.*4 shards/);
     await until('a rate and a latency', async () => (await browser.texts('.idle')).length === 0);
     const rejections = async () => (await cluster.expect(200, 'GET', '/cluster?activity=600')).activity.data.reduce((sum, it) => sum + it.rejected, 0);
-    await until('the one rejection', async () => (await rejections()) === 1);
+    await until('both rejections', async () => (await rejections()) === 2);
     await isUsable();
   },
 
@@ -129,34 +148,158 @@ const checks = {
     await isUsable();
     await browser.tabTo(/^EUR$/);
     await browser.press('Enter');
+    await browser.sees('[aria-label="Accounts by name"] tr', /^customer ?12 accounts 0\.00 100\.00 100\.00$/);
+    await isUsable();
+    await browser.tabTo(/^Trial balance$/);
+    await browser.press('Enter');
     await browser.sees('.figure', /Sum of all balances 0\.00 EUR Balanced/);
     await browser.sees('tfoot', /Total 16 /);
-    await browser.sees('td a', /alice/);
     await isUsable();
     await browser.tabTo(/^Code 2/);
     await browser.press('Enter');
-    await until('the accounts with code 2', async () => String(await browser.texts('[aria-label=Accounts] td a')) === 'bank');
+    await browser.lists('[aria-label=Accounts] td a', ['bank']);
+    await visit('ledgers/USD?view=accounts&match=card');
+    await browser.lists('[aria-label=Accounts] td a', ['card:dana', ...CARDS.slice(0, 24)]);
+    await isUsable();
     await search('alice');
     await browser.sees('.figure', /Available 123,456,789,012,345,678,865\.03 EUR/);
     await browser.sees('.figure', /Held 15\.00 EUR/);
+    await browser.sees('[aria-label=Payments] tr', /^−20\.20 EUR Paid order-1/);
+    await browser.sees('[aria-label=Payments] tr', /^999\.00 EUR Rejected Insufficient funds -order-2/);
+    await browser.sees('.series', /^EUR 123,456,789,012,345,678,880\.03$/);
+    await isUsable();
+    await browser.click('.tabs a', /Open holds/);
     await browser.sees('[aria-label="Open holds"] tr', /auth-1 alice.*bob .* in 1 d.* 15\.00/);
+    await browser.click('.tabs a', /Statement/);
     await browser.sees('[aria-label=Statement] tbody tr:first-child', /capture-2 bob .*−6\.00 123,456,789,012,345,678,880\.03/);
     await isUsable();
   },
 
   async 'a statement has pages, a period and a CSV file'() {
     await search('EUR/bank');
-    await browser.sees('[aria-label=Statement] footer', /100 so far/);
+    await browser.click('.tabs a', /Statement/);
+    await browser.sees('.pager', /Rows 1 to 25\./);
     await browser.tabTo(/^CSV$/);
     await browser.press('Enter');
     await until('the download', () => readdirSync(directory).includes('EUR-bank.csv'));
     assert.equal(readFileSync(`${directory}/EUR-bank.csv`, 'utf8').trim().split('\n').length, 1 + 101);
-    await browser.run(() => document.querySelector('[aria-label=Statement] footer button').click());
-    await browser.sees('[aria-label=Statement] tbody tr:nth-child(101)', /deposit alice/);
-    await browser.run(() => Object.assign(document.querySelector('[name=until]'), { value: '2001-01-01' }).focus());
-    await browser.tabTo(/^Show$/);
-    await browser.press('Enter');
+    await browser.tabTo(/^Next$/);
+    for (const first of [26, 51, 76, 101]) {
+      await browser.press('Enter');
+      await browser.sees('.pager', new RegExp(`Rows ${first} to`));
+    }
+    await browser.lists('[aria-label=Statement] td.lead', ['deposit']);
+    await browser.fill('period', 'custom');
+    await browser.fill('to', '2001-01-01');
     await browser.sees('[aria-label=Statement]', /Closing 0\.00 Complete No entries/);
+  },
+
+  async 'the list of payments has declines, filters and pages, and Back returns to them'() {
+    const ids = wanted => browser.lists('td.lead a', wanted);
+    await browser.click('.side a', /Payments/);
+    await browser.sees('.pager', /Rows 1 to 25\./);
+    await isUsable();
+    await browser.click('.pager button', /Next/);
+    await browser.sees('tr', /^187\.50 USD Rejected Insufficient funds stay-1@840:card:dana Hotel Aurora card:dana.*cash/);
+    await browser.click('td a', /^fee-1$/);
+    await browser.sees('.banner', /Committed/);
+    await browser.run(() => history.back());
+    await browser.sees('.pager', /Rows 26 to/);
+    await browser.click('.tabs a', /Rejected/);
+    await ids(['stay-1@840:card:dana', '-order-2']);
+    await browser.press('Tab');
+    await browser.enter('hotel aurora');
+    await ids(['stay-1@840:card:dana']);
+    assert.equal(await browser.run(() => document.activeElement.name), 'text', 'the field keeps the focus');
+    await browser.click('.filters button', /Clear/);
+    await ids(['stay-1@840:card:dana', '-order-2']);
+    assert.equal(await browser.run(() => document.querySelector('[name=text]').value), '');
+    await visit('transactions?ledger=EUR&account=bob&amount=6-15');
+    await ids(['capture-2', 'auth-2', 'auth-1']);
+    await browser.fill('amount', '6.001');
+    await browser.sees('.notice.bad');
+    await visit('transactions?from=2024-03-01&to=2024-03-31&dates=effective');
+    await ids(['fee-1', 'march']);
+    await browser.fill('dates', 'posted');
+    await browser.sees('.empty', /No payments match/);
+    await isUsable();
+  },
+
+  async 'the search finds a payment or an account by a part of what is known'() {
+    for (const [word, card] of [['Hotel Aurora', 'Payments with this text'], ['stay-1', 'Payments with this text'], ['auro', 'Similar payments'], ['187.50', 'Similar payments']]) {
+      await search(word);
+      await browser.sees('h1', new RegExp(`^${word}$`));
+      await browser.lists(`[aria-label="${card}"] td.lead a`, ['stay-1@840:card:dana']);
+    }
+    await search('dana');
+    await browser.lists('.hits a', ['card:dana Account with 92.00 USD']);
+    await isUsable();
+  },
+
+  async 'the chart of a balance has exact steps, or samples if there are many entries'() {
+    const read = async (...keys) => {
+      await browser.run(() => document.querySelector('.plot').focus());
+      for (const key of keys) await browser.press(key);
+      return browser.run(() => document.activeElement.ariaValueText);
+    };
+    await visit('ledgers/USD/accounts/cash?dates=effective&from=2024-04-01&to=2024-04-30');
+    await browser.sees('.series', /USD −398\.00/);
+    assert.equal(await read('Home'), '2024-04-01 00:00:00 UTC: USD −400.00');
+    assert.equal(await read('End', 'ArrowLeft'), '2024-04-02 12:00:00 UTC: USD −398.00');
+    await visit('ledgers/USD/accounts/card:eu:10?dates=effective');
+    await browser.sees('[aria-label=Balance] header', /at 25 moments USD 12\.08/);
+    assert.match(await read('End', 'ArrowLeft'), /USD 10\.00$/);
+  },
+
+  async 'the chart of accounts is a tree with both statements, for any period'() {
+    await cluster.expect(200, 'PUT', '/ledgers/USD/chart', { lines: CHART });
+    await visit('ledgers/USD?from=2024-03-01&to=2024-03-31');
+    await browser.lists('[aria-label="Balance sheet"] td.sum', ['400.00', '400.00', '392.00', '10.00', '382.00', '8.00', '400.00']);
+    await browser.lists('[aria-label="Income statement"] td.sum', ['8.00', '8.00', '0.00', '0.00', '8.00']);
+    assert.deepEqual(await browser.texts('main :is(img, script)'), []);
+    await browser.sees('.figure', /^Income 8\.00 USD 2024-03-01 to 2024-03-31$/);
+    await browser.click('.tree button', /^Deposits/);
+    await browser.sees('.tree tr', /^card:dana 0\.00 8\.00 100\.00 92\.00$/);
+    // One card belongs to an earlier line.
+    await browser.sees('.tree tr', /^card:eu ?29 accounts .* 290\.00$/);
+    await browser.click('.tree button', /^card:eu/);
+    await browser.click('.tree .pager button', /Next/);
+    await browser.sees('.tree .pager', /26 to 29 of 29/);
+    await isUsable();
+    await browser.click('.filters button', /CSV/);
+    await until('the download', () => readdirSync(directory).includes('USD-report.csv'));
+    assert.match(readFileSync(`${directory}/USD-report.csv`, 'utf8'), /"Deposits",liability,0\.00,8\.00,390\.00,382\.00,382\.00/);
+    await browser.fill('to', '2024-04-30');
+    await browser.fill('from', '2024-04-01');
+    await browser.lists('[aria-label="Income statement"] td.sum', ['0.00', '0.00', '3.00', '3.00', '−3.00']);
+    await browser.sees('[aria-label="Not in the chart"] tr', /^Unassigned .* 1\.00$/);
+    await browser.click('.tree a', /^card:dana$/);
+    await browser.sees('.sums', /Opening 92\.00 Closing 92\.00/);
+  },
+
+  async 'books too large for one report or one page of a search can still be read'() {
+    // Such books would take minutes to fill, so the responses that only they cause are made up.
+    await browser.run(() => {
+      const real = (window.realFetch = fetch);
+      let empty = 5;
+      window.fetch = async (url, options) => {
+        if (/by=name/.test(url) && !/depth=|match=/.test(url)) return Response.json({ code: 'too_many_lines' }, { status: 400 });
+        if (/transactions\?/.test(url) && empty-- > 0) return Response.json({ data: [], next: 'later', searched_to: '2025-01-01T00:00:00Z' });
+        return real(url.replace('&cursor=later', ''), options);
+      };
+    });
+    await visit('ledgers/USD');
+    await browser.click('.tree button', /^Deposits/);
+    await browser.click('.tree button', /^card:dana/);
+    await browser.sees('.tree a', /^card:dana$/);
+    await browser.click('.tree button', /^card:eu/);
+    await browser.sees('.tree .pager', /1 to 25 of 29/);
+    await visit('transactions?text=fee-1');
+    await browser.sees('[aria-label=Transactions]', /Nothing yet .* Searched back to 2025-01-01/);
+    await isUsable();
+    await browser.click('.pager button', /Search further/);
+    await browser.lists('td.lead a', ['fee-1']);
+    await browser.run(() => void (window.fetch = window.realFetch));
   },
 
   async 'transactions show their outcome, the failing leg, captures and reversals'() {
@@ -167,8 +310,16 @@ const checks = {
     await search('auth-2');
     await browser.sees('.facts', /Hold Captured by capture-2/);
     await browser.sees('tbody tr', /Hold alice.*6\.00 7\.00 EUR/);
+    await browser.lists('.figure', ['Held 7.00 EUR', 'Captured 6.00 EUR', 'Released 1.00 EUR', 'Refunded 0.00 EUR', 'Not refunded 6.00 EUR']);
+    await pay('refund-2', { amounts: ['2.50'] }, 201, '/capture-2/reverse');
+    await browser.click('.heading button', /Refresh/);
+    await browser.lists('.timeline :is(.badge, .name, .money)', ['Hold', 'auth-2', '7.00 EUR', 'Capture', 'capture-2', '6.00 EUR', 'Refund', 'refund-2', '2.50 EUR']);
+    await browser.sees('.figures', /Refunded 2\.50 EUR Not refunded 3\.50 EUR/);
+    await browser.sees('.heading .badge', /Partly refunded/);
+    await isUsable();
     await search('order-1');
-    await browser.sees('.facts', /User owner Groups g\d \(home\).*Reversed by refund-1/);
+    await browser.lists('.figure', ['Paid 20.20 EUR', 'Refunded 5.00 EUR', 'Not refunded 15.20 EUR']);
+    await browser.sees('.facts', /User owner Groups g\d \(home\).*Refunded by refund-1/);
     await visit('transactions/late-1');
     await browser.sees('.banner', /Not found yet Not final/);
     await pay('late-1', { transfers: [leg('alice', 'bob', '1.00')] });
@@ -190,8 +341,7 @@ const checks = {
   async 'markup in metadata, references and the address is only text (H15)'() {
     const isInert = async () => assert.deepEqual(await browser.texts('main :is(img, script)'), []);
     await search(MARKUP);
-    await browser.sees('.hits', /order-1/);
-    await browser.sees('.hits', /refund-1/);
+    await browser.lists('[aria-label="Payments with this text"] td.lead a', ['refund-1', 'order-1']);
     assert.deepEqual(await browser.texts('h1'), [MARKUP]);
     await isInert();
     await isUsable();
@@ -228,14 +378,17 @@ const checks = {
     await browser.sees('[aria-label=Events] tr', /Move.*Done 1 of 1 owner/);
   },
 
-  async 'a reader signs in by the fragment, gets only ledgers, and is signed out when the token is revoked'() {
-    const token = await cluster.command('token create auditor --role reader');
+  async 'a reader signs in by the fragment, gets only its own ledger, and is signed out when the token is revoked'() {
+    const token = await cluster.command('token create auditor --role reader --ledgers 978 --names all');
     await until('the token', async () => (await cluster.once('GET', '/whoami', undefined, undefined, token)).status === 200);
     await browser.open(`${cluster.url}/#token=${token}`);
     await browser.sees('.user', /auditor/);
-    await browser.sees('td a', /EUR/);
+    await browser.sees('td a', /^order-1$/);
+    assert.doesNotMatch((await browser.texts('main'))[0], /USD/);
     assert.equal(await browser.run(() => location.hash), '#/');
-    assert.deepEqual(await browser.texts('.side nav a'), ['Ledgers']);
+    assert.deepEqual(await browser.texts('.side nav a'), ['Payments', 'Ledgers']);
+    await search('Hotel Aurora');
+    await browser.sees('.empty', /Nothing found/);
     await cluster.command(`token revoke ${token}`);
     await until('the revocation', async () => (await cluster.once('GET', '/whoami', undefined, undefined, token)).status === 401);
     await visit('ledgers/EUR');

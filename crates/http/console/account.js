@@ -1,18 +1,21 @@
-// An account: its balances, its open holds, and its statement.
+// An account: its balances with their chart, its payments, its statement, and its open holds.
 
-import { Resource, path, request, withQuery } from './api.js';
-import { h, redraw } from './dom.js';
-import { amount, duration, isZero, words } from './format.js';
+import { Pages, Resource, path, request, withQuery } from './api.js';
+import { balanceChart } from './balance.js';
+import { h } from './dom.js';
+import { filters, hrefWith, period, periodFields, query, tabs, viewOf } from './filter.js';
+import { amount, day, duration, isZero, words } from './format.js';
+import { description, paymentTable } from './payments.js';
 import {
-  accountLink, badge, button, card, empty, failure, figures, fromTo, heading, hrefs, listed, money, shown, table, time, transactionLink,
+  accountLink, badge, card, download, empty, figures, fromTo, heading, hrefs, listed, money, shown, signed, table, time, transactionLink,
 } from './ui.js';
 
-const DAY = 86_400_000;
+const VIEWS = [['payments', 'Payments'], ['statement', 'Statement'], ['holds', 'Open holds']];
 
 /** All pages of a statement as CSV. Only the first keeps its line of titles. */
-async function csv(entries, query) {
+async function csv(entries, chosen) {
   const pages = [];
-  for (let next = withQuery(entries, { ...query, format: 'csv', limit: 1000 }); next;) {
+  for (let next = withQuery(entries, { ...chosen, format: 'csv', limit: 1000 }); next;) {
     const response = await request(next);
     const [text, cursor] = [await response.text(), response.headers.get('Drachma-Next')];
     pages.push(pages.length ? text.slice(text.indexOf('\n') + 1) : text);
@@ -35,83 +38,54 @@ function holdTable(ledger, rows) {
 }
 
 function entryTable(ledger, rows) {
-  const signed = text => (text.startsWith('-') ? money(text) : h('span.credit', '+', money(text)));
   return table([
-    ['Posted (UTC)', it => time(it.at)],
-    rows.some(it => it.effective_at) && ['Effective', it => it.effective_at && time(it.effective_at)],
-    ['Transaction', it => transactionLink(it.transaction)],
-    ['Other account', it => it.other && accountLink(ledger, it.other)],
-    ['Reference', it => it.reference && h('bdi', it.reference)],
-    ['Amount', it => signed(it.amount), 'number'],
-    ['Balance', it => money(it.balance), 'number'],
-  ], rows);
+    ['Posted (UTC)', it => [time(it.at), it.effective_at && h('p.muted', `effective ${day(it.effective_at)}`)], 'tight sub'],
+    ['Transaction', it => [transactionLink(it.transaction), description(it)], 'lead'],
+    ['Other account', it => it.other && accountLink(ledger, it.other), 'rest'],
+    ['Amount', it => h('strong', signed(it.amount)), 'number sum'],
+    ['Balance', it => money(it.balance), 'number aside'],
+  ], rows, { kind: 'brief' });
 }
 
-/** The statement's card, with its own filter. */
-function statement(ledger, name) {
-  const entries = path`/ledgers/${ledger}/accounts/${name}/entries`;
-  const resource = new Resource(withQuery(entries, { order: 'desc' }));
-  const download = {};
-  let query = {};
+const balances = (ledger, it) => figures([
+  { label: 'Available', value: amount(it.available), unit: ledger, note: it.rule === 'no_credit_balance' ? 'the balance, plus what is held for it' : 'the balance, less what is held' },
+  { label: 'Held', value: amount(it.held), unit: ledger, href: hrefWith({ view: 'holds' }),
+    note: isZero(it.incoming) ? 'reserved by open holds' : `and ${amount(it.incoming)} is held for this account` },
+  { label: 'Balance', value: amount(it.balance), unit: ledger, note: `${amount(it.credits)} in, ${amount(it.debits)} out` },
+]);
 
-  const onsubmit = event => {
-    event.preventDefault();
-    const { since, until, dates } = event.currentTarget.elements;
-    // The last day is included.
-    const moment = (input, later) => input.value && new Date(input.valueAsNumber + later).toISOString();
-    query = { since: moment(since, 0), until: moment(until, DAY), dates: dates.value };
-    Object.assign(resource, { data: undefined, problem: undefined, source: withQuery(entries, { ...query, order: 'desc' }) }).load();
-  };
-  const save = async () => {
-    if (download.isBusy) return;
-    Object.assign(download, { isBusy: true, problem: undefined });
-    redraw();
-    try {
-      const href = URL.createObjectURL(await csv(entries, query));
-      h('a', { href, download: `${ledger}-${name}.csv` }).click();
-      setTimeout(() => URL.revokeObjectURL(href), 60_000);
-    } catch (problem) {
-      download.problem = problem;
-    }
-    download.isBusy = false;
-    redraw();
-  };
-  const day = (label, field) => h('label', label, h('input', { type: 'date', name: field, min: '1970-01-01', max: '9998-12-31' }));
-  const sums = ({ opening, closing, complete }) => h('p.sums',
-    h('span', 'Opening ', h('strong', amount(opening))), h('span', 'Closing ', h('strong', amount(closing))),
-    complete ? badge('good', 'Complete') : badge('plain', 'May still grow'));
-
-  const draw = () => card({ title: 'Statement', note: 'newest first', tools: button('download', download.isBusy ? 'Downloading…' : 'CSV', save) },
-    h('.filter', { 'data-key': 'filter' },
-      h('form', { onsubmit, 'aria-label': 'Period of the statement' },
-        day('From', 'since'), day('To', 'until'),
-        h('label', 'By', h('select', { name: 'dates' }, ['posted', 'effective'].map(value => h('option', { value }, `${value} date`)))),
-        h('button.button', 'Show')),
-      resource.data && sums(resource.data)),
-    download.problem && failure(download.problem, ' Nothing was downloaded.'),
-    listed(resource, rows => entryTable(ledger, rows), empty('ledger', 'No entries in this period')));
-  return { resource, draw };
-}
+const sums = ({ opening, closing, complete }) => h('p.sums',
+  h('span', 'Opening ', h('strong', amount(opening))), h('span', 'Closing ', h('strong', amount(closing))),
+  complete ? badge('good', 'Complete') : badge('plain', 'May still grow'));
 
 export function account(ledger, name) {
-  const own = new Resource(path`/ledgers/${ledger}/accounts/${name}`);
-  const holds = new Resource(path`/ledgers/${ledger}/accounts/${name}/holds`);
-  const entries = statement(ledger, name);
-  const resources = [own, holds, entries.resource];
-  const balances = it => figures([
-    { label: 'Available', value: amount(it.available), unit: ledger, note: it.rule === 'no_credit_balance' ? 'the balance, plus what is held for it' : 'the balance, less what is held' },
-    { label: 'Held', value: amount(it.held), unit: ledger, note: isZero(it.incoming) ? 'reserved by open holds' : `and ${amount(it.incoming)} is held for this account` },
-    { label: 'Balance', value: amount(it.balance), unit: ledger, note: `${amount(it.credits)} in, ${amount(it.debits)} out` },
-  ]);
-  const labels = it => [it.closed && badge('warn', 'Closed'), h('span.tag', words(it.rule)), h('span.tag', `Code ${it.code}`)];
+  const target = path`/ledgers/${ledger}/accounts/${name}`;
+  const own = new Resource(target);
+  const inView = (view, source) => new Pages(() => viewOf(VIEWS) === view && source());
+  const payments = inView('payments', () => withQuery('/transactions', { ledger, account: name, outcome: 'any', ...period() }));
+  const entries = inView('statement', () => withQuery(`${target}/entries`, { ...period(), order: 'desc' }));
+  const holds = inView('holds', () => `${target}/holds`);
+  const [chart, drawPeriod, file] = [balanceChart(ledger, name), periodFields(), download(() => csv(`${target}/entries`, period()))];
+  const resources = [own, chart.resource, payments, entries, holds];
 
+  const views = {
+    payments: () => {
+      const { from, to, dates } = query();
+      const tools = h('a', { href: hrefs.payments({ ledger, account: name, from, to, dates }) }, 'More filters');
+      return card({ title: 'Payments', note: 'newest first', tools },
+        listed(payments, rows => paymentTable(rows, { ledger: own.data?.ledger ?? ledger, account: name }),
+          empty('payment', 'No payments in this period', 'Transfers without a name are only in the statement.')));
+    },
+    statement: () => card({ title: 'Statement', note: 'newest first', tools: file.button(`${ledger}-${name}.csv`) },
+      entries.data && sums(entries.data),
+      file.failure(),
+      listed(entries, rows => entryTable(ledger, rows), empty('ledger', 'No entries in this period'))),
+    holds: () => card({ title: 'Open holds', note: 'now, oldest first' }, listed(holds, rows => holdTable(ledger, rows), empty('clock', 'No open holds'))),
+  };
   const body = () => own.problem?.status === 404
     ? card({ title: 'Account' }, empty('plain', 'No such account', own.problem.detail))
-    : [
-      shown(own, balances),
-      card({ title: 'Open holds' }, listed(holds, rows => holdTable(ledger, rows), h('p.nothing', 'None.'))),
-      entries.draw(),
-    ];
+    : [shown(own, it => balances(ledger, it)), filters('Period', drawPeriod()), chart.draw(), tabs(VIEWS), views[viewOf(VIEWS)]()];
+  const labels = it => [it.closed && badge('warn', 'Closed'), h('span.tag', it.rule === 'none' ? 'No rule' : words(it.rule)), h('span.tag', `Code ${it.code}`)];
   const trail = [['Ledgers', '#/ledgers'], [ledger, hrefs.ledger(ledger)]];
   return { title: name, resources, draw: () => [heading({ title: name, trail, beside: own.data && labels(own.data), resources }), body()] };
 }

@@ -2,8 +2,15 @@
 
 import { redraw } from './dom.js';
 
-const TIMEOUT = 15_000;
+/** Milliseconds beyond the time for which the node waits for the cluster. */
+const TIMEOUT = 10_000;
 const RETRY_AFTER = 3_000;
+/** The most seconds that a request other than a report may wait for the cluster. */
+export const LONG_WAIT = 30;
+/** The rows of a page of a list. */
+export const PAGE = 25;
+/** A filter may match nothing for a long time. After this many requests, the user decides whether to go on. */
+const REQUESTS = 5;
 
 /** The user (`/whoami`), or why there is none. */
 export const session = { token: sessionStorage.getItem('token'), user: undefined, problem: undefined, isBusy: false };
@@ -15,16 +22,25 @@ export const path = (parts, ...values) =>
 /** Adds the parameters that are not empty. */
 export function withQuery(target, parameters) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
-  return query.size ? `${target}?${query}` : target;
+  return query.size ? `${target}${target.includes('?') ? '&' : '?'}${query}` : target;
 }
 
-/** Returns a successful response, or throws a problem. Status 0 stands for no response. */
-export async function request(target, { body } = {}) {
+/** `AbortSignal.any`, which Firefox only has from version 124. */
+function either(...signals) {
+  const both = new AbortController();
+  for (const signal of signals) signal?.aborted ? both.abort() : signal?.addEventListener('abort', () => both.abort());
+  return both.signal;
+}
+
+/** Returns a successful response, or throws a problem. Status 0 stands for no response. `wait` is in seconds. */
+export async function request(target, { body, wait, signal } = {}) {
   const { token } = session;
   const headers = body ? { 'Content-Type': 'application/json' } : { Authorization: `Bearer ${token}` };
   // So that another cluster at this address is noticed (hazard H27).
   if (session.user) headers['Drachma-Cluster'] = session.user.cluster;
-  const options = { method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT) };
+  if (wait) headers.Prefer = `wait=${wait}`;
+  const timeout = AbortSignal.timeout((wait ?? 5) * 1000 + TIMEOUT);
+  const options = { method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), signal: either(signal, timeout) };
   const response = await fetch(`v1${target}`, options).catch(() => {
     throw { status: 0, title: 'No response', detail: `${location.host} does not respond. Another node may.` };
   });
@@ -74,45 +90,91 @@ export function signOut(problem) {
   redraw();
 }
 
-/** The data of a page, with its age. It survives a failed refresh. Lists grow by `more`. */
-export class Resource {
-  #turn = 0;
-  #failedAt = 0;
-  #repeat;
+/** Up to `limit` rows of a list, with the other members of its last response. There may be fewer, or none, although more follow. */
+export async function rowsOf(target, { cursor, limit = PAGE, ...options }) {
+  const data = [];
+  for (let requests = 1; ; requests++) {
+    const page = await get(withQuery(target, { cursor, limit: limit - data.length }), options);
+    data.push(...page.data);
+    cursor = page.next;
+    if (!cursor || data.length >= limit || requests === REQUESTS) return { ...page, data };
+  }
+}
 
-  /** `source` is a path, or a function that returns the data. */
-  constructor(source) {
-    this.source = source;
+/** The data of a page, with its age. It survives a failed refresh. */
+export class Resource {
+  #source;
+  #read;
+  #running;
+  #failedAt = 0;
+
+  /**
+   * `source` is a path, or a function that returns the path that is needed now, if any. `read(path, options)` returns the data. If it
+   * `isCostly`, only the user repeats it: an open tab would otherwise keep the cluster busy with something that never ends in time.
+   */
+  constructor(source, read = get, { isCostly = false } = {}) {
+    this.isCostly = isCostly;
+    this.#source = source;
+    this.#read = read;
+  }
+
+  /** Reads the data if its path has changed. The frame calls this before it draws. */
+  follow() {
+    const target = (this.#source.call ? this.#source() : this.#source) || undefined;
+    if (target === this.target) return;
+    this.target = target;
+    this.restart();
+  }
+
+  /** Reads the data, and shows none meanwhile. */
+  restart() {
+    this.stop();
+    Object.assign(this, { data: undefined, problem: undefined, at: undefined });
     this.load();
   }
 
-  load() {
-    return this.#fetch(async () => ({ data: await (this.source.call?.() ?? get(this.source)), at: Date.now() }));
+  async load() {
+    if (!this.target) return;
+    this.stop();
+    const { signal } = (this.#running = new AbortController());
+    this.isBusy = true;
+    redraw();
+    const result = await this.#read(this.target, { signal }).then(data => ({ data, at: Date.now() }), problem => ({ problem }));
+    if (signal.aborted) return;
+    Object.assign(this, { problem: undefined, isBusy: false }, result);
+    this.#failedAt = Date.now();
+    redraw();
   }
 
-  /** Appends the next page of a list. */
-  more() {
-    return this.#fetch(async () => {
-      const page = await get(withQuery(this.source.split('?')[0], { cursor: this.data.next }));
-      return { data: { ...this.data, next: page.next, data: [...this.data.data, ...page.data] } };
-    });
+  /** Ends the request in progress. A report that nobody waits for would delay the user's next one. */
+  stop() {
+    this.#running?.abort();
+    this.isBusy = false;
   }
 
   /** Repeats a request that has failed, if it is time and `isWorthIt`. */
   retry(isWorthIt = isTransient) {
-    const isDue = this.problem && !this.isBusy && Date.now() - this.#failedAt >= RETRY_AFTER;
-    if (isDue && isWorthIt(this.problem)) this.#fetch(this.#repeat);
+    const isDue = this.problem && !this.isCostly && !this.isBusy && Date.now() - this.#failedAt >= RETRY_AFTER;
+    if (isDue && isWorthIt(this.problem)) this.load();
+  }
+}
+
+/** One page of a list. The browser's history remembers which, so that Back returns to it. */
+export class Pages extends Resource {
+  /** For each page after the first, up to this one: its `cursor`, and the number of rows `before` it. */
+  starts = [];
+
+  constructor(source) {
+    super(source, (target, { signal }) => rowsOf(target, { signal, cursor: this.starts.at(-1)?.cursor }));
   }
 
-  async #fetch(fetcher) {
-    const turn = ++this.#turn;
-    this.isBusy = true;
-    this.#repeat = fetcher;
-    redraw();
-    const result = await fetcher().catch(problem => ({ problem }));
-    if (turn !== this.#turn) return;
-    Object.assign(this, { problem: undefined, isBusy: false }, result);
-    this.#failedAt = Date.now();
-    redraw();
+  restart() {
+    this.starts = history.state?.[this.target] ?? [];
+    super.restart();
+  }
+
+  turnTo(starts) {
+    history.replaceState({ ...history.state, [this.target]: starts }, '');
+    this.restart();
   }
 }

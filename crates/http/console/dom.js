@@ -78,6 +78,8 @@ function update(old, node) {
     if (name === 'style') old.style.cssText = node.style.cssText;
     else if (value === null) old.removeAttribute(name);
     else old.setAttribute(name, value);
+    // A field that the user has changed no longer follows its attributes.
+    if (name === 'value' || name === 'selected') old[name] = node[name];
   }
   for (const name of [...old.handlers, ...node.handlers]) old[name] = node[name];
   old.handlers = node.handlers;

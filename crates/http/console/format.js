@@ -14,6 +14,28 @@ export const amount = text => text.replace(/\d+/, whole => whole.replace(/\B(?=(
 
 export const isZero = text => !/[1-9]/.test(text);
 
+/** An amount in its ledger's smallest unit. */
+export const units = text => BigInt(text.replace('.', ''));
+
+/** The reverse of `units`, with as many decimals as the amount `like`. */
+export function decimal(number, like) {
+  const scale = like.split('.')[1]?.length ?? 0;
+  const digits = String(number < 0 ? -number : number).padStart(scale + 1, '0');
+  return `${number < 0 ? '-' : ''}${scale ? `${digits.slice(0, -scale)}.${digits.slice(-scale)}` : digits}`;
+}
+
+/** An amount as people type or copy it, such as `20` or `1,234.50`, as the API takes it. Anything else is left for the API to refuse. */
+export function typedAmount(text, scale) {
+  const digits = /^\d{1,3}(,\d{3})+\.\d+$/.test(text) ? text.replaceAll(',', '') : text;
+  return scale && /^\d+$/.test(digits) ? `${digits}.0` : digits;
+}
+
+/** The exact sum of some amounts of one ledger, less some others. There must be at least one. */
+export function total(added, taken = []) {
+  const sumOf = texts => texts.reduce((all, text) => all + units(text), 0n);
+  return decimal(sumOf(added) - sumOf(taken), added[0] ?? taken[0]);
+}
+
 export function bytes(number) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(number, 1)) / 10));
   return `${(number / 1024 ** power).toFixed(power && 1)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
@@ -36,6 +58,9 @@ export const ago = time => (Date.now() - time < 2000 ? 'just now' : `${duration(
 
 /** An RFC 3339 date in UTC, to the second. */
 export const date = text => `${text.slice(0, 10)} ${text.slice(11, 19)}`;
+
+/** The day in UTC of a time in milliseconds: `2026-11-30`. */
+export const day = time => new Date(time).toISOString().slice(0, 10);
 
 /** `a`, `a and b`, `a, b and c`; beyond four, `a, b, c and 7 more`. */
 export function list(items) {

@@ -1,14 +1,19 @@
-// The list of ledgers, and a ledger with its trial balance and its accounts.
+// The list of ledgers, and a ledger with its report, its accounts and its trial balance.
 
-import { Resource, path, withQuery } from './api.js';
+import { Pages, Resource, path, withQuery } from './api.js';
 import { h } from './dom.js';
+import { filters, hrefWith, input, query, select, tabs, viewOf } from './filter.js';
 import { amount, count, isZero, words } from './format.js';
-import { accountLink, badge, button, card, empty, figures, heading, hrefs, listed, money, shown, table } from './ui.js';
+import { report } from './report.js';
+import { accountLink, badge, card, empty, figures, heading, hrefs, listed, money, shown, table } from './ui.js';
+
+const VIEWS = [['report', 'Chart of accounts'], ['accounts', 'Accounts'], ['trial-balance', 'Trial balance']];
 
 export function ledgers() {
-  const all = new Resource('/ledgers');
+  const all = new Pages('/ledgers');
   const columns = [
     ['Ledger', it => h('a.name', { href: hrefs.ledger(it.name) }, it.name), 'wide'],
+    ['Transactions', it => h('a', { href: hrefs.payments({ ledger: it.name }), 'aria-label': `Payments in ${it.name}` }, 'Payments')],
     ['Number', it => it.number, 'number'],
     ['Smallest amount', it => (it.scale ? `0.${'1'.padStart(it.scale, '0')}` : '1'), 'number'],
   ];
@@ -31,36 +36,54 @@ function totals(name, { accounts, debits, credits, balance }) {
   ]);
 }
 
-export function ledger(name) {
-  const trial = new Resource(path`/ledgers/${name}/trial-balance`);
-  const accounts = new Resource(path`/ledgers/${name}/accounts`);
-  const resources = [trial, accounts];
-  let code;
-  const filter = chosen => {
-    code = chosen;
-    Object.assign(accounts, { data: undefined, source: withQuery(path`/ledgers/${name}/accounts`, { code }) }).load();
-  };
-  const codeButton = it => h('button.link',
-    { type: 'button', 'aria-pressed': String(code === String(it.code)), 'aria-label': `Code ${it.code}: list its accounts`, onclick: () => filter(String(it.code)) }, it.code);
-  const trialTable = total => table([
-    ['Code', it => (it === total ? 'Total' : codeButton(it)), 'wide'],
+function trialTable(total) {
+  const href = it => hrefWith({ view: 'accounts', code: String(it.code), order: 'none', match: '' });
+  return table([
+    ['Code', it => (it === total ? 'Total' : h('a.link', { href: href(it), 'aria-label': `Code ${it.code}: list its accounts` }, it.code)), 'wide'],
     ['Accounts', it => count(it.accounts), 'number'],
     ...['debits', 'credits', 'balance'].map(key => [words(key), it => money(it[key]), 'number']),
   ], total.codes, { total });
-  const accountTable = rows => table([
-    ['Account', it => [accountLink(name, it.name), it.closed && badge('plain', 'Closed')], 'wide'],
-    ['Code', it => it.code],
-    ['Rule', it => h('span.muted', words(it.rule)), 'tight'],
-    ...['held', 'available', 'balance'].map(key => [words(key), it => it[key] && money(it[key]), 'number']),
-  ], rows);
+}
 
-  const body = () => trial.problem?.status === 404
-    ? card({ title: 'Ledger' }, empty('plain', 'No such ledger', trial.problem.detail))
-    : [
+const accountTable = rows => table([
+  ['Account', it => [accountLink(it.ledger, it.name), it.closed && badge('plain', 'Closed')], 'wide lead'],
+  ['Code', it => it.code],
+  ['Rule', it => h('span.muted', words(it.rule)), 'tight'],
+  ...['held', 'available'].map(key => [words(key), it => it[key] && money(it[key]), 'number']),
+  ['Balance', it => h('strong', money(it.balance)), 'number sum'],
+], rows, { kind: 'brief' });
+
+export function ledger(name) {
+  const isIn = view => viewOf(VIEWS) === view;
+  const isSorted = () => query().order !== 'none';
+  const trial = new Resource(() => isIn('trial-balance') && path`/ledgers/${name}/trial-balance`);
+  const accounts = new Pages(() => {
+    const { code, match } = query();
+    const sorted = isSorted() && { order: 'name', match: match && (match.includes('*') ? match : `${match}*`) };
+    return isIn('accounts') && withQuery(path`/ledgers/${name}/accounts`, { code, ...sorted });
+  });
+  const tree = report(name, () => isIn('report'));
+
+  const views = {
+    report: tree.draw,
+    accounts: () => [
+      filters('Filters',
+        input('Name', 'match', { type: 'search', placeholder: 'card:da or *dana', disabled: !isSorted() }),
+        input('Code', 'code', { type: 'number', min: 0, max: 65_535, placeholder: 'Any' }),
+        select('Show', 'order', [['name', 'Named accounts'], ['none', 'All, unsorted']])),
+      card({ title: 'Accounts', note: isSorted() ? 'by name' : 'in no particular order' },
+        listed(accounts, accountTable, empty('account', 'No accounts', isSorted() && 'Accounts that only have a number are in the unsorted list.'))),
+    ],
+    'trial-balance': () => [
       trial.data && totals(name, trial.data),
       card({ title: 'Trial balance', note: 'by account code, at one instant' }, shown(trial, trialTable)),
-      card({ title: 'Accounts', note: code ? `with code ${code}` : 'in no particular order', tools: code && button(null, 'Show all codes', () => filter()) },
-        listed(accounts, accountTable, empty('account', 'No accounts'))),
-    ];
-  return { title: name, resources, draw: () => [heading({ title: name, trail: [['Ledgers', '#/ledgers']], resources }), body()] };
+    ],
+  };
+  const resources = () => [trial, accounts, ...tree.resources()];
+  const draw = () => {
+    const missing = resources().find(it => it.problem?.code === 'no_such_ledger');
+    const body = missing ? card({ title: 'Ledger' }, empty('plain', 'No such ledger', missing.problem.detail)) : [tabs(VIEWS), views[viewOf(VIEWS)]()];
+    return [heading({ title: name, trail: [['Ledgers', '#/ledgers']], resources: resources() }), body];
+  };
+  return { title: name, draw, get resources() { return resources(); } };
 }

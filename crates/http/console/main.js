@@ -9,25 +9,28 @@ import { inDoubt } from './in-doubt.js';
 import { ledger, ledgers } from './ledger.js';
 import { finishMap } from './map.js';
 import { overview } from './overview.js';
+import { payments } from './payments.js';
 import { search } from './search.js';
 import { shards } from './shards.js';
 import { transaction } from './transaction.js';
 import { card, empty, failure, heading, icon, iconButton, loading, prose, spoken } from './ui.js';
 
-/** Each page gets the parts of its path that are in brackets, and returns `{ title, draw, resources }`. */
+/** Each page gets the parts of its path that are in brackets, and returns `{ title, draw, resources }`. Only listed resources are read. */
 const ROUTES = [
-  [/^$/, () => (isOperator() ? overview() : ledgers())],
+  [/^$/, () => (isOperator() ? overview() : payments())],
   [/^shards(?:\/([^/]+))?$/, shards],
   [/^in-doubt$/, inDoubt],
   [/^ledgers$/, ledgers],
   [/^ledgers\/([^/]+)$/, ledger],
   [/^ledgers\/([^/]+)\/accounts\/([^/]+)$/, account],
+  [/^transactions$/, payments],
   [/^transactions\/([^/]+)$/, transaction],
   [/^search\/([^/]+)$/, search],
 ];
 
 const root = document.documentElement;
-const route = () => location.hash.replace(/^#\/?/, '');
+/** The fragment without its query, which has the page's filters. */
+const route = () => location.hash.replace(/^#\/?|\?.*/g, '');
 
 /** The page that is shown, with its route and its user. */
 let page;
@@ -49,7 +52,7 @@ const brand = () => [h('img', { src: 'console/icon.svg', alt: '', width: 28, hei
 
 function navigation() {
   const { report } = cluster;
-  const section = route().split('/')[0] || (isOperator() ? '' : 'ledgers');
+  const section = route().split('/')[0] || (isOperator() ? '' : 'transactions');
   const link = (target, name, label, mark) =>
     h('a', { href: `#/${target}`, 'aria-current': target === section && 'page' }, icon(name), h('span', label), mark);
   const mark = (tone, number, meaning) => h('span.count', { class: tone }, spoken(', '), number, spoken(` ${meaning}`));
@@ -62,6 +65,7 @@ function navigation() {
         link('shards', 'shards', 'Shards', report?.moves.length > 0 && mark('info', report.moves.length, 'moving')),
         link('in-doubt', 'clock', 'In doubt', report && stuck(report).length > 0 && mark('warn', stuckCount(report), 'stuck')),
       ],
+      link('transactions', 'payment', 'Payments'),
       link('ledgers', 'ledger', 'Ledgers')),
     report && h('a.state', { href: '#/', class: tone }, h('strong', report.name), h('span', state)));
 }
@@ -94,8 +98,8 @@ function topBar() {
     event.currentTarget.reset();
   };
   const input = {
-    id: 'search', name: 'word', type: 'search', placeholder: 'Transaction, account or reference', autocomplete: 'off', autocapitalize: 'off',
-    spellcheck: 'false', 'aria-label': 'Search for a transaction, an account or a reference', 'aria-keyshortcuts': '/',
+    id: 'search', name: 'word', type: 'search', placeholder: 'Payment, account, merchant or amount', autocomplete: 'off', autocapitalize: 'off',
+    spellcheck: 'false', 'aria-label': 'Search payments and accounts', 'aria-keyshortcuts': '/',
   };
   return h('section.top', { 'aria-label': 'Tools' },
     h('form.search', { role: 'search', onsubmit }, icon('search'), h('input', input), h('kbd', { 'aria-hidden': 'true' }, '/')),
@@ -125,7 +129,9 @@ function draw() {
   const { user } = session;
   const previous = page;
   if (page?.user !== user) forget();
-  if (!page || page.user !== user || page.route !== route()) page = { ...(user ? open() : { title: 'Sign in' }), user, route: route() };
+  if (!page || page.user !== user || page.route !== route()) page = Object.assign(user ? open() : { title: 'Sign in' }, { user, route: route() });
+  if (page !== previous) previous?.resources?.forEach(resource => resource.stop());
+  page.resources?.forEach(resource => resource.follow());
   document.title = [page.title, cluster.report?.name, 'Drachma'].filter(Boolean).join(' · ');
   const focusTitle = () => document.querySelector('h1').focus({ preventScroll: true });
   patch(document.getElementById('app'), !user ? signInPage() : [

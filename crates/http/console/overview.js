@@ -56,7 +56,12 @@ function warnings({ problems }) {
 }
 
 function charts(points) {
-  const shared = { points, seconds, idle: `No writes in the last ${seconds / 60} minutes` };
+  const end = points.at(-1)?.at ?? 0;
+  const start = end - seconds * 1000;
+  const shared = {
+    points: points.filter(it => it.at >= start), start, end, idle: `No writes in the last ${seconds / 60} minutes`,
+    times: [...[1000, 500].map(share => `${duration(seconds * share)} ago`), 'now'], when: at => `${new Date(at).toISOString().slice(11, 19)} UTC`,
+  };
   const rates = [{ key: 'committed', label: 'Committed', tone: 'info' }, { key: 'rejected', label: 'Rejected', tone: 'warn' }];
   const latencies = [{ key: 'p99_us', label: 'p99', tone: 'violet' }, { key: 'p50_us', label: 'Median', tone: 'teal' }];
   return h('.pair', { 'data-key': 'charts' },

@@ -1,19 +1,24 @@
-// Finds whatever a word names: a transaction, a reference, an account, a ledger, a node, a group or a shard.
+// Finds whatever a word names, and the payments and accounts that have it as a text, as an amount, or as a part of either name or text.
 
-import { Resource, get, path, withQuery } from './api.js';
+import { LONG_WAIT, Pages, Resource, get, path, rowsOf, withQuery } from './api.js';
 import { cluster } from './cluster.js';
 import { h } from './dom.js';
-import { amount, date } from './format.js';
-import { card, empty, failure, heading, hrefs, icon, shown } from './ui.js';
+import { amount, count, date, typedAmount } from './format.js';
+import { grossByLedger, paymentTable, textsOf } from './payments.js';
+import { card, empty, failure, heading, hrefs, icon, listed, loading, shown } from './ui.js';
 
 const NAME = /^~?[\w-][\w.:=@~-]*$/;
-/** An account is looked for in this many ledgers. `LEDGER/NAME` reaches the others. */
+/** An account or an amount is looked for in this many ledgers. `LEDGER/NAME` reaches the others. */
 const LEDGERS = 20;
+/** The cluster indexes whole texts. Parts are looked for in this many of the latest transactions. */
+const LATEST = 1000;
+/** The most rows of each kind of similar thing. */
+const SIMILAR = 10;
 
-const ofTransaction = it => ({
-  icon: 'info', name: it.id, href: hrefs.transaction(it.id),
-  text: `Transaction, ${it.outcome} on ${date(it.at)} UTC${it.reference ? `, reference ${it.reference}` : ''}`,
-});
+const ofAccount = it =>
+  ({ icon: 'account', name: it.name, href: hrefs.account(it.ledger, it.name), text: `Account with ${amount(it.balance)} ${it.ledger}` });
+
+const distinct = (items, key) => [...new Map(items.flat(Infinity).filter(Boolean).map(it => [it[key], it])).values()];
 
 function inCluster(word) {
   const { shards = [], groups = [], nodes = [] } = cluster.report ?? {};
@@ -26,47 +31,115 @@ function inCluster(word) {
   ];
 }
 
-/** The hits, and what makes them incomplete: a place that could not be searched must not look like one without a hit. */
-async function find(word) {
+/** Collects what makes results incomplete: a place that could not be searched must not look like one without a hit. */
+function searcher(options) {
   const gaps = [];
-  const ask = target => get(target).catch(problem => void ([400, 403, 404].includes(problem.status) || gaps.push(problem)));
-  const account = async (ledger, name) => {
-    const it = NAME.test(ledger) && NAME.test(name) && await ask(path`/ledgers/${ledger}/accounts/${name}`);
-    return it && { icon: 'account', name: it.name, href: hrefs.account(ledger, it.name), text: `Account with ${amount(it.balance)} ${ledger}` };
-  };
-  const inLedgers = async () => {
-    if (word.includes('/')) return account(word.slice(0, word.indexOf('/')), word.slice(word.indexOf('/') + 1));
-    const { data = [], next } = (await ask('/ledgers')) ?? {};
-    if (next || data.length > LEDGERS) gaps.push({ status: 0, title: `Only ${LEDGERS} ledgers were searched`, detail: 'Name one, as in EUR/alice.' });
-    const named = data.filter(it => it.name.toLowerCase() === word.toLowerCase());
-    const accounts = await Promise.all(data.slice(0, LEDGERS).map(it => account(it.name, word)));
-    return [named.map(it => ({ icon: 'ledger', name: it.name, href: hrefs.ledger(it.name), text: 'Ledger' })), accounts];
-  };
-  const byReference = async () => {
-    const { data = [], next } = (await ask(withQuery('/transactions', { reference: word }))) ?? {};
-    if (next) gaps.push({ status: 0, title: 'More transactions may have this reference', detail: '`GET /v1/transactions?reference=` lists them all.' });
-    return data.map(ofTransaction);
-  };
-  const byName = NAME.test(word) && ask(path`/transactions/${word}`).then(it => it && ofTransaction(it));
-  const found = [await Promise.all([byName, inLedgers(), byReference()]), inCluster(word)].flat(Infinity).filter(Boolean);
-  const isInDoubt = cluster.report?.in_doubt.data.some(it => it.named && it.id === word);
-  if (isInDoubt) found.push({ icon: 'clock', name: word, href: hrefs.transaction(word), text: 'Transaction in doubt' });
-  return { hits: [...new Map(found.map(it => [it.href, it])).values()], gap: gaps[0] };
+  const ask = (target, read = get, more = {}) =>
+    read(target, { ...options, ...more }).catch(problem => void ([400, 403, 404].includes(problem.status) || gaps.push(problem)));
+  return { ask, gaps };
 }
 
+/** What has exactly this name, and the ledgers and the name with which to look for accounts. */
+async function named(word, options) {
+  const { ask, gaps } = searcher(options);
+  const transaction = NAME.test(word) && ask(path`/transactions/${word}`);
+  const { data = [], next } = (await ask('/ledgers')) ?? {};
+  const [, only, name = word] = /^([\w-][\w.:=-]*)\/(.*)/.exec(word) ?? [];
+  const ledgers = only ? [{ name: only }] : data.slice(0, LEDGERS);
+  if (!only && (next || data.length > LEDGERS)) gaps.push({ status: 0, title: `Only ${LEDGERS} ledgers were searched`, detail: 'Name one, as in EUR/alice.' });
+  const accounts = await Promise.all(ledgers.map(it => NAME.test(name) && ask(path`/ledgers/${it.name}/accounts/${name}`)));
+  const [record, isInDoubt] = [await transaction, cluster.report?.in_doubt.data.some(it => it.named && it.id === word)];
+  const hits = distinct([
+    isInDoubt && { icon: 'clock', name: word, href: hrefs.transaction(word), text: 'Transaction in doubt' },
+    record && { icon: 'payment', name: word, href: hrefs.transaction(word), text: `Transaction, ${record.outcome} on ${date(record.at)} UTC` },
+    data.filter(it => it.name.toLowerCase() === word.toLowerCase()).map(it => ({ icon: 'ledger', name: it.name, href: hrefs.ledger(it.name), text: 'Ledger' })),
+    accounts.map(it => it && ofAccount(it)),
+    inCluster(word),
+  ], 'href');
+  return { hits, ledgers, name, gap: gaps[0] };
+}
+
+/** Accounts whose names begin or end with the word. One request at a time, because each is a pass over a ledger's names. */
+async function similarAccounts({ ledgers, name }, options) {
+  const [{ ask, gaps }, hits] = [searcher(options), []];
+  const patterns = name.includes('*') ? [name] : NAME.test(name) ? [`*${name}`, `${name}*`] : [];
+  for (const [ledger, match] of ledgers.flatMap(it => patterns.map(pattern => [it.name, pattern]))) {
+    const { data = [], next } = (await ask(withQuery(path`/ledgers/${ledger}/accounts`, { order: 'name', match, limit: SIMILAR }))) ?? {};
+    hits.push(...data.filter(it => it.name !== name).map(ofAccount));
+    if (next) hits.push({ icon: 'ledger', name: match, href: hrefs.ledger(ledger, { view: 'accounts', match }), text: `More accounts in ${ledger}` });
+  }
+  return { hits: distinct(hits, 'href'), gap: gaps[0] };
+}
+
+/** The latest payments that contain the word, and those that have it as an amount. */
+async function similarPayments(word, { ledgers }, options) {
+  const { ask, gaps } = searcher(options);
+  const parts = word.toLowerCase().split(/\s+/).map(part => typedAmount(part));
+  const contains = it => {
+    const texts = [it.id, ...textsOf(it), ...it.transfers.flatMap(leg => [leg.from, leg.to, leg.amount]), ...grossByLedger(it).flat()].join('\n').toLowerCase();
+    return parts.every(part => texts.includes(part));
+  };
+  const latest = (await ask('/transactions?outcome=any', rowsOf, { limit: LATEST })) ?? { data: [] };
+  const [found, more] = [latest.data.filter(contains), []];
+  for (const { name: ledger, scale } of /^[\d,]+\.\d+$/.test(word) ? ledgers : []) {
+    const chosen = { ledger, amount: typedAmount(word, scale) };
+    const { data = [], next } = (await ask(withQuery('/transactions', { ...chosen, outcome: 'any', limit: SIMILAR }))) ?? {};
+    found.push(...data);
+    if (next) more.push(chosen);
+  }
+  const rows = distinct(found, 'id').sort((one, other) => other.at.localeCompare(one.at));
+  return { rows, more, searched: latest.next && latest.data.length, gap: gaps[0] };
+}
+
+const hitList = hits => h('ul.hits', hits.map(it =>
+  h('li', h('a', { href: it.href }, icon(it.icon), h('span', h('strong.name', it.name), h('span.muted', it.text))))));
+
+const gapOf = ({ gap }) => gap && failure(gap, ' These results may be incomplete.');
+
 export function search(word) {
-  const { hash } = location;
-  const resource = new Resource(async () => {
-    const result = await find(word);
-    if (result.hits.length === 1 && !result.gap && location.hash === hash) location.replace(result.hits[0].href);
-    return result;
-  });
-  const hit = it => h('li', h('a', { href: it.href }, icon(it.icon), h('span', h('strong.name', it.name), h('span.muted', it.text))));
-  const advice = 'Names must match exactly. A raw account number begins with a tilde, as in ~42. A transaction that is not found may still arrive.';
-  const results = ({ hits, gap }) => [
-    gap && failure(gap, ' These results may be incomplete.'),
-    hits.length > 0 ? h('ul.hits', hits.map(hit)) : empty('search', 'Nothing found', advice),
-  ];
-  const draw = () => [heading({ title: word, trail: [['Search']], resources: [resource] }), card({ title: 'Results' }, shown(resource, results))];
-  return { title: `Search: ${word}`, resources: [resource], draw };
+  const names = new Resource(word, named);
+  const texts = new Pages(withQuery('/transactions', { text: word, outcome: 'any' }));
+  /** The page of the one thing with this name, unless the word also leads elsewhere. A payment's page has its relatives. */
+  const answer = () => {
+    const isOwn = it => [it.id, it.captures, it.releases, it.reverses].includes(word);
+    const { hits, gap } = names.data ?? {};
+    const isAll = texts.data?.data.every(isOwn) ?? texts.problem?.status === 403;
+    return hits?.length === 1 && !gap && isAll && hits[0].href;
+  };
+  const isNeeded = () => names.data && (texts.data || texts.problem) && !answer() && word;
+  let wasNeeded;
+  const later = read => new Resource(() => (wasNeeded ||= isNeeded()), (_, options) => read({ ...options, wait: LONG_WAIT }));
+  const accounts = later(options => similarAccounts(names.data, options));
+  const payments = later(options => similarPayments(word, names.data, options));
+  const resources = [names, texts, accounts, payments];
+
+  const results = () => {
+    if (answer() && !wasNeeded) location.replace(answer());
+    if (!wasNeeded && !names.problem) return card({ title: 'Results' }, loading());
+    const hits = [names, accounts].flatMap(it => it.data?.hits ?? []);
+    const exact = texts.data?.data ?? [];
+    const { rows = [], more = [], searched } = payments.data ?? {};
+    const similar = rows.filter(it => !exact.some(other => other.id === it.id));
+    const among = searched ? `among the latest ${count(searched)} transactions` : undefined;
+    const cards = [
+      hits.length > 0 && card({ title: 'Names' }, hitList(hits)),
+      (exact.length > 0 || texts.data?.next || texts.problem || texts.starts.length > 0 || texts.isBusy)
+        && card({ title: 'Payments with this text', note: 'newest first', tools: h('a', { href: hrefs.payments({ text: word }) }, 'More filters') },
+          listed(texts, paymentTable, empty('search', 'None'))),
+      (similar.length > 0 || more.length > 0) && card({ title: 'Similar payments', note: among && `parts are found ${among}` },
+        similar.length > 0 && paymentTable(similar.slice(0, SIMILAR)),
+        (similar.length > SIMILAR || more.length > 0) && h('footer',
+          similar.length > SIMILAR && h('span.muted', `The newest ${SIMILAR} of ${count(similar.length)}. Another word narrows the search.`),
+          more.map(it => h('a', { href: hrefs.payments(it) }, `All payments of ${amount(it.amount)} ${it.ledger}`)))),
+    ].filter(Boolean);
+    const advice = `Whole names, references and metadata values are found at any age${among ? `, and parts of them ${among}` : ''}. `
+      + 'A raw account number begins with a tilde, as in ~42. A transaction that is not found may still arrive.';
+    const isBusy = resources.some(it => it.isBusy && !it.data);
+    return [
+      names.problem ? shown(names, gapOf) : [names, accounts, payments].map(it => gapOf(it.data ?? {})).find(Boolean),
+      cards,
+      isBusy ? card({ title: 'Searching' }, loading()) : cards.length === 0 && card({ title: 'Results' }, empty('search', 'Nothing found', advice)),
+    ];
+  };
+  return { title: `Search: ${word}`, resources, draw: () => [heading({ title: word, trail: [['Search']], resources }), results()] };
 }

@@ -1,16 +1,82 @@
-// A transaction: its outcome, its legs, and the transactions that belong to it.
+// A transaction: its outcome, what has become of its money, its legs, and the transactions that belong to it.
 
-import { Resource, isTransient, path } from './api.js';
+import { Resource, get, isTransient, path } from './api.js';
 import { ageOf, cluster, isStale } from './cluster.js';
 import { h } from './dom.js';
-import { date, duration, isZero, list, words } from './format.js';
-import { accountLink, badge, banner, card, facts, fromTo, heading, money, shown, table, time, transactionLink } from './ui.js';
+import { amount, date, duration, isZero, list, total, words } from './format.js';
+import { amounts, description, gross, reason, status, withEffect } from './payments.js';
+import { accountLink, badge, banner, card, facts, figures, fromTo, heading, hrefs, money, shown, table, time, transactionLink } from './ui.js';
 
 const HOLD_TONES = { open: 'info', captured: 'good' };
-const KINDS = { posted: 'Transfer', held: 'Hold', captured: 'Capture', released: 'Release', reversed: 'Reversal' };
-const REASONS = { exceeds_credits: 'insufficient funds', condition: 'a condition did not hold' };
+const KINDS = { posted: 'Transfer', held: 'Hold', captured: 'Capture', released: 'Release', reversed: 'Refund' };
+/** The timeline reads this many related transactions. */
+const RELATIVES = 25;
 
-const reason = code => REASONS[code] ?? words(code).toLowerCase();
+const relativesOf = it => [it.captures, it.releases, it.reverses, it.hold?.ended_by, ...(it.reversals ?? [])].filter(Boolean);
+
+/** A transaction with its holds, captures, releases and refunds, and theirs, oldest first. Some may be hidden from the user. */
+async function family(first, options) {
+  const [found, seen] = [[first], new Set([first.id])];
+  const read = id => get(path`/transactions/${id}`, options).catch(problem => ([403, 404].includes(problem.status) ? [] : Promise.reject(problem)));
+  for (let last = [first]; last.length > 0;) {
+    const ids = [...new Set(last.flatMap(relativesOf))].filter(id => !seen.has(id)).slice(0, RELATIVES + 1 - seen.size);
+    ids.forEach(id => seen.add(id));
+    last = (await Promise.all(ids.map(read))).flat();
+    found.push(...last);
+  }
+  const isWhole = found.flatMap(relativesOf).every(id => found.some(it => it.id === id));
+  return { members: found.sort((one, other) => one.at.localeCompare(other.at)), isWhole };
+}
+
+/** The legs that were paid and can be refunded. Those of a hold are in its capture. */
+function paidLegs(it, members = []) {
+  const own = withEffect(it, 'posted', 'captured');
+  const capture = members.find(other => other.id === it.hold?.ended_by);
+  return own.length > 0 || !capture ? own : withEffect(capture, 'captured');
+}
+
+/** What has become of a committed transaction. */
+function state(it, members) {
+  const paid = paidLegs(it, members);
+  if (paid.some(leg => leg.reversed && !isZero(leg.reversed))) {
+    return badge('plain', paid.every(leg => isZero(total([leg.amount], [leg.reversed ?? '0']))) ? 'Refunded' : 'Partly refunded');
+  }
+  const { state: held } = it.hold ?? {};
+  if (!held) return status(it);
+  const isPart = held === 'captured' && withEffect(it, 'held').some(leg => leg.captured !== leg.amount);
+  return badge(HOLD_TONES[held] ?? 'plain', isPart ? 'Partly captured' : held === 'open' ? 'Held' : words(held));
+}
+
+/** A row of figures for each ledger: how much was held, captured, released, paid and refunded. */
+function sums(it, members) {
+  const [held, paid] = [withEffect(it, 'held'), paidLegs(it, members)];
+  const rest = key => leg => total([leg.amount], [leg[key] ?? '0']);
+  const ended = { captured: 'Released', released: 'Released', expired: 'Expired' }[it.hold?.state];
+  return [...new Set([...held, ...paid].map(leg => leg.ledger))].map(ledger => {
+    const figure = (label, legs, amountOf) => {
+      const some = legs.filter(leg => leg.ledger === ledger);
+      return some.length > 0 && { label, value: amount(gross(some, amountOf)), unit: ledger };
+    };
+    const hold = [figure('Held', held), figure('Captured', held, leg => leg.captured), ended && figure(ended, held, rest('captured'))];
+    const own = figure(it.captures ? 'Captured' : 'Paid', withEffect(it, 'posted', 'captured'));
+    const refunds = [figure('Refunded', paid, leg => leg.reversed), figure('Not refunded', paid, rest('reversed'))];
+    // A capture in parts holds the rest under its own name.
+    return figures(own ? [own, ...refunds, it.hold?.state === 'open' && figure('Still held', held)] : [...hold, ...refunds]);
+  });
+}
+
+function timeline(id, { members, isWhole }) {
+  const expiries = members.filter(it => it.hold?.state === 'expired').map(it => ({ ...it, at: it.hold.expires_at ?? it.at, isExpiry: true }));
+  const step = it => h('li', { 'aria-current': it.id === id && !it.isExpiry && 'true' },
+    it.isExpiry ? badge('plain', 'Expired') : status(it),
+    h('.what', it.id === id ? h('strong.name', id) : transactionLink(it.id), !it.isExpiry && description(it)),
+    time(it.at),
+    h('.number', amounts(it.isExpiry ? { transfers: withEffect(it, 'held') } : it)));
+  return [
+    h('ol.timeline', [...members, ...expiries].sort((one, other) => one.at.localeCompare(other.at)).map(step)),
+    !isWhole && h('p.nothing', 'More transactions belong to it. They are too many for this page, or hidden from you.'),
+  ];
+}
 
 function outcome(it) {
   if (it.outcome === 'committed') {
@@ -34,30 +100,34 @@ function legs({ transfers, pointer, code }) {
     ], 'wide'],
     ['Code', leg => leg.code, 'number'],
     ...['captured', 'reversed'].map(key =>
-      transfers.some(leg => leg[key] && !isZero(leg[key])) && [words(key), leg => leg[key] && money(leg[key]), 'number']),
+      transfers.some(leg => leg[key] && !isZero(leg[key])) && [key === 'reversed' ? 'Refunded' : 'Captured', leg => leg[key] && money(leg[key]), 'number']),
     ['Amount', leg => h('strong', money(leg.amount, leg.ledger)), 'number'],
   ], transfers, { tone: (_, at) => isFailing(at) && 'failing' });
 }
 
-function record(it) {
+function record(it, related) {
   const { hold, metadata = {} } = it;
+  /** A text that leads to all payments that have it. */
+  const searchable = text => (text ? h('a', { href: hrefs.payments({ text }) }, h('bdi', text)) : h('bdi'));
   const several = items => items?.length > 0 && h('.several', items);
   const details = facts([
     ['Decided (UTC)', time(it.at)],
     ['Effective (UTC)', it.effective_at && time(it.effective_at)],
     ['Reason', it.code && [h('code', it.code), it.pointer && [' at ', h('code', it.pointer)]]],
-    ['Reference', it.reference && h('bdi', it.reference)],
+    ['Reference', it.reference && searchable(it.reference)],
     ['User', it.by],
     ['Groups', several(it.groups?.map((group, at) => h('span.tag', at ? group : `${group} (home)`)))],
     ['Hold', hold?.state && [badge(HOLD_TONES[hold.state] ?? 'plain', words(hold.state)), hold.ended_by && [' by ', transactionLink(hold.ended_by)]]],
     ['Expires (UTC)', hold?.expires_at && time(hold.expires_at)],
-    ...['captures', 'releases', 'reverses'].map(key => [words(key), it[key] && transactionLink(it[key])]),
-    ['Reversed by', several(it.reversals?.map(transactionLink))],
+    ...[['Captures', it.captures], ['Releases', it.releases], ['Refunds', it.reverses]].map(([label, id]) => [label, id && transactionLink(id)]),
+    ['Refunded by', several(it.reversals?.map(transactionLink))],
     ['New accounts', several(it.created?.map(account => accountLink(account.ledger, account.name)))],
   ]);
-  const pairs = Object.entries(metadata).map(([key, value]) => [h('bdi', key), h('bdi', value)]);
+  const pairs = Object.entries(metadata).map(([key, value]) => [h('bdi', key), searchable(value)]);
   return [
     outcome(it),
+    it.outcome === 'committed' && sums(it, related.data?.members),
+    related.target && card({ title: 'Timeline', note: 'oldest first, in UTC' }, shown(related, found => timeline(it.id, found))),
     it.transfers.length > 0 && card({ title: 'Legs', note: 'all or nothing' }, legs(it)),
     h('.pair', card({ title: 'Details' }, details), card({ title: 'Metadata' }, pairs.length ? facts(pairs) : h('p.nothing', 'None.'))),
   ];
@@ -77,11 +147,16 @@ function withoutRecord(id, { problem }) {
 
 export function transaction(id) {
   const resource = new Resource(path`/transactions/${id}`);
-  const resources = [resource];
-  return {
-    title: id,
-    resources,
-    isWorthRetrying: problem => problem.status === 404 || isTransient(problem),
-    draw: () => [heading({ title: id, trail: [['Transaction']], resources }), (!resource.data && withoutRecord(id, resource)) || shown(resource, record)],
+  // Follows each reading of the record, which names the relatives.
+  const hasStory = it => it && (relativesOf(it).length > 0 || it.hold?.state === 'expired');
+  const related = new Resource(() => hasStory(resource.data) && `${resource.target} ${resource.at}`, (_, options) => family(resource.data, options));
+  const draw = () => {
+    const { data } = resource;
+    const beside = data?.outcome === 'committed' && state(data, related.data?.members);
+    return [
+      heading({ title: id, trail: [['Payments', '#/transactions']], beside, resources: [resource] }),
+      (!data && withoutRecord(id, resource)) || shown(resource, it => record(it, related)),
+    ];
   };
+  return { title: id, resources: [resource, related], isWorthRetrying: problem => problem.status === 404 || isTransient(problem), draw };
 }

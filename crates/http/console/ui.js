@@ -1,6 +1,6 @@
 // The parts that pages share: icons, cards, tables, and the states of data. A tone is `good`, `info`, `warn`, `bad` or `plain`.
 
-import { isTransient, path } from './api.js';
+import { PAGE, isTransient, path, withQuery } from './api.js';
 import { h, redraw, svg } from './dom.js';
 import * as format from './format.js';
 
@@ -23,6 +23,10 @@ const ICONS = {
   download: 'M12 4v11m-4.5-4.5L12 15l4.5-4.5M5 20h14',
   copy: 'M9 9h11v11H9ZM5 15H4V4h11v1',
   arrow: 'M5 12h14m-5-5 5 5-5 5',
+  payment: 'M3 6h18v12H3Zm0 4.5h18M6.5 14.5h3',
+  filter: 'M4 7h16M7 12h10m-7 5h4',
+  back: 'm14.5 6-6 6 6 6',
+  forward: 'm9.5 6 6 6-6 6',
 };
 
 export const icon = name => svg('svg.icon', { viewBox: '0 0 24 24', 'aria-hidden': 'true' }, svg('path', { d: ICONS[name] }));
@@ -48,8 +52,9 @@ export function choice(label, options, chosen, choose) {
 }
 
 export const hrefs = {
-  ledger: ledger => path`#/ledgers/${ledger}`,
-  account: (ledger, name) => path`#/ledgers/${ledger}/accounts/${name}`,
+  ledger: (ledger, query = {}) => withQuery(path`#/ledgers/${ledger}`, query),
+  account: (ledger, name, query = {}) => withQuery(path`#/ledgers/${ledger}/accounts/${name}`, query),
+  payments: query => withQuery('#/transactions', query),
   transaction: id => path`#/transactions/${id}`,
 };
 
@@ -62,6 +67,10 @@ export const time = text => h('time', { datetime: text, title: text }, format.da
 /** A ledger whose name is unknown has its number instead, and amounts in its smallest unit. */
 export const money = (text, ledger) =>
   h('span.money', format.amount(text), ledger && [' ', h('span.unit', /^\d+$/.test(ledger) ? `units of ledger ${ledger}` : ledger)]);
+
+/** A change of a balance, with its sign. */
+export const signed = (text, ledger) =>
+  (text.startsWith('-') || format.isZero(text) ? money(text, ledger) : h('span.credit', '+', money(text, ledger)));
 
 /** Two things with an arrow between them. */
 export const fromTo = (from, to) => h('span.from-to', from, icon('arrow'), spoken(' to '), to);
@@ -81,6 +90,7 @@ export function prose(text) {
 
 /** The top of a page. `trail` has the links that lead to it; `resources` get their age, and a button that refreshes them. */
 export function heading({ title, trail = [], beside, tools, resources = [] }) {
+  resources = resources.filter(it => it.target);
   const at = Math.min(...resources.map(it => it.at ?? Infinity));
   const isBusy = resources.some(it => it.isBusy);
   return h('.heading',
@@ -121,13 +131,16 @@ export const facts = pairs =>
 
 /**
  * A table. A column is `[title, cell(row, index), kind]`, where the kind `number` aligns to the right. On a phone each row becomes a
- * block; the explicit roles keep it a table for screen readers.
+ * block; the explicit roles keep it a table for screen readers. There, the table's kind `brief` omits the titles, and places cells by
+ * their kinds: `lead` and `sum` in the first line, `sub` and `aside` in the second, `rest` below, and no others. A row with a `note` has
+ * only its first cell, across all columns.
  */
-export function table(columns, rows, { tone = () => {}, total } = {}) {
+export function table(columns, rows, { tone = () => {}, key = () => {}, total, kind } = {}) {
   columns = columns.filter(Boolean);
-  const line = (row, at) => h('tr', { role: 'row', class: tone(row, at) },
-    columns.map(([title, cell, kind]) => h('td', { role: 'cell', class: kind, 'data-title': title }, h('div', cell(row, at) ?? none()))));
-  return h('.table', h('table', { role: 'table' },
+  const line = (row, at) => h('tr', { role: 'row', class: tone(row, at), 'data-key': key(row) },
+    row.note ? h('td', { role: 'cell', colspan: columns.length }, columns[0][1](row, at))
+      : columns.map(([title, cell, kind]) => h('td', { role: 'cell', class: kind, 'data-title': title }, h('div', cell(row, at) ?? none()))));
+  return h('.table', { class: kind }, h('table', { role: 'table' },
     h('thead', h('tr', { role: 'row' }, columns.map(([title, , kind]) => h('th', { role: 'columnheader', scope: 'col', class: kind }, title)))),
     h('tbody', rows.map(line)),
     total && h('tfoot', line(total))));
@@ -149,15 +162,65 @@ export function failure(problem, more = '') {
 export function shown(resource, view) {
   const { data, problem } = resource;
   if (!data && !problem) return loading();
-  return [problem && failure(problem, isTransient(problem) ? ' Trying again.' : ''), data && view(data)];
+  const next = resource.isCostly ? ' Refresh to try again.' : ' Trying again.';
+  return [problem && failure(problem, isTransient(problem) ? next : ''), data && view(data)];
 }
 
-/** The same for a list, with a button for its next page. A page may be empty although more follow. */
-export function listed(resource, view, nothing) {
-  return shown(resource, ({ data, next }) => [
-    data.length > 0 ? view(data) : !next && nothing,
-    next && h('footer', { 'data-key': 'more' },
-      h('span.muted', `${format.count(data.length)} so far`),
-      button(null, 'Show more', () => resource.isBusy || resource.more())),
-  ]);
+/** Buttons that turn the pages of a list. They stay while a page loads, so that they keep the focus. */
+function pager(pages) {
+  const { starts, data: { data, next, searched_to } = {} } = pages;
+  if (!next && starts.length === 0) return undefined;
+  const before = starts.at(-1)?.before ?? 0;
+  const turn = (name, label, to) => button(name, label, ({ currentTarget }) => {
+    if (!to) return;
+    const card = currentTarget.closest('.card');
+    if (card.getBoundingClientRect().top < 0) card.scrollIntoView();
+    pages.turnTo(to);
+  }, { 'aria-disabled': String(!to), class: name });
+  const isSearching = next && searched_to && data.length < PAGE;
+  // A page without rows is not worth returning to.
+  const earlier = data?.length === 0 && starts.length > 0 ? starts.slice(0, -1) : starts;
+  return h('footer.pager', { 'data-key': 'pager' },
+    h('span.muted', { role: 'status' },
+      data?.length > 0 && `Rows ${format.count(before + 1)} to ${format.count(before + data.length)}. `,
+      isSearching && `Searched back to ${format.date(searched_to)} UTC.`),
+    h('.tools',
+      starts.length > 1 && turn(null, 'First', []),
+      h('span', { 'data-key': 'turn' },
+        turn('back', 'Previous', starts.length > 0 && starts.slice(0, -1)),
+        turn('forward', isSearching ? 'Search further' : 'Next', next && [...earlier, { cursor: next, before: before + data.length }]))));
+}
+
+/** Shows one of `Pages` with `view`, or `nothing` if the whole list is empty. */
+export function listed(pages, view, nothing) {
+  const without = next => {
+    if (next) return empty('search', 'Nothing yet', 'The search has not reached the end of the list.');
+    return pages.starts.at(-1)?.before > 0 ? empty('ledger', 'No more rows') : nothing;
+  };
+  // An expired cursor never works again.
+  const again = pages.problem?.status === 410 && h('footer', button('refresh', 'Begin again', () => pages.turnTo([])));
+  return [shown(pages, ({ data, next }) => (data.length > 0 ? view(data) : without(next))), again || pager(pages)];
+}
+
+/** A button that saves what `read` returns as a file, and the problem that has prevented it. */
+export function download(read) {
+  const state = {};
+  const save = async name => {
+    if (state.isBusy) return;
+    Object.assign(state, { isBusy: true, problem: undefined });
+    redraw();
+    try {
+      const href = URL.createObjectURL(await read());
+      h('a', { href, download: name }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    } catch (problem) {
+      state.problem = problem;
+    }
+    state.isBusy = false;
+    redraw();
+  };
+  return {
+    button: name => button('download', state.isBusy ? 'Downloading…' : 'CSV', () => save(name)),
+    failure: () => state.problem && failure(state.problem, ' Nothing was downloaded.'),
+  };
 }

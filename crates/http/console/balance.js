@@ -1,0 +1,62 @@
+// The chart of an account's balance over a period.
+
+import { LONG_WAIT, Resource, get, path, rowsOf, withQuery } from './api.js';
+import { chart } from './chart.js';
+import { period } from './filter.js';
+import { amount, compact, date, day, decimal, units } from './format.js';
+import { card, shown } from './ui.js';
+
+/** Up to this many entries, the chart has a step for each. Beyond, it has the balances at `SAMPLES` moments. */
+const ENTRIES = 200;
+const SAMPLES = 24;
+/** Requests at the same time. A past balance may take a pass over the account's postings. */
+const LANES = 4;
+const MINUTE = 60_000;
+
+const moment = at => new Date(at).toISOString();
+
+async function read(account, { since, until, dates }, options) {
+  const { opening, closing, data, next } = await rowsOf(withQuery(`${account}/entries`, { since, until, dates }), { ...options, limit: ENTRIES });
+  const dated = data.map(it => ({ ...it, at: Date.parse((dates === 'effective' && it.effective_at) || it.at) }));
+  dated.sort((one, other) => one.at - other.at);
+  // This browser's clock may be behind the cluster's.
+  const now = Math.max(Date.now(), dated.at(-1)?.at ?? 0);
+  const last = until ? Math.min(Date.parse(until), now) : now;
+  const start = since ? Date.parse(since) : Math.min(dated[0]?.at ?? last - 30 * 1440 * MINUTE, last - MINUTE);
+  const end = Math.max(last, start + MINUTE);
+
+  let balance = units(opening);
+  let points = dated.map(it => ({ at: it.at, balance: decimal((balance += units(it.amount)), opening) }));
+  if (next) {
+    const balanceAt = async at => (dates === 'effective'
+      ? (await get(withQuery(`${account}/entries`, { since: moment(at), dates, limit: 1 }), options)).opening
+      : (await get(withQuery(account, { at: moment(at) }), options)).balance);
+    points = Array.from({ length: SAMPLES }, (_, at) => ({ at: Math.round(start + ((end - start) * at) / SAMPLES) }));
+    const due = [...points];
+    await Promise.all(Array.from({ length: LANES }, async () => {
+      for (let point; (point = due.shift());) point.balance = await balanceAt(point.at);
+    })).finally(() => (due.length = 0));
+  } else {
+    points.unshift({ at: start, balance: opening });
+  }
+  // The last balance of a moment counts: those before it may be halfway through a transaction.
+  points = [...new Map([...points, { at: end, balance: closing }].map(it => [it.at, it])).values()];
+  return { points, start, end, isStepped: !next };
+}
+
+export function balanceChart(ledger, name) {
+  const account = path`/ledgers/${ledger}/accounts/${name}`;
+  const resource = new Resource(() => withQuery(account, period()), (_, options) => read(account, period(), { ...options, wait: LONG_WAIT }), { isCostly: true });
+  const draw = () => {
+    if (!resource.data || resource.problem) return card({ title: 'Balance', kind: 'chart waiting' }, shown(resource, () => undefined));
+    const { start, end, isStepped } = resource.data;
+    const label = at => (end - start > 3 * 1440 * MINUTE ? day(at) : date(moment(at)).slice(5, 16));
+    return chart({
+      ...resource.data, title: 'Balance', note: !isStepped && `at ${SAMPLES + 1} moments`, series: [{ key: 'balance', label: ledger, tone: 'info' }],
+      show: number => (Math.abs(number) < 1e15 ? compact(number) : number.toExponential(1)).replace('-', '−'), tell: amount, floor: 1,
+      // The end of a period belongs to the next day.
+      times: [start, (start + end) / 2, end - 1].map(label), when: at => `${date(moment(at))} UTC`, idle: 'Zero throughout',
+    });
+  };
+  return { resource, draw };
+}

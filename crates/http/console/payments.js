@@ -1,0 +1,136 @@
+// The list of payments, and how a transaction is summed up in one row.
+
+import { Pages, Resource, withQuery } from './api.js';
+import { h, redraw } from './dom.js';
+import { choose, filters, input, period, periodFields, query, select, tabs, viewOf } from './filter.js';
+import { day, decimal, plural, total, typedAmount, units, words } from './format.js';
+import { accountLink, badge, button, card, empty, fromTo, heading, listed, money, signed, table, time, transactionLink } from './ui.js';
+
+const OUTCOMES = [['any', 'All'], ['committed', 'Committed'], ['rejected', 'Rejected']];
+const REASONS = {
+  exceeds_credits: 'insufficient funds', exceeds_debits: 'balance would be positive', condition: 'a condition did not hold',
+  closed: 'account closed', pending_expired: 'hold expired', pending_already_posted: 'hold already captured',
+  pending_already_voided: 'hold already released', exceeds_pending_amount: 'more than was held', exceeds_reversible: 'more than was paid',
+};
+const MOVING = ['posted', 'captured', 'reversed'];
+const KINDS = {
+  posted: ['good', 'Paid'], captured: ['good', 'Capture'], reversed: ['plain', 'Refund'], held: ['info', 'Hold'], released: ['plain', 'Release'],
+};
+
+export const reason = code => REASONS[code] ?? words(code).toLowerCase();
+
+export const withEffect = (it, ...effects) => it.transfers.filter(leg => effects.includes(leg.effect));
+
+/** The legs that say what a transaction is about: those that move money, or else those that hold it, or else all. */
+const mainLegs = it => [withEffect(it, ...MOVING), withEffect(it, 'held')].find(legs => legs.length) ?? it.transfers;
+
+/** The amount of some legs of one ledger: what their payers lose. So money that an account passes on counts once. */
+export function gross(legs, amountOf = leg => leg.amount) {
+  const lost = new Map();
+  let largest = 0n;
+  for (const leg of legs) {
+    const amount = units(amountOf(leg) ?? '0');
+    lost.set(leg.from, (lost.get(leg.from) ?? 0n) + amount);
+    lost.set(leg.to, (lost.get(leg.to) ?? 0n) - amount);
+    if (amount > largest) largest = amount;
+  }
+  const all = [...lost.values()].reduce((sum, it) => (it > 0 ? sum + it : sum), 0n);
+  // Money that goes round in a circle has no payer.
+  return decimal(all > largest ? all : largest, legs[0].amount);
+}
+
+/** Pairs of ledger and amount. */
+export const grossByLedger = it => [...Map.groupBy(mainLegs(it), leg => leg.ledger)].map(([ledger, legs]) => [ledger, gross(legs)]);
+
+/** A transaction's amount in each ledger. With an account, it is what that gains or loses; or grey, if no money has moved. */
+export function amounts(it, { ledger, account } = {}) {
+  const own = it.transfers.filter(leg => leg.ledger === ledger && [leg.from, leg.to].includes(account));
+  const legs = mainLegs(own.length > 0 ? { transfers: own } : it);
+  if (legs.length === 0) return undefined;
+  if (own.length > 0 && it.outcome === 'committed' && MOVING.includes(legs[0].effect)) {
+    const [gained, lost] = ['to', 'from'].map(end => legs.filter(leg => leg[end] === account).map(leg => leg.amount));
+    return h('strong', signed(total(gained, lost), ledger));
+  }
+  return grossByLedger({ transfers: legs }).map(([name, sum]) => h(account ? 'span.muted.line' : 'strong.line', money(sum, name)));
+}
+
+/** What a transaction has done. Lists do not know what has become of it since. */
+export function status(it) {
+  if (it.outcome !== 'committed') return it.code === 'cancelled' ? badge('plain', 'Cancelled') : badge('bad', 'Rejected');
+  return badge(...(KINDS[mainLegs(it)[0]?.effect] ?? ['plain', 'Committed']));
+}
+
+export const textsOf = it => [it.reference, ...Object.values(it.metadata ?? {})].filter(Boolean);
+
+/** The reference and the metadata of a transaction or an entry, as far as they fit in a line. */
+export const description = it => textsOf(it).length > 0 && h('p.muted.clipped', textsOf(it).map((text, at) => [at > 0 && ' · ', h('bdi', text)]));
+
+/** `about` may have the `ledger` and the `account` whose payments these are. */
+export function paymentTable(rows, about = {}) {
+  const accounts = it => {
+    const legs = mainLegs(it).toSorted((one, other) => (one.ledger === other.ledger ? other.amount - one.amount : 0));
+    const leg = legs.find(({ from, to }) => [from, to].includes(about.account)) ?? legs[0];
+    if (!leg) return it.created && h('span.muted', `Creates ${plural(it.created.length, 'account')}`);
+    return [
+      fromTo(accountLink(leg.ledger, leg.from), accountLink(leg.ledger, leg.to)),
+      it.transfers.length > 1 && h('p.muted', `and ${plural(it.transfers.length - 1, 'more leg')}`),
+    ];
+  };
+  return table([
+    ['Amount', it => amounts(it, about), 'number sum'],
+    ['Status', it => [status(it), it.code && it.code !== 'cancelled' && h('p.muted', words(reason(it.code)))], 'aside'],
+    ['Transaction', it => [transactionLink(it.id), description(it)], 'lead'],
+    ['Accounts', accounts, 'rest'],
+    ['Date (UTC)', it => [time(it.at), it.effective_at && h('p.muted', `effective ${day(it.effective_at)}`)], 'tight sub'],
+  ], rows, { kind: 'brief payments' });
+}
+
+export function payments() {
+  const ledgers = new Resource('/ledgers?limit=1000');
+  const known = () => ledgers.data?.data ?? [];
+  const chosen = () => {
+    const { text, account, amount = '', ledger = (account || amount) && known().length === 1 ? known()[0].name : undefined } = query();
+    const [least, most = least] = amount.split(/\s*(?:-|–|\.\.)\s*/).map(it => typedAmount(it, known().find(({ name }) => name === ledger)?.scale));
+    return { text, ledger, account, min_amount: least, max_amount: most, ...period() };
+  };
+  const pages = new Pages(() => {
+    const needsLedgers = (query().account || query().amount) && !ledgers.data && !ledgers.problem;
+    return !needsLedgers && withQuery('/transactions', { outcome: viewOf(OUTCOMES), ...chosen() });
+  });
+  const drawPeriod = periodFields();
+  /** Whether a phone shows all fields. */
+  let isOpen = false;
+
+  const fields = count => {
+    const { ledger } = query();
+    const names = new Set([...known().map(it => it.name), ledger].filter(Boolean));
+    // Names and decimals mean nothing without their ledger.
+    const inLedger = placeholder => (names.size === 1 || ledger ? { placeholder } : { placeholder: 'Choose a ledger', disabled: true });
+    const toggle = () => ((isOpen = !isOpen), redraw());
+    const clear = () => choose(Object.fromEntries(Object.keys(query()).filter(name => name !== 'view').map(name => [name])));
+    return filters('Filters',
+      input('Text', 'text', { type: 'search', placeholder: 'Name, reference, metadata' }),
+      button('filter', count > 0 ? `Filters (${count})` : 'Filters', toggle, { class: 'unfold', 'aria-expanded': String(isOpen) }),
+      h('.folded',
+        select('Ledger', 'ledger', [['', 'All'], ...[...names].map(name => [name, name])], ledger ?? '',
+          name => choose(name ? { ledger: name } : { ledger: '', account: '', amount: '' })),
+        input('Account', 'account', inLedger('Any')),
+        input('Amount of a leg', 'amount', inLedger('20.00, or 20-50')),
+        drawPeriod(),
+        count > 0 && button(null, 'Clear', clear)));
+  };
+  const draw = () => {
+    const { text, ledger, account, since, until } = chosen();
+    const count = [text, query().ledger, account, query().amount, since || until].filter(Boolean).length;
+    const nothing = count > 0 || viewOf(OUTCOMES) !== 'any'
+      ? empty('search', 'No payments match', text ? 'The text must be a whole name, reference or metadata value. The search box at the top also finds parts.' : 'Try fewer filters.')
+      : empty('payment', 'No payments yet', 'Transactions with a name appear here, also rejected ones. Send one with `POST /v1/transactions`');
+    return [
+      heading({ title: 'Payments', resources: [pages] }),
+      tabs(OUTCOMES),
+      fields(count),
+      card({ title: 'Transactions', note: 'newest first' }, listed(pages, rows => paymentTable(rows, { ledger, account }), nothing)),
+    ];
+  };
+  return { title: 'Payments', resources: [pages, ledgers], draw };
+}
