@@ -44,6 +44,7 @@ if command -v valgrind >/dev/null; then
   part group-singles 8 1024
   part transactions 4 1024
   part holds-across 4 1024
+  part named-local 4 1024
   part named-across 4 1024
   bench=sealed part sealed 20000 1
   bench=sealed part sealed-batch 40 8189

@@ -23,7 +23,7 @@ use drachma_protocol::message::command::{
 use drachma_protocol::message::paxos::{Accept, Prepare, Synchronise};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{
-    Condition, Grant, Key, KeyIs, Operation, Pend, Put, Transaction, Transfer, TxnName, Value,
+    Condition, Grant, Key, KeyIs, Naming, Operation, Pend, Put, Transaction, Transfer, TxnName, Value,
 };
 use drachma_protocol::paxos::Replica;
 use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -32,7 +32,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
 use drachma_protocol::wal::record::Record;
-use drachma_protocol::wire::codec::{from_slice, to_vec};
+use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice, to_vec};
 
 const GROUP: GroupId = GroupId(1);
 const OTHER: GroupId = GroupId(2);
@@ -257,6 +257,45 @@ fn payment(id: TransferId, [payer, fees, seller, carrier]: [AccountId; 4]) -> Tr
     Transaction::new(id, Vec::new(), legs.map(Operation::Transfer).to_vec()).named(name)
 }
 
+/// A group that commits named payments with a fee, each with its payer as home, a reference and two entries of metadata.
+fn named_local(rounds: usize) -> usize {
+    const TOGETHER: usize = 128;
+    let mut cluster = Cluster::new(vec![GROUP]);
+    for round in 0..rounds {
+        let payment = |number: usize| {
+            let [payer, seller, fees] = [1, 2, 3].map(|first| AccountId(first + 3 * number as u128));
+            let (order, legs) = (round * SINGLES + number, [leg(payer, seller), leg(payer, fees)]);
+            let name = format!("order-{order}@~{}", payer.0).parse::<TxnName>().expect("it is valid");
+            let naming = Naming { note: note(&legs, &format!("inv-{order}")), ..name.into() };
+            Transaction::new(TransferId(0), Vec::new(), legs.map(Operation::Transfer).to_vec()).named(naming)
+        };
+        let all = Vec::from_iter((0..SINGLES).map(payment));
+        let command =
+            |some: &[Transaction]| command(CommandKind::TransactionsAtOnce, TOGETHER as u32, to_vec(some).into());
+        cluster.request(GROUP, RoleKind::Leader, all.chunks(TOGETHER).map(command));
+    }
+    assert_eq!(cluster.committed, rounds * SINGLES / TOGETHER);
+    rounds * SINGLES
+}
+
+/// The note of a payment, as `docs/internals/names.md` defines it.
+fn note(legs: &[Transfer], reference: &str) -> Bytes {
+    let (mut out, nil) = (Vec::new(), None::<u8>);
+    let mut fields = |array: Option<usize>, values: &[&dyn Encode]| {
+        array.into_iter().for_each(|len| encode_array_len(&mut out, len));
+        values.iter().for_each(|value| value.encode(&mut out));
+    };
+    fields(Some(11), &[&1u8, &Bytes::from_static(&[7; 32]), &1u8, &nil]);
+    fields(Some(legs.len()), &[]);
+    for (index, it) in (0u32..).zip(legs) {
+        let [from, to] = [it.debit, it.credit].map(|account| format!("~{}", account.0));
+        fields(Some(8), &[&1u8, &it.ledger, &from, &to, &it.amount, &it.code, &index, &0u8]);
+    }
+    let metadata = vec![("channel", "web"), ("merchant", "Hotel Aurora")];
+    fields(None, &[&nil, &reference, &metadata, &nil, &false, &nil]);
+    out.into()
+}
+
 type Part = (&'static str, usize, fn(usize) -> usize);
 
 /// The parts, each with a number of rounds that takes a moment.
@@ -270,6 +309,7 @@ const PARTS: &[Part] = &[
     ("group-singles", 300, |rounds| group(rounds, SINGLES, 1)),
     ("transactions", 50, transactions),
     ("holds-across", 20, |rounds| across(rounds, hold)),
+    ("named-local", 20, named_local),
     ("named-across", 10, |rounds| across(rounds, payment)),
 ];
 
