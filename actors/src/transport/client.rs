@@ -84,7 +84,7 @@ fn room(call: &Call) -> usize {
         Call::Cut(CutCall { question: CutQuestion::Reach(_), .. }) | Call::Changes(ChangesCall::Origin(_)) => {
             PAGE_BYTES / 2
         }
-        Call::Changes(ChangesCall::Rows(_) | ChangesCall::Keys(_)) => 2 * PAGE_BYTES,
+        Call::Changes(ChangesCall::Rows(_) | ChangesCall::Keys(_) | ChangesCall::Records(_)) => 2 * PAGE_BYTES,
         Call::Cut(CutCall { question: CutQuestion::Sums(_), .. }) => CODE_BYTES << u16::BITS,
         Call::Query(QueryCall { operations, .. }) | Call::ReplicaRead(ReplicaReadCall { operations, .. }) => {
             operations.iter().map(most_of).sum::<usize>().min(REPLIES_LIMIT)

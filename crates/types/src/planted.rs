@@ -387,6 +387,8 @@ bugs! {
     DepartedRowsRead = "departed-rows-read", Safety: "The stream has the outcomes that a move has left behind.";
     TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing (hazard B9).";
     BookmarkSkips = "bookmark-skips", Safety: "A reader's bookmark passes rows that belong to a later window.";
+    ListByPosition = "list-by-position", Safety:
+        "A list takes the positions of records for their order, and stops at the first older one (hazard R1).";
     OutcomesUnfiltered = "outcomes-unfiltered", Safety:
         "The stream shows every reader all outcomes, because they have no ledger (hazard B26).";
     NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format level above its own (hazard B27).";

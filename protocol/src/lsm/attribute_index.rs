@@ -131,6 +131,12 @@ impl Spans {
         }
     }
 
+    /// The greatest timestamp below `until` that a row of the run may have.
+    fn newest_below(&self, until: Timestamp) -> Option<Timestamp> {
+        let (_, last) = self.all[..self.len].iter().rfind(|(first, _)| *first < until)?;
+        Some(Timestamp(last.0.min(until.0 - 1)))
+    }
+
     /// Whether a row of the run may have one of these timestamps.
     pub(crate) fn overlap(&self, wanted: &Range<Timestamp>) -> bool {
         self.all[..self.len].iter().any(|(first, last)| *first < wanted.end && wanted.start <= *last)
@@ -202,6 +208,9 @@ pub(crate) struct AttributeIndex {
     dates: Vec<Dates>,
 }
 
+/// Dates, and which date of a row must be among them.
+pub(crate) type Period<'a> = (&'a RangeInclusive<Date>, Dated);
+
 /// A search for rows.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted<A> {
@@ -267,6 +276,34 @@ impl AttributeIndex {
     pub(crate) fn timestamps(&self, position: u64) -> (u64, &Spans) {
         let run = position as usize / self.run;
         (((run + 1) * self.run) as u64, &self.dates[run].timestamps)
+    }
+
+    /// The number of runs.
+    pub(crate) fn run_count(&self) -> usize {
+        self.dates.len()
+    }
+
+    /// The start of the run that has a position, which must exist, and whether a row of that run may have such a timestamp and date.
+    pub(crate) fn may_have(&self, position: u64, wanted: &Range<Timestamp>, (dates, dated): Period<'_>) -> (u64, bool) {
+        let run = &self.dates[position as usize / self.run];
+        (position - position % self.run as u64, run.overlap(dates, dated) && run.timestamps.overlap(wanted))
+    }
+
+    /// For each run before a position that may have rows in a period: the greatest timestamp below `until` that it may have.
+    pub(crate) fn newest_below(&self, until: Timestamp, end: u64, (dates, dated): Period<'_>) -> Vec<Timestamp> {
+        let runs = self.dates.iter().take((end as usize).div_ceil(self.run));
+        runs.filter(|run| run.overlap(dates, dated)).filter_map(|run| run.timestamps.newest_below(until)).collect()
+    }
+
+    /// The start of the last run that may have a row with the date 0.
+    pub(crate) fn last_undated(&self) -> Option<u64> {
+        self.dates.iter().rposition(|run| run.posted.0 == Date(0)).map(|run| (run * self.run) as u64)
+    }
+
+    /// The positions of the rows that may have an attribute, in the run that starts at `first`, in order.
+    pub(crate) fn positions_with(&self, first: u64, of: &impl Hash, ledgers: Option<&[u32]>) -> Vec<u64> {
+        let rows = self.rows_with(first as usize / self.run, &entries(self.hash(of), ledgers));
+        rows.into_iter().map(|row| first + row).collect()
     }
 
     /// The dates that flushed rows at these positions may have.

@@ -6,7 +6,8 @@ use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
 use drachma_protocol::message::changes::{
-    ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
+    ChangesAnswer, ChangesCall, KeysQuestion, ListedRecord, RecordsPage, RecordsQuestion, ReplicaMark, RowsPage,
+    RowsQuestion, ShardKeys, StreamOrigin,
 };
 use drachma_protocol::message::client::{
     Call, CancelCall, CreatedDone, Found, GroupNodes, LeaderCall, LeaderDone, MapCall, MapDone, NodeAddress,
@@ -57,8 +58,8 @@ use drachma_protocol::model::{
     Account, Action, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Expire, Filter,
     ItemResult, KEY_LIMIT, KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount,
     OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason,
-    Recorded, Reply, Rows, SMALL_TRANSACTIONS_LIMIT, Scan, Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT,
-    VoidPending,
+    RecordFilter, Recorded, Reply, Rows, SMALL_TRANSACTIONS_LIMIT, Scan, Sides, Swap, Swapped, Transaction, Transfer,
+    VALUE_LIMIT, VoidPending,
 };
 use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
 use drachma_protocol::model::{
@@ -254,8 +255,9 @@ fn every_definition_is_the_codes() {
     choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition);
     records!(definitions, checked: CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion, RowsPage);
     records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
+    records!(definitions, checked: RecordsQuestion, RecordFilter, RecordsPage, ListedRecord);
     choices!(definitions, checked, named, ALL: PostingKind, RaiseResult);
-    for pair in ["DerivedLimit", "Moment", "Ancestor", "Creation", "KeyChange"] {
+    for pair in ["AmountRange", "DerivedLimit", "Moment", "Ancestor", "Creation", "KeyChange"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }

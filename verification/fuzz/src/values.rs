@@ -9,7 +9,7 @@ use drachma_protocol::ids::{
 };
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply, bundled};
-use drachma_protocol::message::changes::{ChangesCall, KeysQuestion, RowsQuestion};
+use drachma_protocol::message::changes::{ChangesCall, KeysQuestion, RecordsQuestion, RowsQuestion};
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry,
@@ -23,7 +23,9 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use drachma_protocol::model::{Action, ChangeFilter, Cursor, Flags, Grant, NewAccount, Reason, Transfer, UserRole};
+use drachma_protocol::model::{
+    Action, ChangeFilter, Cursor, Flags, Grant, NewAccount, Reason, RecordFilter, Tag, Transfer, UserRole,
+};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
@@ -237,10 +239,18 @@ impl Draw<'_> {
 
     fn changes_call(&mut self) -> ChangesCall {
         let (since, until) = (self.moment().timestamp, self.moment().timestamp);
-        match self.below(6) {
+        match self.below(7) {
             0 => ChangesCall::Origin(Nothing {}),
             1 => ChangesCall::Mark(Nothing {}),
             2 => ChangesCall::Keys(KeysQuestion { shard: ShardId(self.below(9).into()), from: None, mark: since }),
+            6 => {
+                let tags = (0..self.below(3)).map(|_| Tag::of_account(self.txn().first)).collect();
+                let ledger = self.once_in(3).then(|| self.below(3).into());
+                let filter = RecordFilter { ledger, tags, ..RecordFilter::default() };
+                let position = if self.once_in(2) { None } else { Cursor::new(&self.bytes()) };
+                let (epoch, limit) = (Epoch(self.below(3).into()), self.below(3).into());
+                ChangesCall::Records(RecordsQuestion { epoch, since, until, filter, limit, position })
+            }
             _ => {
                 let account = self.once_in(3).then(|| self.txn().first);
                 let ledger = self.once_in(3).then(|| self.below(3).into());

@@ -1,8 +1,10 @@
 //! The calls of the change stream. Any replica with a state answers them from what it has applied, and keeps nothing for the reader.
 //! [`stream::Reader`](crate::stream::Reader) turns the answers into one sequence.
 
-use crate::ids::{ClusterId, Epoch, ShardId};
-use crate::model::{Change, ChangeFilter, Cursor, Key, KeyParts, Value};
+use bytes::Bytes;
+
+use crate::ids::{ClusterId, Epoch, ShardId, TxnId};
+use crate::model::{Change, ChangeFilter, Cursor, Key, KeyParts, RecordFilter, Value};
 use crate::placement::layout::Layout;
 use crate::placement::map::Ownership;
 use crate::time::{Moment, Timestamp};
@@ -22,8 +24,10 @@ pub enum ChangesCall {
     Rows(RowsQuestion),
     /// The keys of a shard, for a reader of everything. `Moved` if the shard is not here, `Lagging` if the mark is too low.
     Keys(KeysQuestion),
+    /// The candidates of a list of transactions. Refused like `Rows`. From version 2 of the protocol on.
+    Records(RecordsQuestion),
 }
-wire_enum!(ChangesCall { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys });
+wire_enum!(ChangesCall { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys, 5 => Records });
 
 /// The answer to the [`ChangesCall`] of the same name.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -36,8 +40,10 @@ pub enum ChangesAnswer {
     Rows(RowsPage),
     /// Some keys.
     Keys(ShardKeys),
+    /// Some records.
+    Records(RecordsPage),
 }
-wire_enum!(ChangesAnswer { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys });
+wire_enum!(ChangesAnswer { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys, 5 => Records });
 
 /// The state before the first change. It is the same in all groups, and never changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -170,3 +176,46 @@ pub struct ShardKeys {
     pub last: Timestamp,
 }
 wire_struct!(ShardKeys { rows, next, last });
+
+/// Asks for the records of names with `since <= timestamp < until` that a filter selects, from the newest timestamp down.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RecordsQuestion {
+    /// From the group's [`ReplicaMark`].
+    pub epoch: Epoch,
+    /// The lowest timestamp. It may rise from page to page.
+    pub since: Timestamp,
+    /// The first timestamp that is not wanted.
+    pub until: Timestamp,
+    /// The records that are wanted.
+    pub filter: RecordFilter,
+    /// The maximum number of records in the page.
+    pub limit: u32,
+    /// The `position` of the group's last page; `None` at first. Valid on all its replicas.
+    pub position: Option<Cursor>,
+}
+wire_struct!(RecordsQuestion { epoch, since, until, filter, limit, position });
+
+/// Some of the records that a [`RecordsQuestion`] asks for.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RecordsPage {
+    /// Those that are [listed for the user](crate::model::Record::is_listed_for), in no particular order. Some may be below
+    /// `searched`, and one may come twice.
+    pub rows: Vec<ListedRecord>,
+    /// This page and the earlier ones have all records from this timestamp on.
+    pub searched: Timestamp,
+    /// Where the next page begins; `None` once the search has reached `since`.
+    pub position: Option<Cursor>,
+}
+wire_struct!(RecordsPage { rows, searched, position });
+
+/// The record of a name, with its place in the change stream.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ListedRecord {
+    /// The timestamp of its transaction.
+    pub timestamp: Timestamp,
+    /// Its transaction.
+    pub txn: TxnId,
+    /// The encoded [`Record`](crate::model::Record).
+    pub record: Bytes,
+}
+wire_struct!(ListedRecord { timestamp, txn, record });

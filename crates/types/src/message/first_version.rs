@@ -1,10 +1,22 @@
-//! Translates responses for clients of the first version of the protocol, which fail on a reason that they do not know.
+//! The first version of the protocol: its nodes lack some calls, and its clients fail on a reason that they do not know.
 
-use super::client::{Found, QueryDone, Response, TransactionDone};
+use super::changes::ChangesCall;
+use super::client::{Call, Found, QueryDone, Response, TransactionDone};
 use super::level::{ReplicaReadDone, WriteDone, WriteResult};
 use super::operator::OperatorAnswer;
 use crate::format::FIRST;
 use crate::model::{Listed, ListedRows, Outcome, RecordReply, Reply, TransferResult};
+use crate::wire::frame;
+
+impl Call {
+    /// The first version of the protocol in which a replica answers it.
+    pub fn since(&self) -> u8 {
+        match self {
+            Call::Changes(ChangesCall::Records(_)) => frame::SECOND,
+            _ => frame::FIRST,
+        }
+    }
+}
 
 impl Response {
     /// The same response with [`Other`](crate::model::Reason::Other) for each later reason; `None` for the kinds without reasons.

@@ -19,6 +19,7 @@ mod pending;
 mod record;
 mod reply;
 mod standing;
+mod tag;
 mod total;
 mod transaction;
 mod transfer;
@@ -50,6 +51,7 @@ pub use record::{Blame, Decision, Naming, RECORD_LIMIT, Record, RecordReply, Rej
 pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
 pub use reply::{REQUESTERS_LIMIT, ROW_BYTES};
 pub use standing::{MemberRole, Standing};
+pub use tag::{Facets, RecordFilter, Tag};
 pub use total::Total;
 pub use transaction::SMALL_MEMORY;
 pub use transaction::{SMALL_TRANSACTIONS_LIMIT, Transaction};

@@ -134,7 +134,7 @@ fn escape(text: &str) -> Cow<'_, str> {
 }
 
 /// The reverse of [`escape`].
-fn unescape(text: &str) -> Cow<'_, str> {
+pub(super) fn unescape(text: &str) -> Cow<'_, str> {
     text.strip_prefix(ESCAPE).filter(|rest| rest.starts_with(['-', '_'])).unwrap_or(text).into()
 }
 
@@ -336,6 +336,12 @@ fn canonical<T: FromStr>(digits: &str) -> Option<T> {
 fn named_account(ledger: u32, name: &str) -> AccountId {
     let hasher = Sha256::new_with_prefix(ledger.to_be_bytes()).chain_update(name);
     AccountId::with_prefix(NAMED_ACCOUNT, hash(hasher) >> 32)
+}
+
+/// The account that a text in the note of a payment stands for: `~42`, or a name. It takes any text, so that its results stay the same
+/// when more names become valid.
+pub(super) fn account_in_note(ledger: u32, text: &str) -> AccountId {
+    text.strip_prefix('~').and_then(canonical).map_or_else(|| named_account(ledger, &escape(text)), AccountId)
 }
 
 /// The name of an account within its ledger, such as `customer:alice`: like a [`TxnName`] without a home, and it may contain

@@ -165,6 +165,14 @@ impl Record {
         Record { name, decision, ledgers: Vec::new(), operations: Vec::new(), labels: Vec::new(), note: Bytes::new() }
     }
 
+    /// Whether a user gets it in lists and events, without knowing its name. If it has no ledger, only a prefix of names can tell
+    /// whose it is (hazard R29).
+    pub fn is_listed_for(&self, by: &Grant) -> bool {
+        by.may_see(&self.name)
+            && self.ledgers.iter().all(|ledger| by.has_in_ledger(UserRole::Reader, *ledger))
+            && (!self.ledgers.is_empty() || !by.sees_all_names() || by.has_in_all_ledgers(UserRole::Reader))
+    }
+
     /// What a user gets who asks for this record. `author` is the user who sent or cancelled the transaction.
     pub fn shown_to(self, by: &Grant, author: Option<UserName>) -> RecordReply {
         if !by.may_see(&self.name) {

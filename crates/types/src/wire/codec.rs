@@ -310,6 +310,11 @@ impl<'a> Reader<'a> {
         str::from_utf8(self.take(len as usize)?).map_err(|_| DecodeError::Expected("UTF-8"))
     }
 
+    /// The same for a text that may be nil.
+    pub(crate) fn optional_text(&mut self) -> Result<Option<&'a str>, DecodeError> {
+        if self.nil() { Ok(None) } else { self.text().map(Some) }
+    }
+
     pub(super) fn nil(&mut self) -> bool {
         if self.bytes.first() == Some(&NIL) {
             self.bytes = &self.bytes[1..];

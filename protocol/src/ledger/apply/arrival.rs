@@ -187,7 +187,8 @@ impl Importing {
                 planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
                 (row.by, row.stay) = (user(row.by), stay);
                 outcomes::import(&mut state.history, txn, row);
-                record.into_iter().for_each(|record| records::import(&mut state.history, txn, record));
+                let level = state.clock.level();
+                record.into_iter().for_each(|record| records::import(&mut state.history, txn, record, level));
             }
             // Test level: below it, this field does not exist.
             ShardRow::Transition(row) if row.slot.is_some() && state.clock.level() < NEXT => {

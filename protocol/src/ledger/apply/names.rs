@@ -27,7 +27,7 @@ pub(super) fn settle(
 }
 
 fn add_record(state: &mut LedgerState, txn: TxnId, record: &Record) {
-    let checksum = state.history.add_record(txn, record);
+    let checksum = state.history.add_record(txn, record, state.clock.level());
     own::count_outcome(&mut state.shards, txn, checksum);
 }
 

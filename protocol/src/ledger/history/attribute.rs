@@ -2,7 +2,7 @@
 
 use crate::ids::AccountId;
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{PendingTransfer, Posted, Sides, Transfer};
+use crate::model::{PendingTransfer, Posted, Sides, Tag, Transfer};
 use crate::time::Date;
 
 /// An attribute of rows.
@@ -22,6 +22,12 @@ pub(crate) enum Attribute {
     Creation,
     /// Selects the definitions of ledgers.
     Definition,
+    /// Selects the first row of each record that has tags.
+    Record,
+    /// Selects records by a tag.
+    Tag(Tag),
+    /// Selects the rows of records whose tags take several rows.
+    Spread,
 }
 
 impl Indexed for Posted {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::balances::BalanceRow;
 use super::outcomes::{Named, hash};
 use super::posted::PostedRow;
-use super::records::{FRAGMENT, Fragment};
+use super::records::Fragment;
 use super::transitions::TransitionRow;
 use super::{History, sweep};
 use crate::ledger::section::{Fault, Rows};
@@ -96,7 +96,7 @@ impl Loaded for TransitionRow {
 
 impl Loaded for Fragment {
     fn checked(&self, position: u64) -> Result<u128, Fault> {
-        if self.bytes.len() > FRAGMENT { Err("too much of a record in one row") } else { Ok(self.digest(position)) }
+        if self.is_too_large() { Err("too much of a record in one row") } else { Ok(self.digest(position)) }
     }
 }
 

@@ -138,6 +138,11 @@ impl History {
         &self.outcomes
     }
 
+    /// The records of names.
+    pub(crate) fn records(&self) -> &RowLog<Fragment> {
+        &self.records
+    }
+
     /// The balances of accounts that store them.
     pub(crate) fn balances(&self) -> &RowLog<BalanceRow> {
         &self.balances

@@ -1,11 +1,14 @@
 //! The records of names.
 //!
 //! A record belongs to the row of its name's [outcome](super::outcomes) at the home, which has its position, its user and its
-//! timestamp. It counts, moves and is removed with that row, so it needs no index, and memory keeps nothing for it. A participant's
+//! timestamp. It counts, moves and is removed with that row, and memory keeps nothing for it. A participant's
 //! pinned row has no record, and never stands in for one (hazard B23).
 //!
 //! A record is stored in *fragments* of a few hundred bytes, one row each. So all limits on rows also limit bytes: those of a page,
 //! of the rows that wait to be flushed, and of a move's slice.
+//!
+//! From format level 2 on, each fragment has a [`Tagging`], by which lists find the record. Each replica derives it, also for a record
+//! that a move or a restore brings. Levels only rise, so the fragments without one are the first of their log.
 
 use bytes::Bytes;
 
@@ -14,15 +17,18 @@ use super::linked::Log;
 use super::outcomes::OutcomeRow;
 use super::residents::Origin;
 use super::{History, ROW_DISK_BYTES, count_row_of};
+use crate::format::SECOND;
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::Indexed;
-use crate::model::{Record, checksum};
-use crate::time::Date;
-use crate::wire::codec::{from_slice, to_vec, wire_struct};
+use crate::lsm::attribute_index::{Indexed, LOOKS, Wanted};
+use crate::model::{Facets, Record, Tag, checksum};
+use crate::time::{Date, Dated, Moment, Timestamp};
+use crate::wire::codec::{Encode, from_slice, wire_struct};
 
 /// The maximum number of a record's bytes in a row. That of a payment with a fee fits one.
-pub(super) const FRAGMENT: usize = 512;
+const FRAGMENT: usize = 512;
+/// The maximum number of a record's tags in a row, which must stay below 1 KiB.
+const TAGS: usize = 64;
 
 /// A part of an encoded record.
 #[derive(Clone)]
@@ -31,10 +37,28 @@ pub(crate) struct Fragment {
     pub(super) home: AccountId,
     /// The position and the stay of the outcome's row.
     outcome: (u64, u64),
-    pub(super) bytes: Bytes,
+    /// Empty in a row that only has tags.
+    bytes: Bytes,
     is_last: bool,
+    tagging: Option<Tagging>,
 }
-wire_struct!(Fragment { home, outcome, bytes, is_last });
+wire_struct!(Fragment { home, outcome, bytes, is_last; tagging });
+
+/// What the index has of a row.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Tagging {
+    /// When the name was decided.
+    pub(crate) at: Moment,
+    pub(crate) effective_at: Option<Date>,
+    /// The record's first ledger; 0 if it has none.
+    ledger: u32,
+    /// This row's share of the record's tags.
+    tags: Vec<Tag>,
+    is_first: bool,
+    /// Whether the record's tags take several rows.
+    is_spread: bool,
+}
+wire_struct!(Tagging { at, effective_at, ledger, tags, is_first, is_spread });
 
 impl Indexed for Fragment {
     type Attribute = Attribute;
@@ -42,11 +66,26 @@ impl Indexed for Fragment {
     const WEIGHT: usize = 8;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
-        std::iter::empty()
+        let (tags, is_first, is_spread) =
+            self.tagging.as_ref().map_or((&[][..], false, false), |it| (&it.tags[..], it.is_first, it.is_spread));
+        let kinds = is_first.then_some(Attribute::Record).into_iter().chain(is_spread.then_some(Attribute::Spread));
+        tags.iter().copied().map(Attribute::Tag).chain(kinds)
     }
 
     fn date(&self) -> Date {
-        Date(0)
+        self.tagging.as_ref().map_or(Date(0), |it| it.at.date)
+    }
+
+    fn effective(&self) -> Date {
+        self.tagging.as_ref().and_then(|it| it.effective_at).unwrap_or(self.date())
+    }
+
+    fn timestamp(&self) -> Option<Timestamp> {
+        self.tagging.as_ref().map(|it| it.at.timestamp)
+    }
+
+    fn ledger(&self) -> u32 {
+        self.tagging.as_ref().map_or(0, |it| it.ledger)
     }
 }
 
@@ -57,8 +96,39 @@ impl Fragment {
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
-        xxhash_rust::xxh3::xxh3_128(&to_vec(&(b'r', position, self)))
+        xxhash_rust::xxh3::xxh3_128(&encode(&(b'r', position, self)))
     }
+
+    /// Whether no replica writes such a row.
+    pub(super) fn is_too_large(&self) -> bool {
+        self.bytes.len() > FRAGMENT || self.tagging.as_ref().is_some_and(|it| it.tags.len() > TAGS)
+    }
+
+    pub(crate) fn is_tagged(&self) -> bool {
+        self.tagging.is_some()
+    }
+
+    /// The position of its outcome, and its tagging, if it has one.
+    pub(crate) fn into_tagging(self) -> Option<(u64, Tagging)> {
+        Some((self.outcome.0, self.tagging?))
+    }
+}
+
+/// Encodes a row or a record of the usual size without growing the buffer.
+fn encode(value: &impl Encode) -> Vec<u8> {
+    let mut out = Vec::with_capacity(2 * FRAGMENT);
+    value.encode(&mut out);
+    out
+}
+
+/// A position in the log of outcomes from which on all records have tags.
+pub(crate) fn untagged(history: &History) -> u64 {
+    let (log, all) = (&history.records, history.outcomes.len());
+    let Some(first) = log.index().last_undated() else { return 0 };
+    let (of, positions, dates) = (Attribute::Record, first..log.len(), Date(0)..=Date(u64::MAX));
+    let wanted = Wanted { of, ledgers: None, positions, dates, dated: Dated::Posted, newest: false, limit: 1 };
+    let tagged = log.index().first(wanted, &mut LOOKS.clone(), |position| log.at(position));
+    tagged.ok().flatten().map_or(all, |fragment: Fragment| fragment.outcome.0.min(all))
 }
 
 /// The encoded record of the outcome at a position, if it has one. `at` returns a fragment of a log with `len` rows.
@@ -83,10 +153,10 @@ impl History {
     ///
     /// # Panics
     /// Unless the last outcome is that of the name, recorded at its home, and has no record yet.
-    pub(crate) fn add_record(&mut self, txn: TxnId, record: &Record) -> u128 {
-        let record = to_vec(record);
-        let sum = checksum::of_record(&record);
-        push(self, txn, record.into());
+    pub(crate) fn add_record(&mut self, txn: TxnId, record: &Record, level: u8) -> u128 {
+        let encoded = encode(record);
+        let sum = checksum::of_record(&encoded);
+        push(self, txn, encoded.into(), (level >= SECOND).then_some(record));
         sum
     }
 
@@ -106,18 +176,26 @@ pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) ->
 }
 
 /// Adds the encoded record of the outcome that has just arrived.
-pub(crate) fn import(history: &mut History, txn: TxnId, record: Bytes) {
-    push(history, txn, record);
+pub(crate) fn import(history: &mut History, txn: TxnId, encoded: Bytes, level: u8) {
+    let record = (level >= SECOND).then(|| from_slice::<Record>(&encoded).ok()).flatten();
+    push(history, txn, encoded, record.as_ref());
 }
 
-fn push(history: &mut History, txn: TxnId, mut record: Bytes) {
+/// Adds the rows of an encoded record, with the tags of `tagged`.
+fn push(history: &mut History, txn: TxnId, mut record: Bytes, tagged: Option<&Record>) {
     let position = history.outcomes.len().checked_sub(1).expect("a record follows its outcome");
     let is_its_own =
         |(id, row): &(TxnId, OutcomeRow)| *id == txn && !row.is_pinned && row.records == history.records.len();
     let (_, outcome) = history.outcomes.at(position).filter(is_its_own).expect("a record follows its outcome");
-    while !record.is_empty() {
+    let Facets { mut tags, effective_at } = tagged.map(Facets::of).unwrap_or_default();
+    let ledger = tagged.map(|record| record.ledgers.first().copied().unwrap_or(0));
+    let (is_spread, rows) = (tags.len() > TAGS, record.len().div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS)));
+    for number in 0..rows {
         let bytes = record.split_to(record.len().min(FRAGMENT));
-        let row = Fragment { home: txn.first, outcome: (position, outcome.stay), bytes, is_last: record.is_empty() };
+        let tags = if tags.len() > TAGS { tags.split_off(tags.len() - TAGS) } else { std::mem::take(&mut tags) };
+        let (at, is_first, is_last) = (outcome.at, number == 0, number + 1 == rows);
+        let tagging = ledger.map(|ledger| Tagging { at, effective_at, ledger, tags, is_first, is_spread });
+        let row = Fragment { home: txn.first, outcome: (position, outcome.stay), bytes, is_last, tagging };
         // The count is for estimates of disk space.
         (0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES))
             .for_each(|_| count_row_of(history, txn.first, row.origin()));

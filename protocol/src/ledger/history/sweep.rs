@@ -67,7 +67,7 @@ pub(crate) fn begin(history: &mut History, end: HistoryCursor) {
         history.outcomes.begin_sweep(end.outcomes);
         history.balances.begin_sweep(end.balances);
         history.transitions.begin_sweep(end.transitions);
-        history.records.begin_sweep(history.records.len()); // No reader finds them by position.
+        history.records.begin_sweep(history.records.len()); // Readers only want those that count.
     }
 }
 

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use crate::format::STREAM;
-use crate::ids::{ShardId, TxnId};
+use crate::ids::{Epoch, ShardId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::history::posted::PostedRow;
@@ -218,15 +218,12 @@ impl Ledger {
                 return Err(Why::Denied);
             }
             ChangesCall::Rows(question) => {
-                let epoch = planted!(Bug::RowsOfAnyEpoch => question.epoch, else map.epoch);
-                let mark = planted!(Bug::RowsBeyondMark => question.until, else timeline.mark().timestamp);
-                if question.epoch < epoch {
-                    return Err(Why::Moved);
-                }
-                if question.epoch > epoch || question.until > mark {
-                    return Err(Why::Lagging);
-                }
+                check_reached(self, question.epoch, question.until)?;
                 ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows), withheld)?)
+            }
+            ChangesCall::Records(question) => {
+                check_reached(self, question.epoch, question.until)?;
+                ChangesAnswer::Records(super::records::page(&self.state.history, question, by, (rows, withheld))?)
             }
             ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
             ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
@@ -237,6 +234,19 @@ impl Ledger {
                 ChangesAnswer::Keys(shard_keys(&self.state, question, Budget::of(rows)))
             }
         })
+    }
+}
+
+/// Checks that a replica is in an epoch, and has all rows below a timestamp.
+fn check_reached(ledger: &Ledger, wanted: Epoch, until: Timestamp) -> Result<(), Why> {
+    let epoch = planted!(Bug::RowsOfAnyEpoch => wanted, else ledger.state.shards.map().epoch);
+    let mark = planted!(Bug::RowsBeyondMark => until, else ledger.timeline().mark().timestamp);
+    if wanted < epoch {
+        Err(Why::Moved)
+    } else if wanted > epoch || until > mark {
+        Err(Why::Lagging)
+    } else {
+        Ok(())
     }
 }
 

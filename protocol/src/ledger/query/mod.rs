@@ -15,6 +15,7 @@ pub(super) mod pass;
 mod planted;
 pub(super) mod read;
 mod recorded;
+mod records;
 mod rows;
 mod statement;
 pub(super) mod sums;

@@ -25,6 +25,7 @@ mod pass;
 mod phases;
 mod random;
 mod recorded;
+mod records;
 mod recover;
 mod reserved;
 mod restore;

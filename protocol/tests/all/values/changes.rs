@@ -2,12 +2,15 @@
 
 use drachma_protocol::ids::{ClusterId, Epoch, ShardId};
 use drachma_protocol::message::changes::{
-    ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
+    ChangesAnswer, ChangesCall, KeysQuestion, ListedRecord, RecordsPage, RecordsQuestion, ReplicaMark, RowsPage,
+    RowsQuestion, ShardKeys, StreamOrigin,
 };
 use drachma_protocol::model::{
-    Change, ChangeFilter, Changed, Decided, KeyParts, Posting, PostingKind, Sides, Switch, Transition,
+    Change, ChangeFilter, Changed, Decided, KeyParts, Posting, PostingKind, RecordFilter, Sides, Switch, Tag,
+    Transition,
 };
 use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::time::{Date, Dated};
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -26,6 +29,16 @@ prop_compose! {
     }
 }
 
+prop_compose! {
+    fn record_filter()(
+        ledger in option::of(u32s()), tags in vec(u32s().prop_map(Tag), 0..3), is_committed in option::of(any::<bool>()),
+        since in option::of(u64s().prop_map(Date)), until in option::of(u64s().prop_map(Date)), dated in one_of(Dated::ALL),
+        amounts in option::of((u128s(), u128s())),
+    ) -> RecordFilter {
+        RecordFilter { ledger, tags, is_committed, since, until, dated, amounts }
+    }
+}
+
 pub(crate) fn call() -> BoxedStrategy<ChangesCall> {
     let rows = (u64s().prop_map(Epoch), timestamp(), timestamp(), filter(), option::of(cursor()), proptest::bool::ANY);
     let keys = (u16s().prop_map(ShardId), option::of(key()), timestamp());
@@ -36,6 +49,11 @@ pub(crate) fn call() -> BoxedStrategy<ChangesCall> {
             ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position, needs_all_rights })
         }),
         keys.prop_map(|(shard, from, mark)| ChangesCall::Keys(KeysQuestion { shard, from, mark })),
+        (u64s().prop_map(Epoch), timestamp(), timestamp(), record_filter(), u32s(), option::of(cursor())).prop_map(
+            |(epoch, since, until, filter, limit, position)| {
+                ChangesCall::Records(RecordsQuestion { epoch, since, until, filter, limit, position })
+            }
+        ),
     ]
     .boxed()
 }
@@ -60,6 +78,8 @@ fn change() -> BoxedStrategy<Change> {
 pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
     let origin =
         (u16s().prop_map(Layout::hash), u64s(), u128s(), vec((u128s().prop_map(ClusterId), timestamp()), 0..3));
+    let listed =
+        (timestamp(), txn(), bytes()).prop_map(|(timestamp, txn, record)| ListedRecord { timestamp, txn, record });
     let mark = (any::<u8>(), u64s().prop_map(Epoch), u64s(), moment(), timestamp());
     prop_oneof![
         origin.prop_map(|(layout, accounts, initial_balance, ancestors)| {
@@ -79,6 +99,8 @@ pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
             })),
         (vec(row(), 0..3), option::of(key()), timestamp())
             .prop_map(|(rows, next, last)| ChangesAnswer::Keys(ShardKeys { rows, next, last })),
+        (vec(listed, 0..3), timestamp(), option::of(cursor()))
+            .prop_map(|(rows, searched, position)| ChangesAnswer::Records(RecordsPage { rows, searched, position })),
     ]
     .boxed()
 }

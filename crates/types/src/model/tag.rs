@@ -1,0 +1,242 @@
+//! What lists find a record by: its *tags*, which nodes derive from it and store in their index.
+//!
+//! Tags are part of the replicated state, so **nothing here may ever change its result** (hazard R28). That is why this file reads the
+//! note of a payment by itself, and accepts more than `crates/payments` does. A later form of notes needs a new format level here.
+//!
+//! Any poster can write any note, and tags may collide. So a tag only makes a record a candidate, which the reader checks.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::ids::AccountId;
+use crate::time::{Date, Dated};
+use crate::wire::codec::{Decode, DecodeError, Reader, wire_newtype, wire_struct};
+
+use super::name::{account_in_note, unescape};
+use super::operation::Operation;
+use super::outcome::Outcome;
+use super::pending::Pend;
+use super::record::Record;
+use super::transfer::Transfer;
+
+/// The hash of an account, a ledger or a text of a record.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Tag(pub u32);
+wire_newtype!(Tag);
+
+impl Tag {
+    /// That of every rejected or cancelled name.
+    pub const REJECTED: Tag = Tag(0);
+
+    /// That of a name, a reference or a value of metadata. It ignores the case of ASCII letters, and everything from an `@` on, unless
+    /// that is the first character. So a name has the same tag with and without its home.
+    pub fn of_text(text: &str) -> Tag {
+        let text = unescape(text);
+        let end = text.bytes().skip(1).position(|byte| byte == b'@').map_or(text.len(), |at| at + 1);
+        let add = |seed, chunk: &[u8]| {
+            let mut buffer = [0; 64];
+            let lower = &mut buffer[..chunk.len()];
+            lower.copy_from_slice(chunk);
+            lower.make_ascii_lowercase();
+            xxh3_64_with_seed(lower, seed)
+        };
+        Tag(text.as_bytes()[..end].chunks(64).fold(1, add) as u32)
+    }
+
+    /// That of an account.
+    pub fn of_account(account: AccountId) -> Tag {
+        Tag(xxh3_64_with_seed(&account.0.to_be_bytes(), 2) as u32)
+    }
+
+    /// That of a ledger. A record's first ledger has none, because the whole record is indexed under it (hazard R3).
+    pub fn of_ledger(ledger: u32) -> Tag {
+        Tag(xxh3_64_with_seed(&ledger.to_be_bytes(), 3) as u32)
+    }
+}
+
+/// What a record is indexed by.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Facets {
+    /// Its tags, sorted, each once.
+    pub tags: Vec<Tag>,
+    /// The first effective date of its transfers; if it has no operation but creations, that of its note.
+    pub effective_at: Option<Date>,
+}
+
+impl Facets {
+    /// A note with more steps gives no tags. That bounds the work of applying an entry.
+    pub const STEPS_LIMIT: usize = 300;
+    /// The same for entries of metadata.
+    pub const METADATA_LIMIT: usize = 128;
+
+    /// Those of a record.
+    pub fn of(record: &Record) -> Facets {
+        Facets::with_note(record, &Note::read(&record.note).unwrap_or_default())
+    }
+
+    fn with_note(record: &Record, note: &Note<'_>) -> Facets {
+        let (mut tags, mut moves) = (Vec::with_capacity(16), 0);
+        for (_, operation) in &record.operations {
+            moves += usize::from(!matches!(operation, Operation::Create(_)));
+            tags.extend(operation.subjects().into_iter().flatten().filter_map(|it| it.account()).map(Tag::of_account));
+        }
+        // The operations lack steps of zero, and all steps of a payment that the client has doomed.
+        if moves != note.steps.len() {
+            let accounts = note.steps.iter().flat_map(|it| it.accounts.map(|name| account_in_note(it.ledger, name)));
+            tags.extend(accounts.map(Tag::of_account));
+        }
+        tags.push(Tag::of_text(record.name.as_str()));
+        tags.extend(note.texts.iter().copied().map(Tag::of_text));
+        tags.extend(record.ledgers.iter().skip(1).copied().map(Tag::of_ledger));
+        tags.extend((record.decision.outcome != Outcome::Committed).then_some(Tag::REJECTED));
+        tags.sort_unstable();
+        tags.dedup();
+        let effective_at = transfers(record).map(|it| it.effective_at).find(|date| *date != Date(0));
+        // A forged note must not move money to another date.
+        Facets { tags, effective_at: if moves == 0 { note.effective_at } else { effective_at } }
+    }
+}
+
+/// The transfers that a record posts or holds.
+fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
+    record.operations.iter().filter_map(|(_, operation)| match operation {
+        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer),
+        _ => None,
+    })
+}
+
+/// What a note of version 1 claims. `docs/internals/names.md#notes` has its format.
+#[derive(Default)]
+struct Note<'a> {
+    steps: Vec<Step<'a>>,
+    /// The name of the earlier payment, the reference, and the values of the metadata.
+    texts: Vec<&'a str>,
+    effective_at: Option<Date>,
+}
+
+struct Step<'a> {
+    ledger: u32,
+    accounts: [&'a str; 2],
+    amount: u128,
+}
+
+impl<'a> Note<'a> {
+    fn read(bytes: &'a [u8]) -> Result<Note<'a>, DecodeError> {
+        let (reader, mut note) = (&mut Reader::new(bytes), Note::default());
+        reader.array_of(11)?;
+        if reader.uint()? != 1 {
+            return Err(DecodeError::Number);
+        }
+        let (_digest, _kind) = (reader.bin()?, reader.uint()?);
+        note.texts.extend(reader.optional_text()?);
+        for _ in 0..reader.array_within(0, Facets::STEPS_LIMIT)? {
+            reader.array_of(8)?;
+            let (_effect, ledger) = (reader.uint()?, u32::decode(reader)?);
+            note.steps.push(Step { ledger, accounts: [reader.text()?, reader.text()?], amount: reader.uint128()? });
+            let (_code, _leg, _slot) = (reader.uint()?, reader.uint()?, reader.uint()?);
+        }
+        let _hold = Option::<u32>::decode(reader)?;
+        note.texts.extend(reader.optional_text()?);
+        for _ in 0..reader.array_within(0, Facets::METADATA_LIMIT)? {
+            reader.array_of(2)?;
+            let _key = reader.text()?;
+            note.texts.push(reader.text()?);
+        }
+        note.effective_at = Decode::decode(reader)?;
+        Ok(note)
+    }
+}
+
+/// Selects the candidates of a list. A record must match all parts.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct RecordFilter {
+    /// One of its ledgers.
+    pub ledger: Option<u32>,
+    /// At most [`RecordFilter::TAGS_LIMIT`] of its tags. Put the rarest first.
+    pub tags: Vec<Tag>,
+    /// Whether it has committed.
+    pub is_committed: Option<bool>,
+    /// Its earliest date.
+    pub since: Option<Date>,
+    /// The first date that is too late.
+    pub until: Option<Date>,
+    /// Which of its dates counts.
+    pub dated: Dated,
+    /// The least and the greatest amount of one of its transfers in `ledger`.
+    pub amounts: Option<(u128, u128)>,
+}
+wire_struct!(RecordFilter { ledger, tags, is_committed, since, until, dated, amounts });
+
+impl RecordFilter {
+    /// The maximum number of tags.
+    pub const TAGS_LIMIT: usize = 16;
+
+    /// Whether a record with these dates is in the period.
+    pub fn has_dates(&self, at: Date, effective_at: Option<Date>) -> bool {
+        let date = effective_at.filter(|_| self.dated == Dated::Effective).unwrap_or(at);
+        self.since.is_none_or(|since| since <= date) && self.until.is_none_or(|until| date < until)
+    }
+
+    /// Whether a transfer has such a ledger and amount.
+    pub fn has_amount(&self, ledger: u32, amount: u128) -> bool {
+        self.ledger.is_none_or(|it| it == ledger) && self.amounts.is_none_or(|(min, max)| (min..=max).contains(&amount))
+    }
+
+    /// Whether a record matches, if its note is true.
+    pub fn selects(&self, record: &Record) -> bool {
+        let note = Note::read(&record.note).unwrap_or_default();
+        let Facets { tags, effective_at } = Facets::with_note(record, &note);
+        let noted = note.steps.iter().map(|it| (it.ledger, it.amount));
+        let mut amounts = noted.chain(transfers(record).map(|it| (it.ledger, it.amount)));
+        self.ledger.is_none_or(|ledger| record.ledgers.contains(&ledger))
+            && self.tags.iter().all(|tag| tags.binary_search(tag).is_ok())
+            && self.is_committed.is_none_or(|it| it == (record.decision.outcome == Outcome::Committed))
+            && self.has_dates(record.decision.at, effective_at)
+            && (self.amounts.is_none() || amounts.any(|(ledger, amount)| self.has_amount(ledger, amount)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{AccountName, Decision, Reason};
+
+    /// The numbers are from another implementation of XXH3.
+    #[test]
+    fn r28_tags_never_change() {
+        let long = "X".repeat(65);
+        for (text, tag) in [
+            ("auth-9", 0x76ac_a6e8),
+            ("Auth-9@978:card:dana", 0x76ac_a6e8),
+            ("Hotel Aurora", 0x354c_0840),
+            ("@shop@home", 0x7b70_0ebc),
+            (long.as_str(), 0xb058_6ddb),
+            ("Ü", 0x9efc_b026),
+            ("", 1),
+        ] {
+            assert_eq!(Tag::of_text(text), Tag(tag), "{text}");
+        }
+        assert_eq!(Tag::of_text("0==.-a"), Tag::of_text("-a"));
+        assert_eq!((Tag::of_account(AccountId(42)), Tag::of_ledger(978)), (Tag(0xb227_039c), Tag(0x3361_b01f)));
+    }
+
+    #[test]
+    fn r28_a_note_always_gives_the_same_tags() {
+        // A doomed reversal of `p`: 5 from `a` to `~42` in ledger 1, with the reference `r`, `k` = `v`, and the effective date 9.
+        let note = b"\x9b\x01\xc4\x00\x04\xa1p\x91\x98\x05\x01\xa1a\xa3~42\x05\x01\x00\x00\xc0\xa1r\x91\x92\xa1k\xa1v\x09\xc3\xc0";
+        let decision = Decision::of(Some(Reason::Condition.into()), Date(7));
+        let bare = Record { decision, ledgers: vec![1, 978], ..Record::cancelled("n".parse().unwrap(), Date(7)) };
+        let mut tags = vec![Tag::REJECTED, Tag::of_ledger(978), Tag::of_text("n")];
+        tags.sort_unstable();
+        for length in 0..note.len() - 2 {
+            let facets = Facets::of(&Record { note: note[..length].to_vec().into(), ..bare.clone() });
+            assert_eq!((&facets.tags, facets.effective_at), (&tags, None), "{length} bytes are no note");
+        }
+        tags.extend(["p", "r", "v"].map(Tag::of_text));
+        tags.extend(["a".parse::<AccountName>().unwrap().account(1), AccountId(42)].map(Tag::of_account));
+        tags.sort_unstable();
+        let facets = Facets::of(&Record { note: note.to_vec().into(), ..bare.clone() });
+        assert_eq!(facets, Facets { tags, effective_at: Some(Date(9)) });
+        let operations = vec![(0, Operation::Transfer(Transfer::default()))];
+        assert_eq!(Facets::of(&Record { note: note.to_vec().into(), operations, ..bare }).effective_at, None);
+    }
+}

@@ -1,0 +1,285 @@
+//! Finds the candidates of a list of transactions, from the newest timestamp down.
+//!
+//! Positions say little about timestamps, because a move appends old records behind new ones (hazard R1). So the search goes through
+//! *windows* of timestamps, each of which covers the next few runs of rows. Within a window it goes by position, which is the same
+//! on all replicas. Records with tags are found by the index of their log; those of format level 1 by scanning the outcomes.
+
+use std::ops::{Range, RangeInclusive};
+
+use super::cursor::cursor;
+use crate::ids::TxnId;
+use crate::ledger::history::History;
+use crate::ledger::history::attribute::Attribute;
+use crate::ledger::history::outcomes::Named;
+use crate::ledger::history::records::{self, Fragment, Tagging};
+use crate::lsm::attribute_index::{AttributeIndex, look};
+use crate::lsm::row_log::Scan;
+use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsQuestion};
+use crate::message::client::Why;
+use crate::model::{Grant, Outcome, Record, RecordFilter, Tag, UserRole};
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Dated, Timestamp};
+use crate::wire::codec::{from_slice, wire_struct};
+
+/// Work is counted in *steps*: the time to pass over a row. A row of the change stream takes this many.
+const STEPS_PER_ROW: usize = 4;
+/// Decoding and checking a record takes this many, and more if it is large.
+const STEPS_PER_RECORD: usize = 10;
+/// Bytes that are read from a file, or decoded, in one step.
+const BYTES_PER_STEP: usize = 256;
+/// Entries of an index, or dates of runs, that are compared in one step.
+const ENTRIES_PER_STEP: usize = 16;
+/// Up to this many rows of a run are read without looking up further tags.
+const FEW_ROWS: usize = 8;
+/// The runs that the first window adds to those that it cannot avoid. Scanned runs are always taken at this pace.
+const FIRST_RUNS: u32 = 2;
+const ALL_DATES: RangeInclusive<Date> = Date(0)..=Date(u64::MAX);
+
+/// The content of a reader's position: a window, and how much of it is left.
+#[derive(Clone, Copy)]
+struct Window {
+    since: Timestamp,
+    until: Timestamp,
+    /// The number of runs for which it was chosen.
+    runs: u32,
+    /// The rows of the log of records that are left are those before this position.
+    tagged: u64,
+    /// The same for the log of outcomes.
+    untagged: u64,
+}
+wire_struct!(Window { since, until, runs, tagged, untagged });
+
+/// What a page may still take.
+struct Room {
+    steps: usize,
+    bytes: usize,
+    rows: usize,
+    /// The steps that were spent on the data of other users.
+    foreign: usize,
+}
+
+impl Room {
+    fn is_spent(&self) -> bool {
+        self.steps == 0 || self.bytes == 0 || self.rows == 0
+    }
+
+    fn spend(&mut self, steps: usize) {
+        self.steps = self.steps.saturating_sub(steps);
+    }
+
+    /// The positions in a run that may have an attribute, in ascending order.
+    fn look_up(&mut self, index: &AttributeIndex, first: u64, of: Attribute, ledgers: Option<&[u32]>) -> Vec<u64> {
+        // The last step of a page may be a lookup, whose result must count.
+        self.steps = self.steps.saturating_add(1);
+        let found = look(&mut self.steps, || index.positions_with(first, &of, ledgers)).unwrap_or_default();
+        self.spend(1 + ledgers.map_or(1, <[u32]>::len) + found.len() / ENTRIES_PER_STEP);
+        found
+    }
+}
+
+/// The work for one page.
+struct Search<'a> {
+    history: &'a History,
+    filter: &'a RecordFilter,
+    by: &'a Grant,
+    /// The ledgers under which the user's records are indexed; `None` for all (hazard R3).
+    ledgers: Option<Vec<u32>>,
+    /// The filter's tags, and that of rejections if it wants only those.
+    tags: Vec<Tag>,
+    dates: RangeInclusive<Date>,
+    fragments: Scan<'a, Fragment>,
+    outcomes: Scan<'a, Named>,
+    room: Room,
+    found: Vec<ListedRecord>,
+}
+
+/// Answers after the work of about `rows` rows of the change stream, and counts those that were of other users.
+pub(super) fn page(
+    history: &History,
+    question: &RecordsQuestion,
+    by: &Grant,
+    (rows, withheld): (usize, &mut usize),
+) -> Result<RecordsPage, Why> {
+    let RecordsQuestion { since, until, ref filter, limit, ref position, .. } = *question;
+    let position = position.as_ref().map(|it| from_slice::<Window>(it.as_bytes()));
+    let position = position.transpose().map_err(|_| Why::Malformed)?;
+    if filter.tags.len() > RecordFilter::TAGS_LIMIT {
+        return Err(Why::Malformed);
+    }
+    let steps = rows.saturating_mul(STEPS_PER_ROW);
+    let room = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1), foreign: 0 };
+    let mut search = Search::new(history, filter, by, room);
+    let untagged = records::untagged(history);
+    let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS, untagged));
+    (window.until, window.untagged) = (window.until.min(until), window.untagged.min(untagged));
+    window.tagged = window.tagged.min(history.records().len());
+    let mut is_begun_here = position.is_none();
+    while window.until > since && !search.room.is_spent() {
+        let wanted = window.since.max(since)..window.until;
+        search.tagged(&wanted, &mut window.tagged);
+        search.untagged(&wanted, &mut window.untagged);
+        if window.tagged == 0 && window.untagged == 0 {
+            // A reader that stops loses the work on its last window, so none should take much more than a page.
+            let runs = if is_begun_here { window.runs.saturating_mul(2) } else { (window.runs / 2).max(1) };
+            (window, is_begun_here) = (search.window(wanted.start.min(window.until), runs, untagged), true);
+            search.room.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
+        }
+    }
+    *withheld = search.room.foreign / STEPS_PER_ROW;
+    let position = (window.until > since).then(|| cursor(&window));
+    Ok(RecordsPage { rows: search.found, searched: window.until.max(since).min(until), position })
+}
+
+impl<'a> Search<'a> {
+    fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, room: Room) -> Search<'a> {
+        let own = by.ledgers().filter(|_| !by.has_in_all_ledgers(UserRole::Reader));
+        // Records without a ledger are indexed under 0 (hazard R29).
+        let ledgers = own.map(|own| own.iter().copied().chain((!by.sees_all_names()).then_some(0)).collect());
+        let rejected = (filter.is_committed == Some(false)).then_some(Tag::REJECTED);
+        Search {
+            history,
+            filter,
+            by,
+            ledgers,
+            tags: filter.tags.iter().copied().chain(rejected).collect(),
+            dates: filter.since.unwrap_or_default()..=filter.until.unwrap_or(*ALL_DATES.end()),
+            fragments: Scan::new(history.records().stored()),
+            outcomes: Scan::new(history.outcomes().stored()),
+            room,
+            found: Vec::new(),
+        }
+    }
+
+    /// The window that ends at a timestamp. It is never empty, unless that is 0.
+    fn window(&self, until: Timestamp, runs: u32, untagged: u64) -> Window {
+        let (records, outcomes) = (self.history.records(), self.history.outcomes());
+        let of_tagged = records.index().newest_below(until, records.len(), (&self.dates, self.filter.dated));
+        let of_untagged = outcomes.index().newest_below(until, untagged, (&ALL_DATES, Dated::Posted));
+        let since = start(of_tagged, until, runs).max(start(of_untagged, until, FIRST_RUNS));
+        Window { since, until, runs, tagged: records.len(), untagged }
+    }
+
+    /// Searches the log of records before a position, and lowers that.
+    fn tagged(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
+        let index = self.history.records().index();
+        while *end > 0 && !self.room.is_spent() {
+            let (first, may_have) = index.may_have(*end - 1, wanted, (&self.dates, self.filter.dated));
+            let may_have = planted!(Bug::ListByPosition => true, else may_have);
+            let mut candidates = if may_have { self.candidates(first) } else { Vec::new() };
+            candidates.truncate(candidates.partition_point(|position| *position < *end));
+            for position in candidates.into_iter().rev() {
+                let before = self.bytes_read();
+                let fragment = self.fragments.once(position);
+                self.room.spend(1 + (self.bytes_read() - before) / BYTES_PER_STEP);
+                if let Some((outcome, Tagging { at, effective_at, .. })) = fragment.and_then(Fragment::into_tagging) {
+                    if planted!(Bug::ListByPosition => at.timestamp < wanted.start, else false) {
+                        *end = 0;
+                        return;
+                    }
+                    if wanted.contains(&at.timestamp) && self.filter.has_dates(at.date, effective_at) {
+                        self.examine(outcome, true);
+                    }
+                }
+                if self.room.is_spent() {
+                    *end = position;
+                    return;
+                }
+            }
+            *end = first;
+        }
+    }
+
+    /// The rows of a run that may belong to a wanted record, in ascending order.
+    fn candidates(&mut self, first: u64) -> Vec<u64> {
+        let (index, ledgers, room) = (self.history.records().index(), self.ledgers.as_deref(), &mut self.room);
+        let mut rows = match (self.tags.first(), self.filter.ledger) {
+            (Some(tag), _) => room.look_up(index, first, Attribute::Tag(*tag), ledgers),
+            (None, None) => room.look_up(index, first, Attribute::Record, ledgers),
+            (None, Some(ledger)) if !self.by.has_in_ledger(UserRole::Reader, ledger) => Vec::new(),
+            (None, Some(ledger)) => {
+                let mut rows = room.look_up(index, first, Attribute::Record, Some(&[ledger][..]));
+                rows.extend(room.look_up(index, first, Attribute::Tag(Tag::of_ledger(ledger)), ledgers));
+                rows.sort_unstable();
+                rows
+            }
+        };
+        for tag in self.tags.iter().skip(1) {
+            if rows.len() > FEW_ROWS {
+                // A record with many tags may have the others in another row, even in another run.
+                let others =
+                    [Attribute::Tag(*tag), Attribute::Spread].map(|of| room.look_up(index, first, of, ledgers));
+                rows.retain(|row| others.iter().any(|others| others.binary_search(row).is_ok()));
+            }
+        }
+        rows
+    }
+
+    /// Scans the log of outcomes before a position for records without tags, and lowers that.
+    fn untagged(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
+        let index = self.history.outcomes().index();
+        while *end > 0 && !self.room.is_spent() {
+            let (first, may_have) = index.may_have(*end - 1, wanted, (&ALL_DATES, Dated::Posted));
+            *end = if may_have { *end } else { first };
+            while *end > first && !self.room.is_spent() {
+                *end -= 1;
+                let before = self.bytes_read();
+                let row = self.outcomes.once(*end);
+                self.room.spend(1 + (self.bytes_read() - before) / BYTES_PER_STEP);
+                self.room.foreign += 1;
+                let is_wanted = |(txn, row): Named| {
+                    txn.first.is_name_home()
+                        && wanted.contains(&row.at.timestamp)
+                        && (self.filter.dated == Dated::Effective || self.filter.has_dates(row.at.date, None))
+                };
+                if row.is_some_and(is_wanted) {
+                    self.examine(*end, false);
+                }
+            }
+        }
+    }
+
+    fn bytes_read(&self) -> usize {
+        (self.fragments.bytes + self.outcomes.bytes) as usize
+    }
+
+    /// Adds the record of the outcome at a position, if it is wanted. The work does not tell whether a hidden one matches.
+    fn examine(&mut self, position: u64, is_tagged: bool) {
+        let before = self.bytes_read();
+        let found = self.record(position, is_tagged);
+        let bytes = self.bytes_read() - before + found.as_ref().map_or(0, |(_, _, record)| record.len());
+        let steps = STEPS_PER_RECORD + bytes / BYTES_PER_STEP;
+        self.room.spend(steps);
+        let Some((timestamp, txn, record)) = found else { return };
+        match from_slice::<Record>(&record).ok().filter(|it| it.is_listed_for(self.by)) {
+            None => self.room.foreign += steps,
+            Some(decoded) if self.filter.selects(&decoded) => {
+                self.room.rows -= 1;
+                self.room.bytes = self.room.bytes.saturating_sub(size_of::<ListedRecord>() + record.len());
+                self.found.push(ListedRecord { timestamp, txn, record: record.into() });
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// The encoded record of the outcome at a position, if it counts in this group, and has tags or not as given.
+    fn record(&mut self, position: u64, is_tagged: bool) -> Option<(Timestamp, TxnId, Vec<u8>)> {
+        let (txn, row) = (position < self.outcomes.len()).then(|| self.outcomes.once(position)).flatten()?;
+        self.history.residents().shard_of(txn.first, row.origin(position)).filter(|_| !row.is_pinned)?;
+        if self.filter.is_committed.is_some_and(|it| it != (row.outcome == Outcome::Committed)) {
+            return None;
+        }
+        let len = self.fragments.len();
+        let fragment = |at| self.fragments.once(at).filter(|it| it.is_tagged() == is_tagged);
+        Some((row.at.timestamp, txn, records::gather((position, &row), len, fragment)?))
+    }
+}
+
+/// Where a window that ends at `until` begins, given the newest timestamp below that of each run. It covers the runs that reach its
+/// end, and the next few.
+fn start(mut newest: Vec<Timestamp>, until: Timestamp, runs: u32) -> Timestamp {
+    newest.retain(|it| it.next() < until);
+    match newest.len().checked_sub((runs as usize).saturating_add(1)) {
+        Some(index) => newest.select_nth_unstable(index).1.next(),
+        None => Timestamp(0),
+    }
+}
