@@ -4,6 +4,7 @@ mod fetch;
 
 use std::time::Duration;
 
+use drachma_payments::{Lister, Listing};
 use drachma_types::ids::GroupId;
 use drachma_types::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, ShardKeys, StreamOrigin};
 use drachma_types::model::{Change, ChangeFilter};
@@ -178,6 +179,16 @@ impl Client {
             _ => Err(StreamError::Protocol.into()),
         }
     }
+}
+
+/// Reads a page of a list of transactions.
+pub(crate) async fn list(
+    client: &Client,
+    lister: &mut Lister,
+    until: Option<Instant>,
+) -> Result<Listing, ChangesError> {
+    let mut fetcher = Fetcher::new(client);
+    within(until, fetcher.list(lister)).await.unwrap_or_else(|| Err(fetcher.waiting()))
 }
 
 impl Changes {

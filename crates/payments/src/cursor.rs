@@ -7,7 +7,7 @@ use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_types::wire::hex::from_hex;
 use sha2::{Digest, Sha256};
 
-/// Maximum length in bytes. The largest has a reference and a node's cursor.
+/// Maximum length in bytes. The largest has the hashes of a whole filter of transactions.
 const LIMIT: usize = 512;
 /// The length of the checksum, which tells a damaged cursor from a failure of the cluster.
 const CHECKSUM: usize = 4;
@@ -25,6 +25,8 @@ pub enum Of {
     Statement,
     /// The transactions with a reference.
     Search,
+    /// The transactions that match a filter.
+    Transactions,
 }
 
 /// Where a list continues. As text, up to 1,024 hexadecimal digits. Any client of the cluster can use it.
@@ -37,6 +39,11 @@ impl Cursor {
         let mut bytes = to_vec(&(of as u8, filter, position));
         bytes.extend_from_slice(&Sha256::digest(&bytes)[..CHECKSUM]);
         Cursor(bytes)
+    }
+
+    /// Whether it belongs to this kind of list.
+    pub fn is_of(&self, of: Of) -> bool {
+        self.0.get(1) == Some(&(of as u8))
     }
 
     /// Its filter and position; `None` if it belongs to another kind of list.

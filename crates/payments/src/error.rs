@@ -75,7 +75,7 @@ impl Code {
 pub struct Refusal {
     /// The kind of problem.
     pub code: Code,
-    /// The offending part of a payment or of reads, as a JSON pointer such as `/transfers/0/amount`.
+    /// The offending part of a payment or of reads, as a JSON pointer such as `/transfers/0/amount`. For a list, the name of a filter.
     pub field: Option<String>,
     /// What is wrong and what to do, for people.
     pub detail: String,

@@ -12,13 +12,16 @@
 //! | `view`, `error` | what they get back |
 //! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
+//! | `criteria`, `lister` | lists of transactions: their filters, and the state machine that reads a page |
 //! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
 //! | `report` | the lines, signs and totals of a report |
 
 mod amount;
 mod caution;
+mod criteria;
 mod cursor;
 mod error;
+mod lister;
 mod lookup;
 mod note;
 mod payer;
@@ -34,8 +37,10 @@ mod view;
 
 pub use amount::{Amount, Sum};
 pub use caution::Caution;
+pub use criteria::{METADATA_FILTERS_LIMIT, Outcomes, TransactionFilter};
 pub use cursor::{Cursor, Of};
 pub use error::{Code, Error, Refusal};
+pub use lister::{ListStep, Lister, Listing};
 pub use lookup::Lookup;
 pub use note::reference_hash;
 pub use payer::Payer;
@@ -51,5 +56,5 @@ pub use slots::REVERSALS_LIMIT;
 pub use stored::{Stored, preview, reference, title};
 pub use view::{
     Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Ledgers, Line, Made,
-    OpenHold, Page, Receipt, Statement, Sums, TrialBalance,
+    OpenHold, Page, Receipt, Statement, Sums, Title, Transactions, TrialBalance,
 };

@@ -133,7 +133,7 @@ impl Found {
     }
 
     fn details(self) -> Details {
-        let name_of = |txn: TxnId| self.titles.get(&txn).map(|(name, _)| name.clone());
+        let name_of = |txn: TxnId| self.titles.get(&txn).map(|title| title.name.clone());
         let states = [PendingState::Posted, PendingState::Expired, PendingState::Voided, PendingState::Open];
         let hold = states.into_iter().find(|state| self.holds.iter().any(|hold| hold.state == *state)).map(|state| {
             let expires_at = self.holds.iter().filter_map(|hold| hold.expires_at).min();

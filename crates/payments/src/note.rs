@@ -32,7 +32,8 @@ pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-fn hash128(bytes: &[u8]) -> u128 {
+/// Its first 128 bits.
+pub(crate) fn hash128(bytes: &[u8]) -> u128 {
     u128::from_be_bytes(sha256(bytes).as_chunks().0[0])
 }
 

@@ -8,10 +8,10 @@ use drachma_types::model::{Account, Decision, PendingTransfer, RecordReply, Reco
 use crate::error::{Code, Error};
 use crate::request::LedgerRef;
 use crate::stored::Stored;
-use crate::view::Ledger;
+use crate::view::{Ledger, Title};
 
-/// The name and the reference of each transaction that has a visible record.
-pub type Titles = BTreeMap<TxnId, (TxnName, Option<String>)>;
+/// The title of each transaction that has a visible record.
+pub type Titles = BTreeMap<TxnId, Title>;
 
 /// What the driver does next. It routes and retries until it has the [`Answer`], or until its deadline.
 ///

@@ -2,25 +2,26 @@
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    Blame, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply, Transaction, TxnName,
+    Blame, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply, Transaction,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::from_slice;
 
 use crate::note::{Note, Step};
 use crate::request::{AccountRef, Create, Rule};
-use crate::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt};
+use crate::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt, Title};
 
 /// The reference of the payment that has left this record, as in the change stream.
 pub fn reference(record: Record) -> Option<String> {
     Stored::from(record).note?.reference
 }
 
-/// The name and the reference in a record, if the user may see it.
-pub fn title(reply: RecordReply) -> Option<(TxnName, Option<String>)> {
+/// The title in a record, if the user may see it.
+pub fn title(reply: RecordReply) -> Option<Title> {
     let RecordReply::Found(record, _) = reply else { return None };
     let Stored { record, note } = Stored::from(*record);
-    Some((record.name, note.and_then(|note| note.reference)))
+    let (reference, metadata) = note.map(|note| (note.reference, note.metadata)).unwrap_or_default();
+    Some(Title { name: record.name, reference, metadata })
 }
 
 /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Empty if it has no name.

@@ -1,5 +1,6 @@
 //! Plans, notes and receipts, without a cluster.
 
+mod lists;
 mod machines;
 
 use std::collections::BTreeMap;

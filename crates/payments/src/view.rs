@@ -281,6 +281,26 @@ pub struct Page<T> {
     pub next: Option<Cursor>,
 }
 
+/// A page of a list of transactions, newest first.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Transactions {
+    /// The transactions.
+    pub page: Page<Receipt>,
+    /// Unless the list has ended: everything that was decided after this date has been searched.
+    pub searched_to: Option<Date>,
+}
+
+/// What identifies a named transaction to its sender.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Title {
+    /// Its name.
+    pub name: TxnName,
+    /// Its reference.
+    pub reference: Option<String>,
+    /// Its metadata.
+    pub metadata: BTreeMap<String, String>,
+}
+
 /// An open hold on an account.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct OpenHold {
@@ -319,6 +339,8 @@ pub struct Entry {
     pub code: u16,
     /// The transaction's reference.
     pub reference: Option<String>,
+    /// The transaction's metadata.
+    pub metadata: BTreeMap<String, String>,
 }
 
 /// A page of an account's statement.

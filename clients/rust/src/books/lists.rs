@@ -1,20 +1,21 @@
-//! Lists: ledgers, accounts, holds, statements, and the search by reference. A page fails if a group is down.
+//! Lists: ledgers, accounts, holds, statements, transactions, and the search by reference. A page fails if a group is down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_payments::{Of, Stored, check_reference, reference_hash};
+use drachma_payments::{Lister, Listing, Of, Stored, check_reference, reference_hash};
 use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
 use drachma_types::model::{self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
+use drachma_types::stream::StreamError;
 use drachma_types::time::{Date, Dated};
 use drachma_types::wire::codec::{Decode, Encode, Nothing};
 
 use super::pay::RECORDS_AT_ONCE;
 use super::{
     Account, AccountRef, Amount, Books, Code, Cursor, Effect, Entry, Error, Ledger, LedgerRef, Line, OpenHold,
-    PAGE_LIMIT, Page, Paging, Period, Receipt, Statement, Until,
+    PAGE_LIMIT, Page, Paging, Period, Receipt, Statement, TransactionFilter, Transactions, Until,
 };
-use crate::{Client, Status};
+use crate::{ChangesError, Client, Status, changes};
 
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
 const REQUESTS: usize = 64;
@@ -201,16 +202,16 @@ impl Books {
             let (amount, code) = (ledger.amount(it.transfer.amount), it.transfer.code);
             let transfer =
                 Line { ledger: ledger.clone(), from: from.clone(), to: to.clone(), amount, code, effect: Effect::Held };
-            let (transaction, reference) = titles.get(&it.begun_by).cloned().unzip();
+            let title = titles.get(&it.begun_by);
             // Only the debit account's group knows the date by its own clock.
             let expires_at = it.expires_at.or(it.timeout.map(|timeout| it.made_at + timeout));
             OpenHold {
-                transaction,
+                transaction: title.map(|title| title.name.clone()),
                 id: it.transfer.id,
                 transfer,
                 at: it.made_at,
                 expires_at,
-                reference: reference.flatten(),
+                reference: title.and_then(|title| title.reference.clone()),
             }
         });
         Ok(page(rows.collect(), Of::Holds, &raw.id, next))
@@ -282,20 +283,54 @@ impl Books {
         let (others, titles) =
             tokio::try_join!(self.names(&others, until.left()), self.titles(&transactions, until.left()))?;
         let entries = rows.iter().zip(others).map(|(it, other)| {
-            let (transaction, reference) = it.transaction.and_then(|txn| titles.get(&txn).cloned()).unzip();
+            let title = it.transaction.and_then(|txn| titles.get(&txn));
             Entry {
                 at: it.at,
                 effective_at: Some(it.effective_at).filter(|date| *date != Date(0)),
-                transaction,
+                transaction: title.map(|title| title.name.clone()),
                 id: it.transfer,
                 other,
                 amount: Amount::signed(Balance { negative: it.is_debit, magnitude: it.amount }, ledger.scale),
                 balance: Amount::signed(it.balance(), ledger.scale),
                 code: it.code,
-                reference: reference.flatten(),
+                reference: title.and_then(|title| title.reference.clone()),
+                metadata: title.map(|title| title.metadata.clone()).unwrap_or_default(),
             }
         });
         Ok(entries.collect())
+    }
+
+    /// The named transactions that match a filter and that the user may see, newest first. The first page has everything that was
+    /// acknowledged before the call. The work for a page is limited, so it may be short or empty before the end. Cursors survive moves;
+    /// with one, the filter may be the default.
+    ///
+    /// # Errors
+    /// [`Code::Invalid`] for a bad filter, the cursor of another list, or a group whose nodes are all of version 0.2.0.
+    /// [`Error::Unknown`] if a group does not respond, or a transaction stays in doubt.
+    pub async fn transactions(
+        &self,
+        filter: &TransactionFilter,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Transactions, Error> {
+        let until = self.until(deadline);
+        let ledger = match &filter.ledger {
+            Some(ledger) => Some(self.resolve(ledger, until).await?),
+            None => None,
+        };
+        let map = self.client.inner.router.map().0;
+        let mut lister = Lister::new(self.client.cluster(), &map.map.layout, filter, ledger.as_ref(), paging)?;
+        let listed = Box::pin(changes::list(&self.client, &mut lister, until.0)).await;
+        let Listing { rows: found, next, searched_to, .. } = listed.map_err(|error| match error {
+            ChangesError::Denied => Status::Denied.into(),
+            ChangesError::Stream(old @ StreamError::TooOld(_)) => Error::refused(Code::Invalid, old.to_string()),
+            _ => unexpected(),
+        })?;
+        let mut rows = Vec::with_capacity(found.len());
+        for (_, stored) in found {
+            rows.push(self.render(stored, until).await?);
+        }
+        Ok(Transactions { page: Page { rows, next }, searched_to })
     }
 
     /// The transactions with a reference that have posted or held money, each once, in no particular order. A page has at most

@@ -68,9 +68,9 @@ pub use drachma_types::time::{Date, Dated};
 pub use drachma_payments::{
     Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details,
     Effect, Entry, Error, Found, Hold, HoldState, Kind, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line,
-    METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Made, Measure, OpenHold, PAGE_LIMIT, Page, Paging, Payment, Period,
-    Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement, Sum, Sums, TrialBalance,
-    Write, reference, with_home,
+    METADATA_ENTRIES_LIMIT, METADATA_FILTERS_LIMIT, METADATA_LIMIT, Made, Measure, Of, OpenHold, Outcomes, PAGE_LIMIT,
+    Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement,
+    Sum, Sums, Title, TransactionFilter, Transactions, TrialBalance, Write, reference, with_home,
 };
 pub use drachma_payments::{Figures, Report, ReportLine, ReportRequest};
 
@@ -163,6 +163,7 @@ fn calls_can_be_sent(
             books.statement(ledger, account, Period::default(), paging, None).await,
             books.search(None, paging, None).await,
         );
+        let _ = books.transactions(&TransactionFilter::default(), paging, None).await;
         let _ = books.account_at(ledger, account, Date(0), None).await;
     }
 }

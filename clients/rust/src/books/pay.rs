@@ -162,7 +162,7 @@ impl Books {
         name.txn(&self.client.inner.router.map().0.map)
     }
 
-    /// The name and the reference of each of these transactions that has a name and a record that the user may see.
+    /// The name, the reference and the metadata of each of these transactions that has a name and a record that the user may see.
     ///
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond.

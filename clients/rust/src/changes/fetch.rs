@@ -1,9 +1,11 @@
-//! Drives a [`Reader`] over the network, and looks for single timestamps with it.
+//! Drives a [`Reader`] or a [`Lister`] over the network, and looks for single timestamps.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use drachma_payments::{ListStep, Lister, Listing};
 use drachma_types::ids::GroupId;
 use drachma_types::message::changes::{ChangesAnswer, ChangesCall, RowsQuestion};
 use drachma_types::message::client::{Call, Response, Why};
@@ -134,6 +136,28 @@ impl Fetcher {
                     client.inner.router.learn_from_all().await;
                     reading.reader.begin(&data_groups(&client.inner))
                 }
+            };
+        }
+    }
+
+    /// A page of a list of transactions.
+    pub(super) async fn list(&mut self, lister: &mut Lister) -> Result<Listing, ChangesError> {
+        let (client, mut backoff, mut rounds) = (self.client.clone(), Backoff::of_moves(), 0);
+        let mut step = lister.begin(&data_groups(&client.inner));
+        loop {
+            step = match step {
+                ListStep::Ask(questions) => {
+                    rounds += u32::from(matches!(questions.first(), Some((_, Question::Leader(_)))));
+                    // After the cut and one advance, a follower that is still behind may be cut off.
+                    lister.on_answers(self.ask_all(&questions, rounds > 2).await?)?
+                }
+                ListStep::Remap => {
+                    rounds += 1;
+                    single::pause(&mut backoff, None).await;
+                    client.inner.router.learn_from_all().await;
+                    lister.begin(&data_groups(&client.inner))
+                }
+                ListStep::Done(listing) => return Ok(listing),
             };
         }
     }
@@ -293,6 +317,7 @@ async fn any_replica(
         if nodes.is_empty() {
             break;
         }
+        let not_too_old = &AtomicUsize::new(nodes.len());
         let asked = nodes.into_iter().map(|node| async move {
             match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
                 Response::Changes(answer) => Some(Ok(Some(answer))),
@@ -300,6 +325,9 @@ async fn any_replica(
                     Why::Moved => Some(Ok(None)),
                     Why::Denied => Some(Err(ChangesError::Denied)),
                     Why::Malformed => Some(Err(StreamError::Protocol.into())),
+                    Why::Level if not_too_old.fetch_sub(1, Ordering::Relaxed) == 1 => {
+                        Some(Err(StreamError::TooOld(group).into()))
+                    }
                     _ => None,
                 },
                 _ => Some(Err(StreamError::Protocol.into())),

@@ -202,7 +202,8 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
         begun_by: TxnId::default(),
         ended_by: Some(last),
     };
-    let titles = Titles::from([(slot.unwrap().transaction.unwrap(), (parse("r"), None)), (last, (parse("d"), None))]);
+    let title = |name| Title { name: parse(name), reference: None, metadata: BTreeMap::new() };
+    let titles = Titles::from([(slot.unwrap().transaction.unwrap(), title("r")), (last, title("d"))]);
     let mut lookup = Lookup::new(&parse("c"));
     for answer in [found(&first), Answer::Outcomes(vec![slot, None]), Answer::Holds(vec![Some(pending)])] {
         assert_eq!(lookup.on_answer(Ok(answer)), None);

@@ -1,0 +1,294 @@
+//! Reads one page of a list of transactions from all groups, newest first.
+//!
+//! A record is whole at the home of its name, so there are no sides to join. The page is the merge of each group's records:
+//!
+//! 1. A new list begins at a cut that the leaders give, so it has everything that was acknowledged.
+//! 2. The marks of all groups must have passed the list's place, and cover each shard and account once.
+//! 3. Each group is searched downwards, in the epoch of its mark. A row counts once all groups have been searched to its timestamp.
+
+use std::collections::BTreeMap;
+
+use drachma_types::ids::{ClusterId, GroupId, TxnId};
+use drachma_types::message::changes::{
+    ChangesAnswer, ChangesCall, ListedRecord, RecordsQuestion, ReplicaMark, all_holdings,
+};
+use drachma_types::message::client::Response;
+use drachma_types::message::cut::{CutAnswer, CutQuestion, cut_after};
+use drachma_types::model::{self, Record};
+use drachma_types::placement::layout::Layout;
+use drachma_types::stream::{Question, StreamError};
+use drachma_types::time::{Date, Dated, Moment, Timestamp};
+use drachma_types::wire::codec::{Nothing, from_slice};
+
+use crate::criteria::{Criteria, TransactionFilter};
+use crate::cursor::{Cursor, Of};
+use crate::error::{Code, Error};
+use crate::request::{PAGE_LIMIT, Paging};
+use crate::stored::Stored;
+use crate::view::Ledger;
+
+/// After this many requests to a group, a page ends where the search has got to.
+const ROUNDS: u32 = 64;
+/// The maximum size of a page's encoded records, in bytes. Any record fits.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// A place in the change stream.
+type Place = (Timestamp, TxnId);
+
+/// What the driver of a [`Lister`] does next.
+pub enum ListStep {
+    /// Ask these groups, and pass their answers to [`Lister::on_answers`].
+    Ask(Vec<(GroupId, Question)>),
+    /// Pause, get a newer shard map, and call [`Lister::begin`].
+    Remap,
+    /// The page is complete.
+    Done(Listing),
+}
+
+/// A page of records.
+pub struct Listing {
+    /// The records with their places in the change stream, newest first.
+    pub rows: Vec<(Place, Stored)>,
+    /// No record of this timestamp or a later one was looked for. On a first page, it is the cut.
+    pub below: Timestamp,
+    /// Where the list continues; only `None` ends it.
+    pub next: Option<Cursor>,
+    /// With `next`: everything that was decided after this date has been searched.
+    pub searched_to: Option<Date>,
+}
+
+/// Reads one page, without I/O.
+pub struct Lister {
+    cluster: ClusterId,
+    /// The holdings and the number of shards of the whole cluster.
+    whole: (u64, usize),
+    criteria: Criteria,
+    limit: u32,
+    rounds: u32,
+    /// The page has the records before this place.
+    start: Place,
+    /// All records from this place on have been found.
+    searched: Place,
+    has_cut: bool,
+    /// The newest records so far, with their sizes.
+    found: BTreeMap<Place, (Stored, usize)>,
+    /// Whether `found` has no room for an older record.
+    is_full: bool,
+    groups: BTreeMap<GroupId, Group>,
+    phase: Phase,
+}
+
+#[derive(Default)]
+struct Group {
+    mark: Option<ReplicaMark>,
+    /// All its records from this timestamp on have been found.
+    searched: Timestamp,
+    position: Option<model::Cursor>,
+}
+
+enum Phase {
+    Cut,
+    Marks,
+    Advancing,
+    /// The groups that were asked, and the end of their search.
+    Records(Vec<GroupId>, Timestamp),
+}
+
+/// The place before all transactions of a timestamp.
+fn before(timestamp: Timestamp) -> Place {
+    (timestamp, TxnId::default())
+}
+
+/// The least timestamp of which no transaction is before a place.
+fn end_of(place: Place) -> Timestamp {
+    if place == before(place.0) { place.0 } else { place.0.next() }
+}
+
+impl Lister {
+    /// A reader of the page at `paging`. `ledger` is that of the filter. With a cursor, the filter may be the default one.
+    ///
+    /// # Errors
+    /// [`Code::Invalid`] or [`Code::InvalidAmount`] for a bad filter or limit, or the cursor of another list, filter or cluster.
+    pub fn new(
+        cluster: ClusterId,
+        layout: &Layout,
+        filter: &TransactionFilter,
+        ledger: Option<&Ledger>,
+        paging: &Paging,
+    ) -> Result<Lister, Error> {
+        if !(1..=PAGE_LIMIT).contains(&paging.limit) {
+            return Err(Error::refused(Code::Invalid, format!("the limit must be 1 to {PAGE_LIMIT}")));
+        }
+        let (mut criteria, mut start) = (Criteria::new(filter, ledger)?, before(Timestamp(u64::MAX)));
+        if let Some(cursor) = &paging.cursor {
+            let fits = |(stored, (of, _)): &(Criteria, (ClusterId, Place))| {
+                *of == cluster && stored.is_valid() && (*stored == criteria || *filter == TransactionFilter::default())
+            };
+            let foreign =
+                || Error::refused(Code::Invalid, "the cursor belongs to another list, filter or cluster").at("cursor");
+            let (stored, (_, place)) = cursor.open(Of::Transactions).filter(fits).ok_or_else(foreign)?;
+            (criteria, start) = (stored, place);
+        }
+        Ok(Lister {
+            cluster,
+            whole: (all_holdings(layout), layout.shards()),
+            criteria,
+            limit: paging.limit,
+            rounds: ROUNDS,
+            start,
+            searched: start,
+            has_cut: false,
+            found: BTreeMap::new(),
+            is_full: false,
+            groups: BTreeMap::new(),
+            phase: Phase::Marks,
+        })
+    }
+
+    /// Changes the number of requests to each group after which the page ends. It takes more if the list would not advance otherwise.
+    pub fn set_rounds(&mut self, rounds: u32) {
+        self.rounds = rounds;
+    }
+
+    /// Begins, or continues after [`ListStep::Remap`]. `groups` are those that own shards, as far as the driver knows.
+    pub fn begin(&mut self, groups: &[GroupId]) -> ListStep {
+        let known = |group: &GroupId| Group { mark: self.groups.get(group).and_then(|it| it.mark), ..Group::default() };
+        self.groups = groups.iter().map(|group| (*group, known(group))).collect();
+        if self.start.0 == Timestamp(u64::MAX) { self.ask_cut() } else { self.ask_marks() }
+    }
+
+    /// Takes the answers to the last [`ListStep::Ask`], in its order; `None` after `Moved`, or if the driver has given up.
+    ///
+    /// # Errors
+    /// If an answer does not fit its question.
+    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<ListStep, StreamError> {
+        let Some(answers) = answers.into_iter().collect::<Option<Vec<Response>>>() else { return Ok(ListStep::Remap) };
+        match std::mem::replace(&mut self.phase, Phase::Marks) {
+            Phase::Cut => Ok(self.on_cut(answers)),
+            Phase::Marks => self.on_marks(answers),
+            Phase::Advancing => Ok(self.ask_marks()),
+            Phase::Records(asked, until) => {
+                asked.into_iter().zip(answers).try_for_each(|(group, answer)| self.on_page(group, until, answer))?;
+                self.rounds = self.rounds.saturating_sub(1);
+                let searched = self.groups.values().map(|group| group.searched).max().unwrap_or_default();
+                self.searched = self.searched.min(before(searched));
+                Ok(self.ask_records(until))
+            }
+        }
+    }
+
+    fn ask_all(&self, question: &Question) -> ListStep {
+        ListStep::Ask(self.groups.keys().map(|group| (*group, question.clone())).collect())
+    }
+
+    fn ask_cut(&mut self) -> ListStep {
+        self.phase = Phase::Cut;
+        self.ask_all(&Question::Leader(CutQuestion::Reach(Moment::default())))
+    }
+
+    fn ask_marks(&mut self) -> ListStep {
+        self.phase = Phase::Marks;
+        self.ask_all(&Question::Replica(ChangesCall::Mark(Nothing {})))
+    }
+
+    fn on_cut(&mut self, answers: Vec<Response>) -> ListStep {
+        let now = |answer| if let Response::Cut(CutAnswer::Now(now)) = answer { Some(now) } else { None };
+        let nows = Vec::from_iter(answers.into_iter().filter_map(now));
+        let Some(cut) = cut_after(nows.iter(), self.whole.1) else { return ListStep::Remap };
+        (self.start, self.searched) = (self.start.min(before(cut)), self.searched.min(before(cut)));
+        self.has_cut = true;
+        self.ask_marks()
+    }
+
+    fn on_marks(&mut self, answers: Vec<Response>) -> Result<ListStep, StreamError> {
+        let (until, mut holdings, mut behind) = (end_of(self.searched), 0u64, Vec::new());
+        for ((id, group), answer) in self.groups.iter_mut().zip(answers) {
+            let Response::Changes(ChangesAnswer::Mark(new)) = answer else { return Err(StreamError::Protocol) };
+            // A mark stays true, so a stale replica does no harm.
+            let best = group.mark.filter(|old| (old.epoch, old.mark.timestamp) > (new.epoch, new.mark.timestamp));
+            let mark = best.unwrap_or(new);
+            *group = Group { mark: Some(mark), searched: until, position: None };
+            holdings = holdings.wrapping_add(mark.holdings);
+            behind.extend((mark.mark.timestamp < until).then_some(*id));
+        }
+        Ok(if holdings != self.whole.0 {
+            ListStep::Remap
+        } else if behind.is_empty() {
+            self.ask_records(until)
+        } else if self.has_cut {
+            self.phase = Phase::Advancing;
+            let reach = Question::Leader(CutQuestion::Reach(Moment { timestamp: until, date: Date(0) }));
+            ListStep::Ask(behind.into_iter().map(|group| (group, reach.clone())).collect())
+        } else {
+            // A cursor may be made up, and must not advance the groups beyond the present.
+            self.ask_cut()
+        })
+    }
+
+    /// The lowest timestamp that a record of this page may have.
+    fn since(&self) -> Timestamp {
+        let filter = self.criteria.filter();
+        // No timestamp is below its date.
+        let first = filter.since.filter(|_| filter.dated == Dated::Posted).map_or(Timestamp(0), Timestamp::from);
+        self.oldest().map_or(first, |(timestamp, _)| timestamp)
+    }
+
+    /// The place of the last row, if the page is full.
+    fn oldest(&self) -> Option<Place> {
+        self.found.keys().next().copied().filter(|_| self.is_full)
+    }
+
+    fn ask_records(&mut self, until: Timestamp) -> ListStep {
+        let since = self.since();
+        if self.searched <= before(since) {
+            return self.finish(self.oldest());
+        }
+        if self.rounds == 0 && self.searched < self.start {
+            return self.finish(Some(self.oldest().map_or(self.searched, |oldest| oldest.max(self.searched))));
+        }
+        let question = |(id, group): (&GroupId, &Group)| {
+            let epoch = group.mark.filter(|_| group.searched > since)?.epoch;
+            let (filter, limit, position) = (self.criteria.filter().clone(), self.limit, group.position.clone());
+            let question = RecordsQuestion { epoch, since, until, filter, limit, position };
+            Some((*id, Question::Replica(ChangesCall::Records(question))))
+        };
+        let questions = Vec::from_iter(self.groups.iter().filter_map(question));
+        self.phase = Phase::Records(questions.iter().map(|(group, _)| *group).collect(), until);
+        ListStep::Ask(questions)
+    }
+
+    fn on_page(&mut self, group: GroupId, until: Timestamp, answer: Response) -> Result<(), StreamError> {
+        let Response::Changes(ChangesAnswer::Records(page)) = answer else { return Err(StreamError::Protocol) };
+        let oldest = self.oldest().unwrap_or_default();
+        for ListedRecord { timestamp, txn, record } in page.rows {
+            if timestamp >= until {
+                return Err(StreamError::Protocol);
+            }
+            if (oldest..self.start).contains(&(timestamp, txn)) {
+                let stored = Stored::from(from_slice::<Record>(&record).map_err(|_| StreamError::Protocol)?);
+                if self.criteria.confirm(&stored) {
+                    self.found.insert((timestamp, txn), (stored, record.len()));
+                }
+            }
+        }
+        let mut bytes: usize = self.found.values().map(|(_, bytes)| bytes).sum();
+        self.is_full |= self.found.len() >= self.limit as usize || bytes > PAGE_BYTES;
+        while self.found.len() > self.limit as usize || bytes > PAGE_BYTES && self.found.len() > 1 {
+            bytes -= self.found.pop_first().map_or(0, |(_, (_, bytes))| bytes);
+        }
+        let group = self.groups.entry(group).or_default();
+        (group.searched, group.position) = (page.searched, page.position);
+        Ok(())
+    }
+
+    /// Ends the page at a place, or with the list.
+    fn finish(&mut self, next: Option<Place>) -> ListStep {
+        let rows = self.found.split_off(&next.unwrap_or_default());
+        ListStep::Done(Listing {
+            rows: rows.into_iter().rev().map(|(place, (stored, _))| (place, stored)).collect(),
+            below: end_of(self.start),
+            next: next.map(|place| Cursor::new(Of::Transactions, &self.criteria, &(self.cluster, place))),
+            searched_to: next.map(|(timestamp, _)| Date(timestamp.0 / 1000)),
+        })
+    }
+}

@@ -1,0 +1,193 @@
+//! Lists of transactions, on groups that return one record at a time, in no order.
+
+use drachma_types::ids::{ClusterId, Epoch, GroupId};
+use drachma_types::message::changes::{
+    ChangesAnswer, ChangesCall, ListedRecord, RecordsPage, RecordsQuestion, ReplicaMark, holdings,
+};
+use drachma_types::message::client::Response;
+use drachma_types::message::cut::{CutAnswer, CutQuestion, GroupNow};
+use drachma_types::placement::layout::Layout;
+use drachma_types::placement::map::ShardMap;
+use drachma_types::stream;
+use drachma_types::time::{Moment, Timestamp};
+
+use super::*;
+use crate::criteria::Criteria;
+
+const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+const NOW: Timestamp = Timestamp(1000);
+
+fn noted(payment: Payment, reference: &str, metadata: &[(&str, &str)]) -> Payment {
+    let metadata = metadata.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    Payment { reference: Some(reference.to_owned()), metadata, ..payment }
+}
+
+fn text(text: &str) -> TransactionFilter {
+    TransactionFilter { text: Some(text.to_owned()), outcome: Some(Outcomes::Any), ..TransactionFilter::default() }
+}
+
+fn in_euros(account: Option<&str>, amount: Option<&str>) -> TransactionFilter {
+    let (ledger, account, amount) = (Some(parse("EUR")), account.map(parse), amount.map(parse));
+    TransactionFilter { ledger, account, min_amount: amount, max_amount: amount, text: None, ..text("") }
+}
+
+/// Whether a node takes a record for a hit, and whether the reader does.
+fn finds(filter: &TransactionFilter, stored: &Stored) -> (bool, bool) {
+    let criteria = Criteria::new(filter, filter.ledger.as_ref().and(ledgers(&["EUR"]).0.first())).unwrap();
+    (criteria.filter().selects(&stored.record), criteria.confirm(stored))
+}
+
+#[test]
+fn r2_nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
+    let payment = noted(hold("dana hotel 87.50, -zero hotel 0.00"), "Stay-30", &[("merchant", "Hotel Aurora")]);
+    let auth = made("-auth@978:dana", &payment, None);
+    let pair = |key: &str, value: &str| TransactionFilter {
+        metadata: BTreeMap::from([(key.to_owned(), value.to_owned())]),
+        ..TransactionFilter::default()
+    };
+    let reference = |text: &str| TransactionFilter { reference: Some(text.to_owned()), ..TransactionFilter::default() };
+    let by_note = [
+        text("hotel aurora"),
+        text("stay-30"),
+        reference("Stay-30"),
+        pair("merchant", "Hotel Aurora"),
+        in_euros(Some("-zero"), Some("0.00")),
+    ];
+    let by_record = [text("-auth"), text("-AUTH@978:dana"), in_euros(Some("hotel"), Some("87.5"))];
+    by_note.iter().chain(&by_record).for_each(|it| assert_eq!(finds(it, &auth), (true, true), "{it:?}"));
+    for near in
+        [text("-auth@978:eve"), reference("stay-30"), pair("other", "Hotel Aurora"), pair("merchant", "Stay-30")]
+    {
+        assert_eq!(finds(&near, &auth), (true, false), "{near:?}");
+    }
+    for other in [text("hotel"), in_euros(Some("eve"), None), in_euros(None, Some("87.51"))] {
+        assert_eq!(finds(&other, &auth), (false, false), "{other:?}");
+    }
+    let too_much = made("c", &capture("-auth@978:dana", "99.00 0.00"), Some(&auth));
+    for filter in [text("-auth"), in_euros(Some("dana"), Some("99.00"))] {
+        assert_eq!(finds(&filter, &too_much), (true, true), "{filter:?}");
+    }
+    let forged =
+        Stored::from(Record { note: auth.record.note.clone(), ..made("f", &pay("eve bob 0.01"), None).record });
+    by_note.iter().for_each(|it| assert_eq!(finds(it, &forged), (true, false), "{it:?}"));
+}
+
+/// Answers for a group that has the records whose index has its parity. Two of each timestamp follow each other.
+fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Question)) -> Response {
+    let map = ShardMap::new(Layout::hash(2), GROUPS.to_vec());
+    let shards = Vec::from_iter(map.ownership(ShardId(u16::from(group == GROUPS[1]))));
+    let mark = Moment { timestamp: NOW.next(), date: Date(0) };
+    let (since, until, position) = match question {
+        stream::Question::Leader(CutQuestion::Reach(wanted)) => {
+            assert!(wanted.timestamp <= mark.timestamp, "a list advances no group beyond the cut");
+            let bookmark = model::Cursor::new(&[0]).unwrap();
+            return Response::Cut(CutAnswer::Now(GroupNow { last: NOW, shards, bookmark }));
+        }
+        stream::Question::Replica(ChangesCall::Records(RecordsQuestion { since, until, position, .. })) => {
+            (since, until, position)
+        }
+        _ => {
+            let mark = ReplicaMark { level: 2, epoch: Epoch(1), holdings: holdings(shards), mark, last: NOW };
+            return Response::Changes(ChangesAnswer::Mark(mark));
+        }
+    };
+    let mut own = Vec::from_iter(records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev());
+    own.chunks_mut(3).for_each(<[_]>::reverse);
+    let next = position.map_or(0, |it| usize::from(it.as_bytes()[0]));
+    let mut left = own.into_iter().enumerate().skip(next).filter(|(_, it)| (since..until).contains(&it.timestamp));
+    let (found, rest) = (left.next(), left.map(|(_, it)| it.timestamp.next()).max());
+    let position = rest.and(found).and_then(|(index, _)| model::Cursor::new(&[index as u8 + 1]));
+    let rows = Vec::from_iter(found.map(|(_, it)| it.clone()));
+    Response::Changes(ChangesAnswer::Records(RecordsPage { rows, searched: rest.unwrap_or(since), position }))
+}
+
+fn lister(cluster: u128, filter: &TransactionFilter, cursor: Option<Cursor>, limit: u32) -> Result<Lister, Error> {
+    let euros = ledgers(&["EUR"]);
+    let ledger = filter.ledger.as_ref().and(euros.0.first());
+    Lister::new(ClusterId(cluster), &Layout::hash(2), filter, ledger, &Paging { cursor, limit })
+}
+
+/// Reads a page. Every 23rd answer is lost.
+fn page(records: &[ListedRecord], mut lister: Lister, asked: &mut usize) -> Listing {
+    let mut step = lister.begin(&GROUPS);
+    loop {
+        let lossy = |question| {
+            *asked += 1;
+            (!asked.is_multiple_of(23)).then(|| answer(records, question))
+        };
+        step = match step {
+            ListStep::Ask(questions) => lister.on_answers(questions.into_iter().map(lossy).collect()).unwrap(),
+            ListStep::Remap => lister.begin(&GROUPS),
+            ListStep::Done(listing) => return listing,
+        };
+    }
+}
+
+/// Payments with this many bytes of metadata. Every fourth has the reference `rare`.
+fn history(count: u64, bytes: usize) -> Vec<ListedRecord> {
+    let record = |index: u64| {
+        let payment = noted(pay("a b 1.00"), if index.is_multiple_of(4) { "rare" } else { "other" }, &[]);
+        let mut record = made(&format!("p{index}"), &payment, None).record;
+        record.note = if bytes > 0 { vec![0u8; bytes].into() } else { record.note };
+        let txn = TxnId { id: TransferId(index.into()), first: AccountId(1) };
+        ListedRecord { timestamp: Timestamp(1 + index / 2), txn, record: to_vec(&record).into() }
+    };
+    (0..count).map(record).collect()
+}
+
+#[test]
+fn r1_the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
+    let (records, mut asked) = (history(30, 0), 0);
+    for (filter, step) in [(TransactionFilter::default(), 1), (text("rare"), 4)] {
+        for (limit, rounds) in [(1, 64), (3, 1), (4, 0), (5, 2), (100, 3), (100, 64)] {
+            let (mut cursor, mut found) = (None, Vec::new());
+            loop {
+                let mut lister = lister(1, &filter, cursor, limit).unwrap();
+                lister.set_rounds(rounds);
+                let Listing { rows, next, searched_to, .. } = page(&records, lister, &mut asked);
+                assert!(rows.len() <= limit as usize && next.is_some() == searched_to.is_some());
+                found.extend(rows.into_iter().map(|((_, txn), _)| txn.id.0));
+                cursor = next;
+                if cursor.is_none() {
+                    break;
+                }
+            }
+            found.reverse();
+            assert_eq!(found, Vec::from_iter((0..30).step_by(step)), "{limit} rows, {rounds} rounds");
+        }
+    }
+}
+
+#[test]
+fn a_page_of_large_records_is_short() {
+    let all = lister(1, &TransactionFilter::default(), None, 100).unwrap();
+    let Listing { rows, next, below, .. } = page(&history(8, 250_000), all, &mut 0);
+    assert_eq!(Vec::from_iter(rows.iter().map(|((_, txn), _)| txn.id.0)), [7, 6, 5, 4]);
+    assert_eq!((next.is_some(), below), (true, NOW.next()));
+}
+
+#[test]
+fn a_cursor_holds_the_largest_filter_and_only_continues_its_own_list() {
+    let long = "x".repeat(REFERENCE_LIMIT);
+    let largest = TransactionFilter {
+        text: Some(long.clone()),
+        reference: Some(long.clone()),
+        metadata: (0..METADATA_FILTERS_LIMIT).map(|key| (key.to_string(), long.clone())).collect(),
+        since: Some(Date(1 << 60)),
+        until: Some(Date(1 << 61)),
+        effective: true,
+        ..in_euros(Some("dana"), Some("1000000000000000000000000000.00"))
+    };
+    let criteria = Criteria::new(&largest, ledgers(&["EUR"]).0.first()).unwrap();
+    let place = (Timestamp(u64::MAX - 1), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
+    let cursor: Cursor = parse(&Cursor::new(Of::Transactions, &criteria, &(ClusterId(u128::MAX), place)).to_string());
+    let open = |cluster, filter: &TransactionFilter| lister(cluster, filter, Some(cursor.clone()), 1);
+    assert!(cursor.is_of(Of::Transactions) && !cursor.is_of(Of::Search));
+    assert_eq!([open(1, &largest).is_ok(), open(u128::MAX, &text("x")).is_ok()], [false; 2]);
+    for filter in [&largest, &TransactionFilter::default()] {
+        assert_eq!(page(&history(2, 0), open(u128::MAX, filter).unwrap(), &mut 0).below, NOW.next());
+    }
+    let mut more = largest.clone();
+    more.metadata.insert("more".to_owned(), String::new());
+    assert_eq!(lister(1, &more, None, 1).err().and_then(|error| error.code()), Some(Code::Invalid));
+}
