@@ -68,6 +68,17 @@ impl<P: DeserializeOwned> FromRequest<Arc<Shared>> for With<P> {
     }
 }
 
+/// The same for a handler that parses its parameters itself.
+pub(crate) struct WithPairs(pub(crate) Call, pub(crate) Vec<(String, String)>);
+
+impl FromRequest<Arc<Shared>> for WithPairs {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<WithPairs, Response> {
+        Call::admit(request, shared).await.map(|(call, pairs)| WithPairs(call, pairs))
+    }
+}
+
 /// A request whose token is valid, and whose body has arrived.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{accounts, changes, ledgers, service, transactions};
+use crate::api::{accounts, changes, ledgers, search, service, transactions};
 use crate::json::text;
 use crate::problem;
 
@@ -11,7 +11,7 @@ use crate::problem;
 #[openapi(
     paths(
         transactions::pay, transactions::capture, transactions::release, transactions::reverse, transactions::batch,
-        transactions::cancel, transactions::get_transaction, transactions::search_transactions,
+        transactions::cancel, transactions::get_transaction, search::search_transactions,
         ledgers::define_ledger, ledgers::get_ledger, ledgers::list_ledgers, ledgers::get_trial_balance,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
         accounts::list_holds, accounts::list_entries, accounts::read, changes::list_changes,
@@ -19,7 +19,7 @@ use crate::problem;
     ),
     components(schemas(
         problem::Members, text::Cursor, text::Limit, text::CodeFilter, text::Seconds, accounts::Dates, accounts::Order,
-        accounts::Format, text::ChangeLimit,
+        accounts::Format, text::ChangeLimit, search::OutcomeFilter,
     )),
     tags(
         (name = "payments", description = "Requests that move or reserve money, exactly once under their idempotency key."),

@@ -7,6 +7,7 @@ pub(crate) mod api;
 mod bad_input;
 mod changes;
 mod failures;
+mod lists;
 mod payments;
 mod resources;
 pub(crate) mod schema;

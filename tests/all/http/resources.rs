@@ -8,6 +8,10 @@ use drachma_protocol::model::Cursor;
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
+use super::lists::{
+    continues_across, r4_a_reference_alone_only_finds_money, r29_a_tenant_lists_only_its_own,
+    support_finds_a_payment_by_what_it_knows,
+};
 use super::{checks, run, start};
 use crate::rig::{Rig, skip, text};
 
@@ -21,6 +25,9 @@ fn the_resources_show_what_was_paid() {
             ledgers_and_accounts_are_created_once,
             a_statement_has_opening_running_and_closing_balances,
             a_search_finds_each_transaction_once,
+            support_finds_a_payment_by_what_it_knows,
+            r4_a_reference_alone_only_finds_money,
+            r29_a_tenant_lists_only_its_own,
             a_batch_has_a_result_for_each_transaction,
             keys_change_with_money_and_are_read_with_it,
             a_hold_is_raised_and_released,
@@ -134,7 +141,6 @@ fn a_search_finds_each_transaction_once(_: &Rig, api: &Api) {
             ["f:1", "f:2", "f:4"]
         );
     }
-    api.get("/v1/transactions").fails(400, "invalid_request").has(json!({"parameter": "reference"}));
 }
 
 fn a_batch_has_a_result_for_each_transaction(_: &Rig, api: &Api) {
@@ -225,7 +231,7 @@ fn a_move_voids_the_cursors_of_lists_over_groups(rig: &Rig, api: &Api) {
     let (path, before) = ("/v1/ledgers/EUR/accounts", api.transaction("s:1").is(200));
     let (accounts, page) = (api.list(path, "", 100), api.get(&format!("{path}?limit=1")).json);
     let shards = rig.client.map().map.owners.len();
-    rig.says(0, &format!("shard move s0-s{} g2", shards - 1));
+    continues_across(api, || drop(rig.says(0, &format!("shard move s0-s{} g2", shards - 1))));
     api.get(&format!("{path}?cursor={}", page["next"].as_str().unwrap())).fails(410, "cursor_expired");
     assert_eq!(column(&api.list(path, "", 100), "name"), column(&accounts, "name"));
     api.transaction("s:1").is(200).has(json!({"at": before.json["at"], "transfers": before.json["transfers"]}));

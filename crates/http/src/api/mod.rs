@@ -6,6 +6,7 @@ pub(crate) mod accounts;
 pub(crate) mod changes;
 mod csv;
 pub(crate) mod ledgers;
+pub(crate) mod search;
 pub(crate) mod service;
 pub(crate) mod transactions;
 
@@ -19,7 +20,7 @@ use crate::Shared;
 
 pub(crate) fn routes() -> Router<Arc<Shared>> {
     Router::new()
-        .route("/v1/transactions", post(transactions::pay).get(transactions::search_transactions))
+        .route("/v1/transactions", post(transactions::pay).get(search::search_transactions))
         .route("/v1/transactions/{id}", get(transactions::get_transaction))
         .route("/v1/transactions/{id}/capture", post(transactions::capture))
         .route("/v1/transactions/{id}/release", post(transactions::release))

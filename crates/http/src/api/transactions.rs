@@ -12,8 +12,8 @@ use serde::Deserialize;
 
 use crate::call::{Answer, Call, Nothing, With, to_json};
 use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
-use crate::json::responses::{BatchResponse, Cancellation, Outcome, Transaction, TransactionPage};
-use crate::json::text::{Cursor, Limit, Reference, TransactionId, paging};
+use crate::json::responses::{BatchResponse, Cancellation, Outcome, Transaction};
+use crate::json::text::TransactionId;
 use crate::problem::{PROBLEM_JSON, Problem, kinds};
 
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
@@ -214,32 +214,4 @@ pub(crate) async fn get_transaction(With(mut call, Named { id }): With<Named>) -
     call.reserve_records(16).map_err(|problem| problem.about(&id.0))?;
     let details = call.books().await?.get(&id.0, Some(call.time_left())).await;
     call.ok(&Transaction::from(details.map_err(|error| Problem::from(error).about(&id.0))?))
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Search {
-    /// The exact reference. Required without a cursor.
-    reference: Option<Reference>,
-    cursor: Option<Cursor>,
-    limit: Option<Limit>,
-}
-
-/// Find transactions by reference
-///
-/// Lists the committed transactions that have posted or reserved money with this reference, in no particular order. A page has at most 128.
-#[cfg_attr(test, utoipa::path(
-    get, path = "/v1/transactions", tag = "transactions", params(Search),
-    responses((status = 200, description = "A page.", body = TransactionPage)),
-))]
-pub(crate) async fn search_transactions(With(mut call, Search { reference, cursor, limit }): With<Search>) -> Answer {
-    if reference.is_none() && cursor.is_none() {
-        return Err(kinds::INVALID_REQUEST.because("a search needs a `reference`").in_parameter("reference"));
-    }
-    let reference = reference.as_ref().map(|reference| reference.0.as_str());
-    let paging = paging(cursor, limit);
-    call.reserve_records(paging.limit)?;
-    let page = call.books().await?.search(reference, &paging, Some(call.time_left())).await?;
-    call.ok(&TransactionPage::from(page))
 }

@@ -36,9 +36,29 @@ macro_rules! pages {
 pages!(
     LedgerPage: books::Ledger => Ledger,
     AccountPage: books::Account => Account,
-    HoldPage: OpenHold => Hold,
-    TransactionPage: Receipt => Transaction
+    HoldPage: OpenHold => Hold
 );
+
+/// A page of a list. It may be short or empty before the end.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct TransactionPage {
+    /// The rows.
+    data: Vec<Transaction>,
+    /// The `cursor` for the next page. Only null ends the list.
+    #[cfg_attr(test, schema(value_type = Option<String>, required))]
+    next: Option<Cursor>,
+    /// With `next`: everything that was decided after this time has been searched. Not in a search by `reference` alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    searched_to: Option<DateTime>,
+}
+
+impl From<books::Transactions> for TransactionPage {
+    fn from(books::Transactions { page, searched_to }: books::Transactions) -> TransactionPage {
+        let data = page.rows.into_iter().map(Transaction::from).collect();
+        TransactionPage { data, next: page.next.map(Cursor), searched_to: searched_to.map(DateTime) }
+    }
+}
 
 /// The final outcome of a transaction.
 #[derive(Serialize)]
@@ -551,6 +571,9 @@ struct Entry {
     /// Your own text to search by.
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
+    /// The metadata of its transaction.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<String, String>,
 }
 
 impl From<books::Entry> for Entry {
@@ -564,6 +587,7 @@ impl From<books::Entry> for Entry {
             balance: Amount(entry.balance),
             code: entry.code,
             reference: entry.reference,
+            metadata: entry.metadata,
         }
     }
 }
