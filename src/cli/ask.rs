@@ -22,6 +22,7 @@ use crate::commands::placement::PlacementArgs;
 use crate::commands::reshard::ReshardCommand;
 use crate::commands::shard::ShardCommand;
 use crate::commands::status::StatusArgs;
+use crate::commands::transactions::TransactionsArgs;
 use crate::commands::transfer::TransferArgs;
 use crate::commands::txn::TxnArgs;
 use crate::commands::upgrade::UpgradeCommand;
@@ -92,6 +93,11 @@ pub(crate) enum Ask {
     Transfer(Box<TransferArgs>),
     /// Show the outcome of a transfer or transaction, or cancel it
     Lookup(LookupArgs),
+    /// List or search named transactions, newest first
+    #[command(
+        after_help = "A transaction has a row for each of its transfers. `transfer list` shows those without a name."
+    )]
+    Transactions(Box<TransactionsArgs>),
     /// Print all changes in order, one transaction per line of JSON
     #[command(
         after_help = "Without --follow, it ends after everything that was acknowledged before it began. While a group \
@@ -113,7 +119,7 @@ impl Ask {
             Ask::Health(_) | Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
             Ask::Events(_) | Ask::Placement(_) => true,
             Ask::Reshard(_) | Ask::Upgrade(_) => true,
-            Ask::Changes(_) => false,
+            Ask::Changes(_) | Ask::Transactions(_) => false,
             Ask::Pending(args) => args.account.is_none() && args.ledger.named().is_none(),
             Ask::Account(AccountCommand::List(args)) => args.ledger.ledger.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::Move(_)),
@@ -133,6 +139,7 @@ impl Ask {
             Ask::Changes(args) => args.check(),
             Ask::Lookup(args) => args.check(),
             Ask::Pending(args) => args.ledger.check(&args.account),
+            Ask::Transactions(args) => args.filter().map(drop),
             Ask::Transfer(args) => args.check(),
             _ => Ok(()),
         };
@@ -162,7 +169,7 @@ impl Ask {
             Ask::Upgrade(_) => false,
             Ask::Audit | Ask::Db(_) | Ask::Committed(_) | Ask::Pending(_) | Ask::Reshard(_) | Ask::Changes(_) => true,
             Ask::Ledger(_) | Ask::TrialBalance(_) | Ask::Export(_) | Ask::Account(_) | Ask::Balance(_) => true,
-            Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => true,
+            Ask::Transfer(_) | Ask::Lookup(_) | Ask::Transactions(_) | Ask::Key(_) | Ask::Txn(_) => true,
         }
     }
 
@@ -196,6 +203,7 @@ impl Ask {
             Ask::Balance(args) => commands::balance::balance(context, args).await,
             Ask::Transfer(args) => commands::transfer::transfer(context, args).await,
             Ask::Lookup(args) => commands::lookup::lookup(context, args).await,
+            Ask::Transactions(args) => commands::transactions::transactions(context, args).await,
             Ask::Changes(args) => commands::changes::changes(context, args).await,
             Ask::Key(command) => commands::keys::keys(context, command).await,
             Ask::Txn(args) => commands::txn::txn(context, args).await,

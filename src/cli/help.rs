@@ -5,7 +5,19 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ("Local cluster", &["up", "down", "start", "stop", "fail"]),
     (
         "Ledger",
-        &["account", "transfer", "balance", "pending", "lookup", "txn", "changes", "ledger", "trial-balance", "export"],
+        &[
+            "account",
+            "transfer",
+            "balance",
+            "pending",
+            "lookup",
+            "transactions",
+            "txn",
+            "changes",
+            "ledger",
+            "trial-balance",
+            "export",
+        ],
     ),
     ("Keys", &["get", "put", "del", "append", "cas", "add", "scan", "mget", "mput", "swap"]),
     (

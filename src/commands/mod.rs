@@ -49,6 +49,7 @@ mod statement;
 pub mod status;
 pub mod text;
 pub mod token;
+pub mod transactions;
 pub mod transfer;
 pub mod txn;
 pub mod up;

@@ -63,11 +63,35 @@ pub fn part(pointer: &str) -> Option<String> {
     Some(format!("{} {}", list.trim_end_matches('s'), index.saturating_add(1))).filter(|_| list != "metadata")
 }
 
+fn some<T>(items: Vec<T>) -> Optional<Vec<T>> {
+    Optional((!items.is_empty()).then_some(items))
+}
+
+/// A transaction in a list: a row for each of its transfers, or one if it has none.
+pub fn transaction(receipt: &Receipt, verdict: &Verdict) -> Vec<named::ListedTransaction> {
+    let row = |line: Option<&Line>| named::ListedTransaction {
+        at: receipt.at,
+        name: receipt.name.clone(),
+        verdict: verdict.clone(),
+        from: line.map(|line| line.from.to_string()),
+        to: line.map(|line| line.to.to_string()),
+        amount: line.map(|line| decimal(line.amount)),
+        ledger: line.map(|line| line.ledger.to_string()),
+        code: line.map(|line| line.code),
+        effect: line.and_then(|line| effect(receipt, line).0),
+        of: Optional(match &receipt.kind {
+            Kind::Capture(of) | Kind::Release(of) | Kind::Reversal(of) => Some(of.clone()),
+            Kind::Payment | Kind::Other => None,
+        }),
+        effective_at: Optional(receipt.effective_at),
+        reference: Optional(receipt.reference.clone()),
+        metadata: some(receipt.metadata.clone().into_iter().collect()),
+    };
+    receipt.transfers.iter().map(Some).chain(receipt.transfers.is_empty().then_some(None)).map(row).collect()
+}
+
 /// The record of a name, and its transfers.
 pub fn details(details: &Details, verdict: Verdict) -> (named::Transaction, Vec<named::Transfer>) {
-    fn some<T>(items: Vec<T>) -> Optional<Vec<T>> {
-        Optional((!items.is_empty()).then_some(items))
-    }
     let Details { receipt, hold, .. } = details;
     let mut links = named::Links {
         hold: Optional(hold.as_ref().map(|hold| state(hold.state))),
@@ -142,6 +166,7 @@ pub fn entry(entry: books::Entry) -> named::Entry {
         balance: decimal(entry.balance),
         code: entry.code,
         reference: Optional(entry.reference),
+        metadata: some(entry.metadata.into_iter().collect()),
     }
 }
 
@@ -209,7 +234,7 @@ pub async fn listed(
     let row = |(row, names): (&Listed, &[books::AccountRef])| {
         let (transfer, title) = (&row.transfer, row.transaction.and_then(|txn| titles.get(&txn)));
         named::Transfer {
-            transaction: Optional(title.map(|(name, _)| name.clone())),
+            transaction: Optional(title.map(|title| title.name.clone())),
             id: Optional(title.is_none().then_some(transfer.id)),
             from: names[0].to_string(),
             to: names[1].to_string(),
@@ -220,7 +245,7 @@ pub async fn listed(
             captured: Optional(row.hold.map(|(_, posted)| decimal(ledger.amount(posted)))),
             at: Optional(Some(row.at)),
             effective_at: Optional((transfer.effective_at != Date(0)).then_some(transfer.effective_at)),
-            reference: Optional(title.and_then(|(_, reference)| reference.clone())),
+            reference: Optional(title.and_then(|title| title.reference.clone())),
             ..named::Transfer::default()
         }
     };

@@ -179,6 +179,16 @@ fn lists(rig: &Rig) {
     prints(rig, 0, "transfer list --account fees --ledger EUR", json!([fee, {"transaction": "sweep", "to": "42"}]));
     prints(rig, 0, "transfer list --code 2 --ledger EUR", json!([fee]));
     prints(rig, 0, "transfer list --reference inv-88", json!([{"amount": "20.00"}, fee]));
+    let legs = json!([{"name": "order-4711", "to": "seller:bob", "metadata": {"basket": "b7"}}, {"amount": "0.20"}]);
+    prints(rig, 0, "transactions --metadata basket=b7", legs);
+    let capture = json!({"name": "capture-1", "of": "auth-1", "effect": "captured"});
+    let first = rows(rig, 0, "transactions --text auth-1 --limit 1");
+    prints(rig, 0, "transactions --text auth-1", json!([capture, {"name": "auth-1", "effect": "held"}]));
+    prints(rig, 0, &format!("transactions --from {}", first[0]["next"].as_str().unwrap()), json!([{"name": "auth-1"}]));
+    let poor = json!([{"name": "poor", "reason": "exceeds_credits"}]);
+    prints(rig, 0, "transactions --ledger EUR --account fees --outcome rejected --amount 9.00", poor);
+    prints(rig, 0, "transactions --text late --outcome any", json!([{"reason": "cancelled", "amount": null}]));
+    rig.expect(2, "transactions --metadata basket", "KEY=VALUE");
     prints(rig, 0, "transfer list --pending fees --ledger EUR", json!([{"transaction": "auth-2", "hold": "released"}]));
     let head = json!({"opening": "0.00", "closing": "20.00", "complete": false});
     let first = rows(rig, 0, "account statement seller:bob --ledger EUR --limit 2");

@@ -236,5 +236,39 @@ row! {
         code: u16,
         /// Its transaction's reference.
         reference: Optional<String>,
+        /// Its transaction's metadata.
+        metadata: Optional<Vec<(String, String)>>,
+    }
+}
+
+row! {
+    /// A named transaction with one of its transfers, if it has any: `transactions`.
+    ListedTransaction {
+        /// When it was decided.
+        at: Date,
+        /// Its name.
+        name: TxnName,
+        /// Its outcome.
+        verdict: Verdict,
+        /// The debited account.
+        from: Option<String>,
+        /// The credited account.
+        to: Option<String>,
+        /// The amount.
+        amount: Option<Decimal>,
+        /// The ledger of both accounts.
+        ledger: Option<String>,
+        /// The user's transfer type.
+        code: Option<u16>,
+        /// As in a [`Transfer`].
+        effect: Option<&'static str>,
+        /// The payment that it captures, releases or reverses.
+        of: Optional<TxnName>,
+        /// Its effective date.
+        effective_at: Optional<Date>,
+        /// Its reference.
+        reference: Optional<String>,
+        /// Its metadata.
+        metadata: Optional<Vec<(String, String)>>,
     }
 }
