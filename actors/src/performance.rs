@@ -80,7 +80,7 @@ impl RequestKind {
             Call::Write(write) if write.command.kind == CommandKind::Transfers => RequestKind::Transfer,
             Call::Write(_) => RequestKind::Transaction,
             Call::Query(_) | Call::Position(_) | Call::Cut(_) => RequestKind::Query,
-            Call::ReplicaRead(_) | Call::Changes(_) => RequestKind::ReplicaRead,
+            Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) => RequestKind::ReplicaRead,
             Call::Read(_) => RequestKind::Balance,
             Call::Cancel(_) => RequestKind::Cancel,
             Call::Lookup(_) => RequestKind::Lookup,

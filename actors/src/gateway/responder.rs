@@ -26,7 +26,9 @@ impl Responder {
             | Call::Cut(_)
             | Call::Leader(_)
             | Call::Position(_) => Responder::Role(RoleKind::Leader),
-            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) => Responder::Role(RoleKind::Replica),
+            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) => {
+                Responder::Role(RoleKind::Replica)
+            }
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) => Responder::Gateway,
             Call::Operator(call) => match call {
                 OperatorCall::NodeStatus(_)

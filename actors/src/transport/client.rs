@@ -14,6 +14,7 @@ use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::message::level::{ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{IN_DOUBT_BYTES, InDoubtRow, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::report::{ReportCall, ReportPass};
 use drachma_protocol::model::{
     Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, PendingTransfer, Posted, RECORD_LIMIT, REPLIES_LIMIT,
     VALUE_LIMIT,
@@ -85,6 +86,10 @@ fn room(call: &Call) -> usize {
             PAGE_BYTES / 2
         }
         Call::Changes(ChangesCall::Rows(_) | ChangesCall::Keys(_) | ChangesCall::Records(_)) => 2 * PAGE_BYTES,
+        Call::Report(ReportCall::Page(question)) => match &question.pass {
+            ReportPass::Beyond(pass) => PAGE_BYTES + size_of_val(&pass.readings[..]),
+            _ => PAGE_BYTES,
+        },
         Call::Cut(CutCall { question: CutQuestion::Sums(_), .. }) => CODE_BYTES << u16::BITS,
         Call::Query(QueryCall { operations, .. }) | Call::ReplicaRead(ReplicaReadCall { operations, .. }) => {
             operations.iter().map(most_of).sum::<usize>().min(REPLIES_LIMIT)

@@ -380,6 +380,13 @@ bugs! {
     NowFromMarks = "now-from-marks", Safety: "The present cut is derived from the marks, not from the greatest timestamps.";
     CutByGroups = "cut-by-groups", Safety: "A reader asks each group once, not each shard (hazard B6).";
     CompleteInDoubt = "complete-in-doubt", Safety: "A period counts as complete while a transaction of it is in doubt.";
+    // Reports.
+    ReportBeyondCut = "report-beyond-cut", Safety: "A report subtracts postings that are not below its cut (hazard R5).";
+    ReportOfAnyEpoch = "report-of-any-epoch", Safety: "A report continues although something has moved (hazard R5).";
+    RunsByPostingDate = "runs-by-posting-date", Safety:
+        "A report by effective dates skips runs of rows by their dates of posting (hazard R6).";
+    ReportBeforePeriodEnds = "report-before-period-ends", Safety:
+        "A report calls a period complete that has not ended in every group (hazard R7).";
     // The change stream.
     HoldingsIgnored = "holdings-ignored", Safety: "A reader takes marks that do not cover each shard once (hazard B6).";
     RowsBeyondMark = "rows-beyond-mark", Safety: "A replica returns the rows of a window that its mark has not passed.";

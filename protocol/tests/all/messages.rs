@@ -51,6 +51,10 @@ use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
     StepWait,
 };
+use drachma_protocol::message::report::{
+    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SortedPage,
+    SortedPass,
+};
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::MemberRole;
@@ -65,6 +69,7 @@ use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefin
 use drachma_protocol::model::{
     Change, ChangeFilter, Changed, Checksums, Decided, Posting, PostingKind, Switch, Transition,
 };
+use drachma_protocol::model::{Selector, Total, Turnover};
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
@@ -269,6 +274,15 @@ fn every_definition_is_the_codes() {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
+    choices!(definitions, checked, owned, KINDS: ReportCall, ReportPass, ReportAnswer);
+    records!(definitions, checked: ReportQuestion, BeyondPass, PostingsPass, SortedPass, LinesPage, PageLine, SortedPage);
+    records!(definitions, checked: Selector, Turnover, Total);
+    for pair in ["Grouping", "GroupingLines", "GroupingChart", "By", "Reading", "NamedAccount"] {
+        assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
+        checked.insert(pair.to_owned());
+    }
+    assert_eq!(cases(&definitions["LineKey"]), owned(&[("Chart", 1), ("Code", 2), ("Name", 3), ("Unassigned", 4)]));
+    checked.insert("LineKey".to_owned());
     choices!(definitions, checked, owned, KINDS: Action);
     records!(definitions, checked: Expire);
     assert_eq!(definitions["BucketCount"], "[bucket: u8, count: u64]");

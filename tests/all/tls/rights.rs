@@ -14,6 +14,7 @@ use drachma_protocol::message::moves::{MoveMessage, Piece};
 use drachma_protocol::message::operator::{
     LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall, RestoreCall,
 };
+use drachma_protocol::message::report::ReportCall;
 use drachma_protocol::model::{NewAccount, Operation, Pend, Transaction, Transfer, UserRole};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Nothing, to_vec};
@@ -59,6 +60,7 @@ fn calls() -> Vec<(&'static str, Call)> {
         ("rpmo", Call::Query(QueryCall { operations: reads(), confirmed: true, deadline, epoch })),
         ("rpmo", Call::Cut(CutCall { question: CutQuestion::Now(Nothing {}), deadline })),
         ("rpmo", Call::Changes(ChangesCall::Mark(Nothing {}))),
+        ("rpmo", Call::Report(ReportCall::Names(1))),
         ("rpmo", Call::Leader(LeaderCall { silent: NodeId(9) })),
         ("rpmo", Call::Position(PositionCall { everywhere: false, deadline, epoch })),
         (

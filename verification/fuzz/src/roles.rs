@@ -104,7 +104,7 @@ fn request(world: &mut World, draw: &mut Draw<'_>) {
         _ if draw.once_in(16) => draw.pick(&RoleKind::ALL),
         Call::Command(command) if command.kind.is_coordinated() => RoleKind::Coordinator,
         Call::Query(query) if !query.confirmed => RoleKind::Replica,
-        Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) => RoleKind::Replica,
+        Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) => RoleKind::Replica,
         Call::Operator(OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Moves(_)) => {
             RoleKind::Mover
         }

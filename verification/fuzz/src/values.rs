@@ -20,16 +20,18 @@ use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, Wri
 use drachma_protocol::message::operator::{
     AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
 };
+use drachma_protocol::message::report::{BeyondPass, PostingsPass, ReportCall, ReportPass, ReportQuestion, SortedPass};
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
 use drachma_protocol::model::{
-    Action, ChangeFilter, Cursor, Flags, Grant, NewAccount, Reason, RecordFilter, Tag, Transfer, UserRole,
+    Action, By, ChangeFilter, Cursor, Flags, Grant, Grouping, NewAccount, Reason, RecordFilter, Selector, Tag,
+    Transfer, UserRole,
 };
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
-use drachma_protocol::time::{Date, LogTime, Moment, Span};
+use drachma_protocol::time::{Date, Dated, LogTime, Moment, Span};
 use drachma_protocol::wire::codec::{Encode, Nothing, encode_array_len, from_slice, to_vec};
 
 use crate::draw::Draw;
@@ -266,11 +268,42 @@ impl Draw<'_> {
         }
     }
 
+    fn report_call(&mut self) -> ReportCall {
+        let (ledger, at, by) = (self.below(3).into(), self.moment(), self.pick(&[By::Chart, By::Code, By::Name(1)]));
+        let grouping = Grouping { by, pattern: None, chart: Vec::new(), only: self.once_in(3).then_some(1) };
+        let pass = match self.below(5) {
+            0 => return ReportCall::Names(ledger),
+            1 => ReportPass::Accounts(grouping),
+            2 => {
+                let readings = (0..self.below(3)).map(|_| (self.number(), self.number())).collect();
+                ReportPass::Beyond(BeyondPass { grouping, readings })
+            }
+            3 => {
+                let (dated, until) =
+                    (self.pick(&[Dated::Posted, Dated::Effective]), self.once_in(2).then(|| Date(self.number())));
+                ReportPass::Postings(PostingsPass {
+                    grouping,
+                    dated,
+                    since: at.date,
+                    until,
+                    with_later: self.once_in(2),
+                })
+            }
+            _ => {
+                let (selector, limit) = (Selector::default(), self.number() as u32);
+                ReportPass::Sorted(SortedPass { selector, after: None, before: None, limit })
+            }
+        };
+        let (cut, bookmark, from) = (at.timestamp, self.bookmark(), self.number());
+        ReportCall::Page(Box::new(ReportQuestion { ledger, cut, bookmark, pass, from }))
+    }
+
     /// Any request of a client.
     pub(crate) fn call(&mut self) -> Call {
         let nothing = NoArguments {};
         match self.below(27) {
             26 if self.once_in(2) => Call::Changes(self.changes_call()),
+            26 if self.once_in(2) => Call::Report(self.report_call()),
             26 => Call::Cut(CutCall { question: self.cut_question(), deadline: self.span() }),
             23 => {
                 let level = self.pick(&[Level::Linearizable, Level::All, Level::Session, Level::Any]);

@@ -230,7 +230,9 @@ impl Assembly for RealRoles {
             ) => RoleKind::Mover,
             Call::Operator(OperatorCall::Catalog(_) | OperatorCall::SetAccess(_)) => RoleKind::Placer,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
-            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) | Call::Operator(_) => RoleKind::Replica,
+            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) | Call::Operator(_) => {
+                RoleKind::Replica
+            }
             _ => RoleKind::Leader,
         }
     }

@@ -21,6 +21,7 @@ use super::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
 use super::operator::{OperatorAnswer, OperatorCall};
+use super::report::{ReportAnswer, ReportCall};
 
 /// The longest time for which a node keeps a request waiting. A longer deadline counts as this one; the client then retries.
 pub const DEADLINE_LIMIT: Span = Span::from_millis(60_000);
@@ -74,10 +75,12 @@ pub enum Call {
     Changes(ChangesCall),
     /// Wait for the next sign of the group's leader.
     Leader(LeaderCall),
+    /// Read a page of a report from any replica. It needs version 2 of the protocol.
+    Report(ReportCall),
 }
 wire_enum!(Call {
     1 => Command, 2 => Read, 3 => Cancel, 4 => Lookup, 5 => Map, 6 => Operator, 7 => Query, 8 => Ping, 9 => Grant,
-    16 => Write, 17 => Position, 18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader,
+    16 => Write, 17 => Position, 18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
 });
 
 impl Call {
@@ -93,6 +96,7 @@ impl Call {
             | Call::Leader(_)
             | Call::ReplicaRead(_)
             | Call::Changes(_)
+            | Call::Report(_)
             | Call::Cut(_) => UserRole::Reader,
             Call::Cancel(_) => UserRole::Poster,
             // It is acknowledged before it is checked.
@@ -263,11 +267,13 @@ pub enum Response {
     Changes(ChangesAnswer),
     /// The group's leader.
     Leader(LeaderDone),
+    /// A page of a report.
+    Report(ReportAnswer),
 }
 wire_enum!(Response {
     1 => Registered, 2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator,
     9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written, 17 => Position,
-    18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader,
+    18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
 });
 
 /// The results of a batch.

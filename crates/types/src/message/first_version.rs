@@ -12,7 +12,7 @@ impl Call {
     /// The first version of the protocol in which a replica answers it.
     pub fn since(&self) -> u8 {
         match self {
-            Call::Changes(ChangesCall::Records(_)) => frame::SECOND,
+            Call::Changes(ChangesCall::Records(_)) | Call::Report(_) => frame::SECOND,
             _ => frame::FIRST,
         }
     }
@@ -22,7 +22,7 @@ impl Response {
     /// The same response with [`Other`](crate::model::Reason::Other) for each later reason; `None` for the kinds without reasons.
     /// The change stream is left as it is: a reader stops at a group of a later level.
     pub(super) fn with_first_reasons(&self) -> Option<Response> {
-        if matches!(self, Response::Changes(_)) {
+        if matches!(self, Response::Changes(_) | Response::Report(_)) {
             return None;
         }
         let mut response = self.clone();

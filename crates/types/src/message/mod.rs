@@ -1,6 +1,6 @@
 //! All messages: one file per protocol, one struct per message.
 //!
-//! [`client`], [`cut`], [`level`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
+//! [`client`], [`cut`], [`level`], [`report`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
 //! the command line, [`health`] and [`damage`] report problems, [`members`] and [`placer`] change the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
 //! group, [`txn`] and [`bundle`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.
@@ -30,6 +30,7 @@ pub mod output;
 pub mod paxos;
 pub mod peer;
 pub mod placer;
+pub mod report;
 pub mod token;
 pub mod txn;
 

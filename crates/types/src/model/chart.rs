@@ -109,7 +109,8 @@ fn has_name(pattern: Option<&Pattern>, name: Option<&str>) -> bool {
 }
 
 impl Selector {
-    fn selects(&self, name: Option<&str>, code: u16) -> bool {
+    /// Whether it selects an account with this name and this code.
+    pub fn selects(&self, name: Option<&str>, code: u16) -> bool {
         self.code.is_none_or(|it| it == code) && has_name(self.pattern.as_ref(), name)
     }
 

@@ -92,6 +92,13 @@ impl AccountId {
         }
     }
 
+    /// The named account with these lower 96 bits.
+    pub fn named(hash: [u8; 12]) -> AccountId {
+        let mut bytes = [0; 16];
+        bytes[4..].copy_from_slice(&hash);
+        AccountId::with_prefix(NAMED_ACCOUNT, u128::from_be_bytes(bytes))
+    }
+
     /// Whether it has the prefix of [named accounts](AccountName::account).
     pub fn is_named(self) -> bool {
         self.prefix() == NAMED_ACCOUNT

@@ -9,6 +9,7 @@ pub(super) mod guests;
 mod holds;
 mod lists;
 mod load;
+pub(super) mod names;
 mod pages;
 pub(super) mod pass;
 #[cfg(any(feature = "planted", debug_assertions))]
@@ -16,6 +17,7 @@ mod planted;
 pub(super) mod read;
 mod recorded;
 mod records;
+pub(super) mod report;
 mod rows;
 mod statement;
 pub(super) mod sums;

@@ -63,11 +63,12 @@ impl AccountRef {
     /// The bits of [`number`](AccountRef::number): 12 for one of [`SHARDS_LIMIT`] shards, 32 for the position.
     const BITS: u32 = SHARDS_LIMIT.ilog2() + u32::BITS;
 
-    fn number(self) -> u64 {
+    /// One number, in the same order.
+    pub(crate) fn number(self) -> u64 {
         u64::from(self.shard.0) << u32::BITS | u64::from(self.position)
     }
 
-    fn of_number(number: u64) -> AccountRef {
+    pub(crate) fn of_number(number: u64) -> AccountRef {
         AccountRef { shard: ShardId((number >> u32::BITS) as u16), position: number as u32 }
     }
 }

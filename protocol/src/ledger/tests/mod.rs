@@ -27,6 +27,7 @@ mod random;
 mod recorded;
 mod records;
 mod recover;
+mod reports;
 mod reserved;
 mod restore;
 mod rights;

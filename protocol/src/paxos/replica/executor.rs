@@ -300,6 +300,7 @@ impl Replica {
         self.take_snapshot(effects);
         self.local_reads.serve(&self.executor.ledger, is_restoring, &mut self.common.with(effects));
         self.local_reads.streams.serve(&self.executor.ledger, &mut self.common.with(effects));
+        self.local_reads.reports.serve(&self.executor.ledger, &mut self.common.with(effects));
         self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
         // After the outputs, so that the mover knows of a freeze before it gets the seal.
         self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));

@@ -26,6 +26,7 @@ use crate::time::{Span, Time};
 
 use super::common::{Common, Context};
 use super::reads::{SLICE, cost, respond};
+use super::report_pages::Reports;
 use super::streams::Streams;
 
 /// Maximum number of waiting reads.
@@ -54,6 +55,7 @@ pub(super) struct LocalReads {
     looked: (Slot, Option<Time>),
     age: Age,
     pub(super) streams: Streams,
+    pub(super) reports: Reports,
 }
 
 #[derive(Clone, Debug)]
@@ -85,7 +87,13 @@ struct Age {
 
 impl LocalReads {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.first_end.into_iter().chain(self.streams.deadline()).min()
+        self.first_end.into_iter().chain(self.streams.deadline()).chain(self.reports.calls.deadline()).min()
+    }
+
+    /// A turn follows, which serves the calls that have waited.
+    pub(super) fn on_timer(&mut self, now: Time) {
+        self.streams.on_timer(now);
+        self.reports.calls.on_timer(now);
     }
 
     /// Handles a client's read, whether this node leads or not.

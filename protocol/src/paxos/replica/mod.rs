@@ -3,7 +3,7 @@
 //! [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`] exchanges
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed, [`cuts`] those that wait for its mark,
-//! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, and [`operator`] the command line. [`scans`] computes totals.
+//! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, [`report_pages`] reports, and [`operator`] the command line. [`scans`] computes totals.
 //! [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, [`holes`] those in the log,
 //! [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
 //! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
@@ -27,6 +27,7 @@ mod peer_memory;
 mod planted;
 mod reads;
 mod report;
+mod report_pages;
 mod restore;
 mod row_repair;
 mod scans;
@@ -362,10 +363,13 @@ impl Replica {
             Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),
             Call::Query(query) if serves => self.reads.on_query(origin, query, by, effects),
             Call::Lookup(_) | Call::Query(_) => effects.reply(origin, self.common.not_leader()),
-            Call::ReplicaRead(_) | Call::Changes(_) if self.common.is_witness() => {
+            Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) if self.common.is_witness() => {
                 effects.reply(origin, Response::refused(Why::Lagging))
             }
             Call::Changes(call) => self.local_reads.streams.on_call(origin, call, by, &mut self.common.with(effects)),
+            Call::Report(call) => {
+                self.local_reads.reports.calls.on_call(origin, call, by, &mut self.common.with(effects))
+            }
             Call::ReplicaRead(read) => {
                 self.local_reads.on_read(origin, read, by, ledger.applied(), &mut self.common.with(effects));
             }
@@ -437,7 +441,7 @@ impl Role for Replica {
                 self.retry_catch_up(effects);
                 let cx = &mut self.common.with(effects);
                 self.reads.on_timer(cx);
-                self.local_reads.streams.on_timer(now);
+                self.local_reads.on_timer(now);
                 self.exports.on_timer(cx);
                 self.learner.rows.on_timer(cx);
                 self.snapshots.cleaner.on_timer(cx);

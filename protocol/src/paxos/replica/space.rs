@@ -17,6 +17,7 @@ const IDLE_REPORTS: u32 = 20;
 
 /// Handles a report about the node's memory. An idle group compresses its newest rows, which no flush will take, a chunk at a time.
 pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
+    replica.local_reads.reports.on_memory(memory, &replica.common.config, replica.common.now);
     let (space, ledger) = (&mut replica.common.space, &mut replica.executor.ledger);
     space.is_memory_full = memory.is_full;
     limit_backlog(ledger, memory.backlog);

@@ -20,18 +20,27 @@ const LIMIT: usize = 256;
 /// Rows that a page examines, for each part of the ledger's tables: about a millisecond with the default number.
 const ROWS_PER_PART: usize = 2;
 /// With very few parts, as in the simulator, smaller pages would keep a reader from ever catching up.
-const LEAST_ROWS: usize = 64;
+pub(super) const LEAST_ROWS: usize = 64;
 
-/// The calls that are not answered yet. Users take turns, and pay for the rows that they pass over.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Streams {
-    calls: Turns<Option<UserName>, VecDeque<(Origin, ChangesCall, Grant)>>,
+/// Calls that are not answered yet. Users take turns, and pay for the rows that they pass over.
+#[derive(Clone, Debug)]
+pub(super) struct Calls<C> {
+    calls: Turns<Option<UserName>, VecDeque<(Origin, C, Grant)>>,
     pace: Pace,
-    // When to look again, if all users with calls have to wait.
+    // When to look again, if all calls have to wait.
     look_at: Option<Time>,
 }
 
-impl Streams {
+/// The calls of the change stream.
+pub(super) type Streams = Calls<ChangesCall>;
+
+impl<C> Default for Calls<C> {
+    fn default() -> Self {
+        Calls { calls: Turns::default(), pace: Pace::default(), look_at: None }
+    }
+}
+
+impl<C> Calls<C> {
     pub(super) fn deadline(&self) -> Option<Time> {
         self.look_at
     }
@@ -41,7 +50,7 @@ impl Streams {
         self.look_at = self.look_at.filter(|at| now < *at);
     }
 
-    pub(super) fn on_call(&mut self, origin: Origin, call: ChangesCall, by: Grant, cx: &mut Context<'_>) {
+    pub(super) fn on_call(&mut self, origin: Origin, call: C, by: Grant, cx: &mut Context<'_>) {
         let (user, free) = (by.user().cloned(), LIMIT - self.calls.len());
         if free == 0 || !is_within_share(user.is_some(), self.calls.get(&user).map_or(0, VecDeque::len), free) {
             return cx.effects.reply(origin, Response::refused(Why::Overloaded));
@@ -49,27 +58,46 @@ impl Streams {
         self.calls.push(user, |queue| queue.push_back((origin, call, by)));
     }
 
+    /// The call whose turn it is; none before `earliest`. Within an entry there is only one while that entry waits for the disk.
+    pub(super) fn next(&mut self, ledger: &Ledger, earliest: Time, now: Time) -> Option<(Origin, C, Grant)> {
+        if ledger.is_busy() && !ledger.view().awaits_disk() {
+            return None;
+        }
+        if now < earliest || !self.calls.skip_to(|user| self.pace.allows(user.as_ref(), now)) {
+            let at = || if now < earliest { Some(earliest) } else { self.pace.next(now) };
+            self.look_at = (self.calls.len() > 0).then(at).flatten();
+            return None;
+        }
+        self.calls.pop(VecDeque::pop_front)
+    }
+
+    /// Responds to a call, and charges its user for `foreign` rows.
+    pub(super) fn answer(
+        &mut self,
+        (origin, by): (Origin, &Grant),
+        response: Response,
+        foreign: usize,
+        cx: &mut Context<'_>,
+    ) {
+        self.pace.charge(by, foreign, cx.common.now);
+        cx.effects.reply(origin, response);
+        if self.calls.len() > 0 {
+            cx.effects.push(Effect::Continue);
+        }
+    }
+}
+
+impl Streams {
     /// Answers one call, so that readers never take more than a slice from each turn.
     pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
-        if ledger.is_busy() && !ledger.view().awaits_disk() {
-            return;
-        }
         let (config, now) = (&cx.common.config, cx.common.now);
-        if !self.calls.skip_to(|user| self.pace.allows(user.as_ref(), now)) {
-            self.look_at = (self.calls.len() > 0).then(|| self.pace.next(now)).flatten();
-            return;
-        }
-        let Some((origin, call, by)) = self.calls.pop(VecDeque::pop_front) else { return };
+        let Some((origin, call, by)) = self.next(ledger, now, now) else { return };
         let (rows, mut withheld) = ((config.parts * ROWS_PER_PART).max(LEAST_ROWS), 0);
         let answer = match ledger.is_busy() {
             true => Err(Why::Lagging), // The disk may take long.
             false => or_lagging(|| ledger.changes_withholding(&call, &by, &config.genesis, (rows, &mut withheld))),
         };
-        self.pace.charge(&by, withheld, now);
-        cx.effects.reply(origin, answer.map_or_else(Response::refused, Response::Changes));
-        if self.calls.len() > 0 {
-            cx.effects.push(Effect::Continue);
-        }
+        self.answer((origin, &by), answer.map_or_else(Response::refused, Response::Changes), withheld, cx);
     }
 }
 

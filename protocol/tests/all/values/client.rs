@@ -54,6 +54,7 @@ fn call() -> impl Strategy<Value = Call> {
         operator_call().prop_map(Call::Operator),
         cut::call().prop_map(Call::Cut),
         changes::call().prop_map(Call::Changes),
+        report::call().prop_map(Call::Report),
         (vec(operation(), 0..6), any::<bool>(), span(), epoch()).prop_map(
             |(operations, confirmed, deadline, epoch)| {
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
@@ -150,6 +151,7 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         grant().prop_map(Response::Grant),
         cut::answer().prop_map(Response::Cut),
         changes::answer().prop_map(Response::Changes),
+        report::answer().prop_map(Response::Report),
         (slot(), found()).prop_map(|(slot, found)| Response::Queried(QueryDone { slot, found })),
         (write_result(), slot(), any::<bool>())
             .prop_map(|(result, slot, level_met)| { Response::Written(WriteDone { result, slot, level_met }) }),
@@ -212,7 +214,7 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn account()(
+    pub(super) fn account()(
         new in new_account(), debits_pending in u128s(), debits_posted in u128s(), credits_pending in u128s(),
         credits_posted in u128s(),
     ) -> Account {

@@ -8,6 +8,7 @@ mod members;
 mod moves;
 mod operations;
 mod placer;
+mod report;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{

@@ -19,9 +19,10 @@ use crate::message::level::ReplicaReadCall;
 use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, Pull};
 use crate::message::operator::{OperatorCall, PageCall};
 use crate::message::paxos::{ChosenEntries, FetchRows, HistoryRows};
-use crate::model::{ChangeFilter, Member, Operation};
+use crate::message::report::{PostingsPass, ReportCall, ReportPass, ReportQuestion};
+use crate::model::{By, ChangeFilter, Grouping, Member, Operation};
 use crate::role::Input;
-use crate::time::{Time, Timestamp};
+use crate::time::{Dated, Time, Timestamp};
 
 /// Enough for eight runs of ids, which are merged.
 const ROWS: u128 = 1_050;
@@ -74,6 +75,14 @@ fn stream(ledger: &Ledger) -> Call {
     Call::Changes(ChangesCall::Rows(question))
 }
 
+fn report(ledger: &Ledger) -> Call {
+    let (cut, bookmark) = (ledger.timeline().mark().timestamp, ledger.timeline().now().bookmark);
+    let grouping = Grouping { by: By::Code, pattern: None, chart: Vec::new(), only: None };
+    let pass = PostingsPass { grouping, dated: Dated::Posted, since: Date(0), until: None, with_later: true };
+    let question = ReportQuestion { ledger: 1, cut, bookmark, pass: ReportPass::Postings(pass), from: 0 };
+    Call::Report(ReportCall::Page(Box::new(question)))
+}
+
 #[test]
 fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     let world = world();
@@ -104,6 +113,7 @@ fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair(
         read(Operation::Outcome(txn)),
         read(Operation::List(ALL)),
         stream(group.ledger(0)),
+        report(group.ledger(0)),
         Call::Operator(OperatorCall::Posted(page)),
         Call::Operator(OperatorCall::PostedDigest(page)),
     ];

@@ -1,0 +1,166 @@
+//! The calls of reports and of sorted lists of accounts. Any replica with a state answers them, a page at a time, and keeps no job: each
+//! page may come from another replica. [`Reporter`](crate::stream::report::Reporter) adds them up.
+//!
+//! They need version 2 of the protocol, but no format level.
+
+use crate::ids::AccountId;
+use crate::model::{Account, AccountName, Cursor, Grouping, LineKey, Selector, Turnover};
+use crate::time::{Date, Dated, Timestamp};
+use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+
+/// The maximum number of accounts in a [`SortedPage`]: those of a list's page, and one that tells whether more follow.
+pub const SORTED_LIMIT: u32 = 1_001;
+
+/// A question to any replica, from a reader of the ledger. At a hole in the history, the replica refuses with `Lagging`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ReportCall {
+    /// Loads some more names of this ledger's accounts into memory.
+    Names(u32),
+    /// A page. `Moved` if the group has got or lost a shard or an account since the bookmark, `Lagging` if the replica has not reached
+    /// the bookmark or the cut.
+    Page(Box<ReportQuestion>),
+}
+wire_enum!(ReportCall { 1 => Names, 2 => Page });
+
+impl ReportCall {
+    /// The ledger that it reads.
+    pub fn ledger(&self) -> u32 {
+        match self {
+            ReportCall::Names(ledger) => *ledger,
+            ReportCall::Page(question) => question.ledger,
+        }
+    }
+
+    /// Whether the replica needs the ledger's names for it.
+    pub fn needs_names(&self) -> bool {
+        let ReportCall::Page(question) = self else { return true };
+        match &question.pass {
+            ReportPass::Accounts(grouping)
+            | ReportPass::Beyond(BeyondPass { grouping, .. })
+            | ReportPass::Postings(PostingsPass { grouping, .. }) => grouping.needs_names(),
+            ReportPass::Sorted(_) => true,
+        }
+    }
+}
+
+/// Asks for the next page of a pass over a group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ReportQuestion {
+    /// The ledger.
+    pub ledger: u32,
+    /// The cut. It must be above the `last` that came with the bookmark.
+    pub cut: Timestamp,
+    /// From this group's [`GroupNow`](super::cut::GroupNow).
+    pub bookmark: Cursor,
+    /// What is read.
+    pub pass: ReportPass,
+    /// 0 at first, then `next` of the last page. Valid on all replicas of the group.
+    pub from: u64,
+}
+wire_struct!(ReportQuestion { ledger, cut, bookmark, pass, from });
+
+/// What a series of pages reads.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ReportPass {
+    /// The totals of the accounts, as they are when each page is read.
+    Accounts(Grouping),
+    /// The postings that those totals include, although they are not below the cut.
+    Beyond(BeyondPass),
+    /// The postings below the cut, from a date on.
+    Postings(PostingsPass),
+    /// The named accounts that come first by their names.
+    Sorted(SortedPass),
+}
+wire_enum!(ReportPass { 1 => Accounts, 2 => Beyond, 3 => Postings, 4 => Sorted });
+
+/// Selects the postings by which the pages of [`ReportPass::Accounts`] were ahead of the cut.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct BeyondPass {
+    /// The lines.
+    pub grouping: Grouping,
+    /// For each of those pages, in order: its `from`, and its [`posted`](LinesPage::posted).
+    pub readings: Vec<(u64, u64)>,
+}
+wire_struct!(BeyondPass { grouping, readings });
+
+/// Selects the postings of a period.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct PostingsPass {
+    /// The lines.
+    pub grouping: Grouping,
+    /// Which date of a posting counts.
+    pub dated: Dated,
+    /// The start of the period, inclusive.
+    pub since: Date,
+    /// Its end, exclusive.
+    pub until: Option<Date>,
+    /// Whether the postings after the period are read, too.
+    pub with_later: bool,
+}
+wire_struct!(PostingsPass { grouping, dated, since, until, with_later });
+
+/// Selects named accounts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SortedPass {
+    /// Their names and their code.
+    pub selector: Selector,
+    /// Only names after this one, in the order of their bytes.
+    pub after: Option<AccountName>,
+    /// Only names before this one. It may fall from page to page.
+    pub before: Option<AccountName>,
+    /// The maximum number of accounts; more than [`SORTED_LIMIT`] counts as that.
+    pub limit: u32,
+}
+wire_struct!(SortedPass { selector, after, before, limit });
+
+/// The answer to a [`ReportCall`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ReportAnswer {
+    /// The replica has all names of the ledger.
+    Loaded(Nothing),
+    /// It has loaded some names, and done nothing else. Repeat the call.
+    Loading(Nothing),
+    /// Sums.
+    Lines(LinesPage),
+    /// Accounts.
+    Sorted(SortedPage),
+    /// Its node has no memory for the names (hazard R34). Another replica may have.
+    NoMemory(Nothing),
+    /// The replica lacks this account or its name, so its money has no line (hazard R32).
+    Missing(AccountId),
+}
+wire_enum!(ReportAnswer { 1 => Loaded, 2 => Loading, 3 => Lines, 4 => Sorted, 5 => NoMemory, 6 => Missing });
+
+/// The sums over some accounts or postings.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct LinesPage {
+    /// The lines that have any, each once.
+    pub lines: Vec<PageLine>,
+    /// Where the next page begins; `None` after the last.
+    pub next: Option<u64>,
+    /// The length of the group's log of postings when the page was read.
+    pub posted: u64,
+}
+wire_struct!(LinesPage { lines, next, posted });
+
+/// What a page has found for a line.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct PageLine {
+    /// The line.
+    pub key: LineKey,
+    /// Everything.
+    pub all: Turnover,
+    /// The part of it that lies in the period of a [`PostingsPass`].
+    pub during: Turnover,
+}
+wire_struct!(PageLine { key, all, during });
+
+/// The first accounts by name among those that a page has examined. Pages may overlap.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SortedPage {
+    /// The accounts, in order.
+    pub accounts: Vec<(AccountName, Account)>,
+    /// Where the next page begins; `None` after the last.
+    pub next: Option<u64>,
+}
+wire_struct!(SortedPage { accounts, next });

@@ -1,0 +1,417 @@
+//! Computes a report, or a sorted page of accounts, from all groups at one cut, without IO.
+//!
+//! 1. A replica of each group loads the ledger's names. That may take long, so it comes before the cut.
+//! 2. The leaders give the cut; for a period that has ended, once their marks have passed its end (hazard R7).
+//! 3. They advance their marks to the cut.
+//! 4. Any replicas return pages. The totals of the accounts, less the postings that are not below the cut, are the totals at the cut.
+//!    Those, less the postings since a date, are the totals at that date.
+//!
+//! If something moves meanwhile, it begins again (hazard R5).
+
+use std::collections::BTreeMap;
+
+use crate::ids::{AccountId, GroupId};
+use crate::message::client::Response;
+use crate::message::cut::{CutAnswer, CutQuestion, cut_after};
+use crate::message::report::{
+    BeyondPass, LinesPage, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SORTED_LIMIT, SortedPass,
+};
+use crate::model::{Account, AccountName, Cursor, Grouping, LINES_LIMIT, LineKey, LineSums, Selector, Turnover};
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Dated, Moment, Timestamp};
+
+/// The maximum number of lines before the last page. Those whose postings all follow the period drop out at the end.
+const UNFINISHED_LINES_LIMIT: usize = 4 * LINES_LIMIT;
+
+/// Asks for the sums of a ledger's accounts, by line. The opening accounts of `[data_set]` count at the date 0.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SumsRequest {
+    /// The ledger.
+    pub ledger: u32,
+    /// The lines.
+    pub grouping: Grouping,
+    /// The start of the period, inclusive.
+    pub since: Option<Date>,
+    /// Its end, exclusive. It must not be before the start.
+    pub until: Option<Date>,
+    /// Which date of a posting counts.
+    pub dated: Dated,
+    /// Whether the sums before the period are wanted.
+    pub balances: bool,
+}
+
+impl SumsRequest {
+    /// The start, unless nothing lies before it.
+    fn start(&self) -> Option<Date> {
+        self.since.filter(|since| *since > Date(0))
+    }
+
+    /// A period without a start is everything but the later postings.
+    fn needs_accounts(&self) -> bool {
+        self.balances || self.start().is_none()
+    }
+
+    fn postings(&self) -> Option<ReportPass> {
+        let (since, with_later) = (self.start().or(self.until)?, self.needs_accounts());
+        let SumsRequest { dated, until, .. } = *self;
+        Some(ReportPass::Postings(PostingsPass { grouping: self.grouping.clone(), dated, since, until, with_later }))
+    }
+}
+
+/// The sums of a report.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Summed {
+    /// It has the postings with a lower timestamp, and no others.
+    pub cut: Timestamp,
+    /// Whether no posting can join the period: it goes by the dates of posting, and has ended in all groups.
+    pub is_complete: bool,
+    /// The lines with any sums (hazard R8); at most [`LINES_LIMIT`]. Without `balances`, those before the period are zero.
+    pub lines: BTreeMap<LineKey, LineSums>,
+}
+
+/// Asks for a ledger's named accounts, in the order of the bytes of their names.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SortedRequest {
+    /// The ledger.
+    pub ledger: u32,
+    /// The accounts.
+    pub selector: Selector,
+    /// The last name of the page before.
+    pub after: Option<AccountName>,
+    /// The maximum number of accounts; more than 1,000 counts as that.
+    pub limit: u32,
+}
+
+impl SortedRequest {
+    /// One more than the page has.
+    fn wanted(&self) -> u32 {
+        self.limit.min(SORTED_LIMIT - 1) + 1
+    }
+}
+
+/// A page of accounts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Sorted {
+    /// It lacks no account that was created below this timestamp, and its balances are no older. They are no snapshot.
+    pub cut: Timestamp,
+    /// The accounts, in order.
+    pub accounts: Vec<(AccountName, Account)>,
+    /// Whether more follow.
+    pub has_more: bool,
+}
+
+/// What a reporter asks a group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Question {
+    /// Ask any replica with a state, and another one after any refusal but `Moved`. Prefer the same one, because each loads names for
+    /// itself.
+    Replica(ReportCall),
+    /// Ask the leader.
+    Leader(CutQuestion),
+}
+
+/// What the driver of a reporter does next.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Step {
+    /// Ask these groups, and pass their answers to [`Reporter::on_answers`].
+    Ask(Vec<(GroupId, Question)>),
+    /// The result of [`Reporter::sums`].
+    Summed(Summed),
+    /// The result of [`Reporter::sorted`].
+    Sorted(Sorted),
+    /// Pause, get a newer shard map, and call [`Reporter::begin`]: something has moved, or a group has not answered.
+    Remap,
+}
+
+/// Why there is no result.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum ReportError {
+    /// It would have more than [`LINES_LIMIT`] lines.
+    #[error(
+        "the report has more than {LINES_LIMIT} lines; lower its depth, narrow it by a pattern, or use `drachma report`"
+    )]
+    TooManyLines,
+    /// The replica that was asked has no memory for the ledger's names (hazard R34).
+    #[error(
+        "the nodes of {0} lack the memory for the ledger's names; give them more, add a read-only member, or report by code or \
+         from a backup"
+    )]
+    NoMemory(GroupId),
+    /// A replica lacks an account that has postings, or its name (hazard R32).
+    #[error("the history lacks the creation of account {0}, so its money has no line; run `drachma audit`")]
+    Missing(AccountId),
+    /// The sums contradict each other, so the history lacks postings (hazard R32).
+    #[error("the postings do not add up to the accounts' totals; run `drachma audit`")]
+    Unbalanced,
+    /// An answer does not fit its question.
+    #[error("a node has answered with something else than was asked for")]
+    Protocol,
+}
+
+/// Computes one report or page.
+#[derive(Clone, Debug)]
+pub struct Reporter {
+    shards: usize,
+    job: Job,
+    groups: Vec<GroupId>,
+    phase: Phase,
+    cut: Timestamp,
+    /// The groups that have more pages.
+    open: Vec<Part>,
+}
+
+/// A request, and what was found so far.
+#[derive(Clone, Debug)]
+enum Job {
+    Sums {
+        request: SumsRequest,
+        /// The end of the period, if it has passed.
+        ended: Option<Date>,
+        lines: BTreeMap<LineKey, LineSums>,
+    },
+    Sorted(SortedRequest, BTreeMap<AccountName, Account>),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Names,
+    Cut,
+    Advancing,
+    Pages,
+}
+
+/// How far a group is read.
+#[derive(Clone, Debug)]
+struct Part {
+    group: GroupId,
+    bookmark: Cursor,
+    pass: ReportPass,
+    from: u64,
+    /// See [`BeyondPass::readings`].
+    readings: Vec<(u64, u64)>,
+}
+
+impl Reporter {
+    /// A report on a cluster with this many shards. If its period ends by `today`, the driver's date, it waits until that is so in all
+    /// groups.
+    pub fn sums(shards: usize, request: SumsRequest, today: Date) -> Reporter {
+        let ended = request.until.filter(|until| *until <= today);
+        Reporter::new(shards, Job::Sums { request, ended, lines: BTreeMap::new() })
+    }
+
+    /// A sorted page of accounts.
+    pub fn sorted(shards: usize, request: SortedRequest) -> Reporter {
+        Reporter::new(shards, Job::Sorted(request, BTreeMap::new()))
+    }
+
+    fn new(shards: usize, job: Job) -> Reporter {
+        Reporter { shards, job, groups: Vec::new(), phase: Phase::Names, cut: Timestamp(0), open: Vec::new() }
+    }
+
+    /// Begins, and drops what an earlier attempt has found. `groups` are those that own shards, as far as the driver knows.
+    pub fn begin(&mut self, groups: &[GroupId]) -> Step {
+        self.groups = groups.to_vec();
+        let needs_names = match &mut self.job {
+            Job::Sums { request, lines, .. } => {
+                lines.clear();
+                request.grouping.needs_names()
+            }
+            Job::Sorted(_, accounts) => {
+                accounts.clear();
+                true
+            }
+        };
+        if needs_names { self.ask_names() } else { self.ask_cut() }
+    }
+
+    /// Takes the answers to the last [`Step::Ask`], in its order; `None` after `Moved`, or if the driver has given up.
+    ///
+    /// # Errors
+    /// If there will be no result.
+    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<Step, ReportError> {
+        let Some(answers) = answers.into_iter().collect::<Option<Vec<Response>>>() else { return Ok(Step::Remap) };
+        match self.phase {
+            Phase::Names => {
+                let mut is_loaded = true;
+                for (group, answer) in self.groups.iter().zip(answers) {
+                    is_loaded &= matches!(of_replica(*group, answer)?, ReportAnswer::Loaded(_));
+                }
+                Ok(if is_loaded { self.ask_cut() } else { self.ask_names() })
+            }
+            Phase::Cut => self.on_cut(answers),
+            Phase::Advancing => self.ask_pages(),
+            Phase::Pages if answers.len() != self.open.len() => Err(ReportError::Protocol),
+            Phase::Pages => {
+                for (part, answer) in std::mem::take(&mut self.open).into_iter().zip(answers) {
+                    let answer = of_replica(part.group, answer)?;
+                    self.open.extend(self.job.add(part, answer)?);
+                }
+                self.ask_pages()
+            }
+        }
+    }
+
+    fn ask_all(&mut self, phase: Phase, question: &Question) -> Step {
+        self.phase = phase;
+        Step::Ask(self.groups.iter().map(|group| (*group, question.clone())).collect())
+    }
+
+    fn ask_names(&mut self) -> Step {
+        self.ask_all(Phase::Names, &Question::Replica(ReportCall::Names(self.job.ledger())))
+    }
+
+    fn ask_cut(&mut self) -> Step {
+        let ended = if let Job::Sums { ended, .. } = self.job { ended } else { None };
+        let date = planted!(Bug::ReportBeforePeriodEnds => Date(0), else ended.unwrap_or_default());
+        self.ask_all(Phase::Cut, &Question::Leader(CutQuestion::Reach(Moment { date, ..Moment::default() })))
+    }
+
+    fn on_cut(&mut self, answers: Vec<Response>) -> Result<Step, ReportError> {
+        let now = |answer| if let Response::Cut(CutAnswer::Now(now)) = answer { Some(now) } else { None };
+        let nows: Vec<_> = answers.into_iter().map(now).collect::<Option<_>>().ok_or(ReportError::Protocol)?;
+        let Some(cut) = cut_after(nows.iter(), self.shards) else { return Ok(Step::Remap) };
+        let pass = self.job.first_pass();
+        let parts = self.groups.iter().zip(nows).map(|(group, now)| Part {
+            group: *group,
+            bookmark: now.bookmark,
+            pass: pass.clone(),
+            from: 0,
+            readings: Vec::new(),
+        });
+        (self.cut, self.open) = (cut, parts.collect());
+        let reach = CutQuestion::Reach(Moment { timestamp: cut, ..Moment::default() });
+        Ok(self.ask_all(Phase::Advancing, &Question::Leader(reach)))
+    }
+
+    fn ask_pages(&mut self) -> Result<Step, ReportError> {
+        self.phase = Phase::Pages;
+        if self.open.is_empty() {
+            return self.job.finish(self.cut);
+        }
+        let (ledger, cut) = (self.job.ledger(), self.cut);
+        let question = |part: &Part| {
+            let (bookmark, pass) = (part.bookmark.clone(), part.pass.clone());
+            let question = ReportQuestion { ledger, cut, bookmark, pass, from: part.from };
+            (part.group, Question::Replica(ReportCall::Page(Box::new(question))))
+        };
+        Ok(Step::Ask(self.open.iter().map(question).collect()))
+    }
+}
+
+fn of_replica(group: GroupId, answer: Response) -> Result<ReportAnswer, ReportError> {
+    match answer {
+        Response::Report(ReportAnswer::NoMemory(_)) => Err(ReportError::NoMemory(group)),
+        Response::Report(ReportAnswer::Missing(account)) => Err(ReportError::Missing(account)),
+        Response::Report(answer) => Ok(answer),
+        _ => Err(ReportError::Protocol),
+    }
+}
+
+impl Job {
+    fn ledger(&self) -> u32 {
+        match self {
+            Job::Sums { request: SumsRequest { ledger, .. }, .. } | Job::Sorted(SortedRequest { ledger, .. }, _) => {
+                *ledger
+            }
+        }
+    }
+
+    fn first_pass(&self) -> ReportPass {
+        match self {
+            Job::Sums { request, .. } => match request.postings() {
+                Some(postings) if !request.needs_accounts() => postings,
+                _ => ReportPass::Accounts(request.grouping.clone()),
+            },
+            Job::Sorted(request, _) => {
+                let (selector, after) = (request.selector.clone(), request.after.clone());
+                ReportPass::Sorted(SortedPass { selector, after, before: None, limit: request.wanted() })
+            }
+        }
+    }
+
+    /// Adds a group's page; returns how the group continues, if it does.
+    fn add(&mut self, mut part: Part, answer: ReportAnswer) -> Result<Option<Part>, ReportError> {
+        match (self, answer) {
+            (_, ReportAnswer::Loading(_)) => Ok(Some(part)),
+            (Job::Sums { request, lines, .. }, ReportAnswer::Lines(LinesPage { lines: found, next, posted })) => {
+                let is_of_accounts = matches!(part.pass, ReportPass::Accounts(_));
+                for line in found {
+                    let sums = lines.entry(line.key).or_default();
+                    sums.during += line.during;
+                    if is_of_accounts { sums.before += line.all } else { sums.before -= line.all }
+                }
+                if lines.len() > UNFINISHED_LINES_LIMIT {
+                    return Err(ReportError::TooManyLines);
+                }
+                if is_of_accounts && part.readings.last().is_none_or(|(_, last)| *last != posted) {
+                    part.readings.push((part.from, posted));
+                }
+                if let Some(from) = next {
+                    return Ok(Some(Part { from, ..part }));
+                }
+                let readings = std::mem::take(&mut part.readings);
+                let pass = match part.pass {
+                    ReportPass::Accounts(grouping) => Some(ReportPass::Beyond(BeyondPass { grouping, readings })),
+                    ReportPass::Beyond(_) => request.postings(),
+                    ReportPass::Postings(_) | ReportPass::Sorted(_) => None,
+                };
+                let (group, bookmark) = (part.group, part.bookmark);
+                Ok(pass.map(|pass| Part { group, bookmark, pass, from: 0, readings: Vec::new() }))
+            }
+            (Job::Sorted(request, accounts), ReportAnswer::Sorted(page)) => {
+                let wanted = request.wanted() as usize;
+                accounts.extend(page.accounts);
+                while accounts.len() > wanted {
+                    accounts.pop_last();
+                }
+                if let ReportPass::Sorted(pass) = &mut part.pass {
+                    pass.before = accounts.keys().next_back().filter(|_| accounts.len() == wanted).cloned();
+                }
+                Ok(page.next.map(|from| Part { from, ..part }))
+            }
+            _ => Err(ReportError::Protocol),
+        }
+    }
+
+    fn finish(&mut self, cut: Timestamp) -> Result<Step, ReportError> {
+        match self {
+            Job::Sums { request, ended, lines } => {
+                let is_complete = ended.is_some() && request.dated == Dated::Posted;
+                Ok(Step::Summed(Summed { cut, is_complete, lines: finished(request, std::mem::take(lines))? }))
+            }
+            Job::Sorted(request, accounts) => {
+                let mut accounts = Vec::from_iter(std::mem::take(accounts));
+                let has_more = accounts.len() == request.wanted() as usize;
+                accounts.truncate(request.wanted() as usize - 1);
+                Ok(Step::Sorted(Sorted { cut, accounts, has_more }))
+            }
+        }
+    }
+}
+
+/// The lines after the last page.
+fn finished(
+    request: &SumsRequest,
+    mut lines: BTreeMap<LineKey, LineSums>,
+) -> Result<BTreeMap<LineKey, LineSums>, ReportError> {
+    let (mut total, mut is_negative) = (LineSums::default(), false);
+    for sums in lines.values_mut() {
+        if !request.needs_accounts() {
+            sums.before = Turnover::default();
+        } else if request.start().is_none() {
+            sums.during = std::mem::take(&mut sums.before);
+        }
+        total.before += sums.before;
+        total.during += sums.during;
+        // A sum that has fallen below zero has wrapped around.
+        is_negative |= [sums.before, sums.during].iter().any(|it| it.debits.max(it.credits).carries > u64::MAX / 2);
+    }
+    let is_whole = request.grouping.selects_all();
+    if is_negative || (is_whole && [total.before, total.during].iter().any(|it| it.debits != it.credits)) {
+        return Err(ReportError::Unbalanced);
+    }
+    // The opening accounts have no postings that could be subtracted.
+    let is_empty = request.until == Some(Date(0));
+    lines.retain(|_, sums| !is_empty && !sums.is_zero());
+    if lines.len() > LINES_LIMIT { Err(ReportError::TooManyLines) } else { Ok(lines) }
+}

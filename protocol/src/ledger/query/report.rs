@@ -1,0 +1,294 @@
+//! Answers the [calls of reports](crate::message::report) from the applied state, a page at a time.
+//!
+//! Nothing is frozen for a reader. A page of accounts says how long the log of postings was when it was read. So a later page can
+//! take back exactly those postings beyond the cut that each account had then. Accounts and rows have the same positions on all
+//! replicas, so each page may come from another one.
+
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
+
+use super::names::Names;
+use crate::ids::{AccountId, Epoch};
+use crate::ledger::Ledger;
+use crate::ledger::history::posted::PostedRow;
+use crate::ledger::shards::AccountRef;
+use crate::ledger::shards::accounts::{Lookup, Residence};
+use crate::ledger::state::LedgerState;
+use crate::lsm::attribute_index::Indexed;
+use crate::lsm::row_log::Scan;
+use crate::message::client::Why;
+use crate::message::moves::HistoryCursor;
+use crate::message::report::{
+    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SORTED_LIMIT,
+    SortedPage, SortedPass,
+};
+use crate::model::{AccountName, By, Grouping, LineKey, Posted, Sides, Turnover};
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Dated, Timestamp};
+use crate::wire::codec::{Nothing, from_slice};
+
+/// The steps of a page, for each row that it may read. A step takes about as long as skipping an account, a name, or a run of rows.
+const STEPS_PER_ROW: usize = 24;
+/// The steps for decoding a row, for finding an account or its name, and for a new line or account in the answer.
+const DECODE: usize = 12;
+const FIND: usize = 6;
+const ANSWER: usize = 16;
+/// Lines of a chart that can be tried in one step.
+const SELECTORS_PER_STEP: usize = 4;
+
+/// Answers a call after about as much work as reading `rows` rows. Also counts the work that the data of other ledgers has caused, in
+/// rows. `names` must be those of the call's ledger, if it needs any. The user's rights must be checked before.
+///
+/// # Errors
+/// See [`ReportCall`].
+///
+/// # Panics
+/// If an entry is partly applied.
+pub(crate) fn answer_report(
+    ledger: &Ledger,
+    call: &ReportCall,
+    mut names: Option<&mut Names>,
+    (rows, foreign): (usize, &mut usize),
+) -> Result<ReportAnswer, Why> {
+    assert!(!ledger.is_busy(), "a mark is only valid between two entries");
+    let state = &ledger.state;
+    let question =
+        if let ReportCall::Page(question) = call { Some((question, end_at(ledger, question)?)) } else { None };
+    if let Some(names) = &mut names
+        && !names.load(state, rows)?
+    {
+        return Ok(ReportAnswer::Loading(Nothing {}));
+    }
+    let Some((question, bookmark)) = question else { return Ok(ReportAnswer::Loaded(Nothing {})) };
+    let (names, steps) = (names.as_deref(), rows.saturating_mul(STEPS_PER_ROW));
+    let page = |grouping| Page::new(state, question, names, grouping, steps);
+    let (page, next) = match &question.pass {
+        ReportPass::Sorted(pass) => return Ok(sorted(state, names.ok_or(Why::Malformed)?, pass, question.from, steps)),
+        ReportPass::Accounts(grouping) => {
+            let mut page = page(grouping);
+            let next = page.accounts();
+            (page, next)
+        }
+        ReportPass::Beyond(pass) => {
+            let end = pass.readings.iter().map(|(_, posted)| *posted).max().unwrap_or(0);
+            if end > state.history.posted().len() {
+                return Err(Why::Lagging);
+            }
+            let mut page = page(&pass.grouping);
+            let next = page.beyond(pass, question.from.max(bookmark.posted)..end);
+            (page, next)
+        }
+        ReportPass::Postings(pass) => {
+            let mut page = page(&pass.grouping);
+            let next = page.postings(pass);
+            (page, next)
+        }
+    };
+    *foreign = page.foreign / STEPS_PER_ROW;
+    Ok(next.map_or_else(ReportAnswer::Missing, |next| page.end(next)))
+}
+
+/// Where the history ended at the bookmark, if this replica has the same shards and accounts, and all their rows below the cut.
+fn end_at(ledger: &Ledger, question: &ReportQuestion) -> Result<HistoryCursor, Why> {
+    let (epoch, end): (Epoch, HistoryCursor) = from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
+    let own = planted!(Bug::ReportOfAnyEpoch => epoch, else ledger.view().map().epoch);
+    if own > epoch {
+        return Err(Why::Moved);
+    }
+    if own < epoch || ledger.timeline().mark().timestamp < question.cut { Err(Why::Lagging) } else { Ok(end) }
+}
+
+/// Where the next page begins, if there is one; or the account whose line is unknown.
+type Next = Result<Option<u64>, AccountId>;
+
+/// A page of sums that is being computed.
+struct Page<'a> {
+    state: &'a LedgerState,
+    question: &'a ReportQuestion,
+    names: Option<&'a Names>,
+    grouping: &'a Grouping,
+    needs_codes: bool,
+    /// All sums of each line, and those of the period.
+    lines: BTreeMap<LineKey<&'a str>, (Turnover, Turnover)>,
+    /// The steps that are left, and those that were spent on other ledgers.
+    steps: usize,
+    foreign: usize,
+}
+
+/// The postings that a pass may want.
+struct Window {
+    positions: Range<u64>,
+    timestamps: Range<Timestamp>,
+    dates: RangeInclusive<Date>,
+    dated: Dated,
+}
+
+impl<'a> Page<'a> {
+    fn new(
+        state: &'a LedgerState,
+        question: &'a ReportQuestion,
+        names: Option<&'a Names>,
+        grouping: &'a Grouping,
+        steps: usize,
+    ) -> Page<'a> {
+        let needs_codes = grouping.by == By::Code || grouping.chart.iter().any(|it| it.code.is_some());
+        Page { state, question, names, grouping, needs_codes, lines: BTreeMap::new(), steps, foreign: 0 }
+    }
+
+    fn spend(&mut self, steps: usize) {
+        self.steps = self.steps.saturating_sub(steps);
+    }
+
+    fn place(&mut self, account: AccountId) -> Result<AccountRef, AccountId> {
+        self.spend(FIND);
+        if let Lookup::Local(place) = self.state.shards.lookup(account) { Ok(place) } else { Err(account) }
+    }
+
+    /// Adds sums to the line of an account.
+    fn add(&mut self, (account, code): (AccountId, u16), sums: Turnover, is_during: bool) -> Result<(), AccountId> {
+        let name =
+            self.names.filter(|_| account.is_named()).map(|names| names.get(account).ok_or(account)).transpose()?;
+        let before = self.lines.len();
+        if let Some(key) = self.grouping.line_of(name.filter(|name| !name.is_empty()), code) {
+            let (all, during) = self.lines.entry(key).or_default();
+            *all += sums;
+            if is_during {
+                *during += sums;
+            }
+        }
+        let selecting = 1 + self.grouping.chart.len() / SELECTORS_PER_STEP;
+        self.spend(selecting + name.map_or(0, |_| FIND) + (self.lines.len() - before) * ANSWER);
+        Ok(())
+    }
+
+    fn accounts(&mut self) -> Next {
+        let state = self.state;
+        for (place, row) in state.shards.accounts_from(AccountRef::of_number(self.question.from)) {
+            if self.steps == 0 {
+                return Ok(Some(place.number()));
+            }
+            self.spend(1);
+            let (debits, credits) = (row.balances.debits_posted, row.balances.credits_posted);
+            if row.ledger != self.question.ledger {
+                self.foreign += 1;
+            } else if row.residence != Residence::Departed && (debits, credits) != (0, 0) {
+                self.add((row.id, row.code), Turnover { debits: debits.into(), credits: credits.into() }, false)?;
+            }
+        }
+        Ok(None)
+    }
+
+    fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> Next {
+        let (timestamps, dates) = (self.question.cut..Timestamp(u64::MAX), Date(0)..=Date(u64::MAX));
+        self.read(&Window { positions, timestamps, dates, dated: Dated::Posted }, &|page, position, posted| {
+            for (account, sums) in sides(posted) {
+                let place = page.place(account)?;
+                let earlier = &pass.readings[..pass.readings.partition_point(|(from, _)| *from <= place.number())];
+                if earlier.last().is_some_and(|(_, posted)| position < *posted) {
+                    page.add((account, page.state.shards.row(place).code), sums, false)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn postings(&mut self, pass: &PostingsPass) -> Next {
+        let last = pass.until.filter(|_| !pass.with_later).map_or(u64::MAX, |until| until.0.saturating_sub(1));
+        let window = Window {
+            positions: self.question.from..self.state.history.posted().len(),
+            timestamps: Timestamp(0)..planted!(Bug::ReportBeyondCut => Timestamp(u64::MAX), else self.question.cut),
+            dates: pass.since..=Date(last),
+            dated: pass.dated,
+        };
+        self.read(&window, &|page, _, posted| {
+            let is_during = pass.until.is_none_or(|until| date(posted, pass.dated) < until);
+            for (account, sums) in sides(posted) {
+                let place = page.needs_codes.then(|| page.place(account)).transpose()?;
+                page.add((account, place.map_or(0, |place| page.state.shards.row(place).code)), sums, is_during)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Passes on the ledger's postings in a window, with their positions and the sides that count. No position tells a date, so it
+    /// examines all runs (hazard R6).
+    fn read(&mut self, window: &Window, each: &dyn Fn(&mut Self, u64, &Posted) -> Result<(), AccountId>) -> Next {
+        let (state, Range { start: mut next, end }) = (self.state, window.positions.clone());
+        let (log, residents) = (state.history.posted(), state.history.residents());
+        let (mut scan, by) = (
+            Scan::<PostedRow>::new(log.stored()),
+            planted!(Bug::RunsByPostingDate => Dated::Posted, else window.dated),
+        );
+        while next < end && self.steps > 0 {
+            let (run_end, _) = log.index().timestamps(next);
+            if !log.index().may_have(next, &window.timestamps, (&window.dates, by)).1 {
+                next = run_end;
+            }
+            while next < run_end.min(end) && self.steps > 0 {
+                self.spend(DECODE);
+                match scan.once(next) {
+                    Some(row) if row.posted.transfer.ledger != self.question.ledger => self.foreign += DECODE,
+                    Some(row)
+                        if window.timestamps.contains(&row.moment().timestamp)
+                            && window.dates.contains(&date(&row.posted, window.dated)) =>
+                    {
+                        row.counted(next, residents).map_or(Ok(()), |posted| each(self, next, &posted))?;
+                    }
+                    _ => {}
+                }
+                next += 1;
+            }
+            self.spend(1);
+        }
+        Ok((next < end).then_some(next))
+    }
+
+    fn end(self, next: Option<u64>) -> ReportAnswer {
+        let lines = self.lines.into_iter().map(|(key, (all, during))| PageLine { key: key.owned(), all, during });
+        ReportAnswer::Lines(LinesPage { lines: lines.collect(), next, posted: self.state.history.posted().len() })
+    }
+}
+
+fn date(posted: &Posted, dated: Dated) -> Date {
+    if dated == Dated::Posted { posted.posted_at } else { posted.effective() }
+}
+
+/// The accounts of a posting's sides, and what it adds to each.
+fn sides(Posted { transfer, sides, .. }: &Posted) -> impl Iterator<Item = (AccountId, Turnover)> + use<> {
+    let (amount, none) = (transfer.amount.into(), Turnover::default());
+    let debit = (*sides != Sides::Credit).then_some((transfer.debit, Turnover { debits: amount, ..none }));
+    let credit = (*sides != Sides::Debit).then_some((transfer.credit, Turnover { credits: amount, ..none }));
+    debit.into_iter().chain(credit)
+}
+
+/// The first accounts by name among the next chunks of names.
+fn sorted(state: &LedgerState, names: &Names, pass: &SortedPass, from: u64, steps: usize) -> ReportAnswer {
+    let (limit, selector) = (pass.limit.min(SORTED_LIMIT) as usize, &pass.selector);
+    let (after, mut before) =
+        (pass.after.as_ref().map(AccountName::as_str), pass.before.as_ref().map(AccountName::as_str));
+    let (mut found, mut spent, mut next) = (BTreeMap::new(), 0, None);
+    for chunk in names.from(from) {
+        if spent >= steps {
+            next = Some(chunk.first);
+            break;
+        }
+        for (name, account) in chunk.iter() {
+            spent += 1;
+            let is_between = before.is_none_or(|before| name < before) && after < Some(name);
+            if !is_between || selector.pattern.as_ref().is_some_and(|pattern| !pattern.matches(name)) {
+                continue;
+            }
+            spent += FIND;
+            let Lookup::Local(place) = state.shards.lookup(account) else { continue };
+            if selector.code.is_none_or(|code| code == state.shards.row(place).code) {
+                spent += ANSWER;
+                found.insert(name, place);
+            }
+            if found.len() > limit {
+                before = found.pop_last().map(|(name, _)| name);
+            }
+        }
+    }
+    let account = |(name, place): (&str, AccountRef)| Some((name.parse().ok()?, state.shards.row(place).account()));
+    ReportAnswer::Sorted(SortedPage { accounts: found.into_iter().filter_map(account).collect(), next })
+}

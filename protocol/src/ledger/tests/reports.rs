@@ -1,0 +1,384 @@
+//! Tests reports and sorted lists: a real reporter on real ledgers, in the smallest pages, against a replay of the postings.
+
+use std::collections::BTreeMap;
+
+use super::account_moves::move_accounts;
+use super::keys::{Over, of};
+use super::moving::{S0, move_quickly, reloaded};
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::users::{Stamp, UserNumber};
+use crate::ledger::{Names, answer_report};
+use crate::message::client::{Response, Why};
+use crate::message::cut::{CutAnswer, CutQuestion};
+use crate::message::report::{PageLine, ReportAnswer, ReportCall};
+use crate::model::{
+    AccountName, By, Changed, Grouping, LINES_LIMIT, Label, LineKey, LineSums, Operation, Reply, Selector, Sides,
+    Transaction, Transition, Turnover,
+};
+use crate::stream::report::{Question, ReportError, Reporter, SortedRequest, Step, Summed, SumsRequest};
+use crate::time::{Dated, Timestamp};
+use crate::wire::codec::Nothing;
+
+const LEDGER: u32 = 2;
+/// The driver's date.
+const TODAY: Date = Date(1_000);
+
+/// Two groups, each with its names.
+struct Bank {
+    worlds: [World; 2],
+    names: [Names; 2],
+    /// The accounts that were born in each group, with their names and codes.
+    accounts: [Vec<(AccountId, AccountName, u16)>; 2],
+    ids: u128,
+    pages: usize,
+    /// Changes each page.
+    alter: fn(&mut ReportAnswer),
+}
+
+impl Bank {
+    /// A bank with this many customers.
+    fn opened(worlds: [World; 2], customers: usize) -> Bank {
+        let names = [1, 2].map(|seed| Names::new(LEDGER, seed));
+        let mut bank = Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {} };
+        (0..customers)
+            .for_each(|it| bank.open(&format!("{}:{it}", ["customer", "shop:fees"][it % 2]), (it % 3) as u16 + 1));
+        bank
+    }
+
+    /// The same with short runs of rows in files, and a hundred payments from the date 10 to the date 1,000. Every fifth is booked
+    /// for an earlier date, and every seventh goes to the other group.
+    fn new(customers: usize) -> Bank {
+        let worlds = [G1, G2].map(|it| World::found(FORMAT, Ledger::with_parts(7, &genesis(it, Limits::default()), 1)));
+        let mut bank = Bank::opened(worlds, customers);
+        for step in 1..=100u64 {
+            bank.worlds.iter_mut().for_each(|world| world.time = 10 * step);
+            let effective_at = Date(if step.is_multiple_of(5) { step } else { 0 });
+            match step % 7 {
+                0 => bank.pay_across(),
+                _ => bank.pay(step as usize % 2, effective_at),
+            }
+        }
+        bank.worlds.iter_mut().for_each(World::run_tasks);
+        bank
+    }
+
+    fn open(&mut self, name: &str, code: u16) {
+        let name: AccountName = name.parse().unwrap();
+        let new = NewAccount { id: name.account(LEDGER), ledger: LEDGER, code, ..NewAccount::default() };
+        let at = usize::from(names::map().owner_of(new.id) == Some(G2));
+        let labels = vec![Label::Account { ledger: LEDGER, name: name.clone() }];
+        self.ids += 1;
+        let creation = Transaction::new(TransferId(self.ids), Vec::new(), vec![Operation::Create(new)]);
+        self.worlds[at].committed(&Transaction { labels, ..creation });
+        self.accounts[at].push((new.id, name, code));
+    }
+
+    /// A new transfer between accounts of two groups.
+    fn transfer(&mut self, from: usize, to: usize) -> Transfer {
+        self.ids += 1;
+        let pick = |group: usize, offset: usize| {
+            self.accounts[group][(self.ids as usize + offset) % self.accounts[group].len()].0
+        };
+        Transfer { ledger: LEDGER, ..move_money(self.ids, pick(from, 0).0, pick(to, 1).0, self.ids) }
+    }
+
+    fn pay(&mut self, group: usize, effective_at: Date) {
+        let transfer = Transfer { effective_at, ..self.transfer(group, group) };
+        assert_eq!(self.worlds[group].transfer(transfer), Some(COMMITTED));
+    }
+
+    fn pay_across(&mut self) {
+        let transfer = Transfer { id: TransferId(0), ..self.transfer(0, 1) };
+        let (over, [g1, g2]) = (Over::new(of(self.ids, &[Operation::Transfer(transfer)]), 1), &mut self.worlds);
+        g1.one(over.begin());
+        g2.one(over.prepare());
+        let (txn, attempt, verdict, at) = (over.txn, attempt(1), Verdict::Commit, g2.ledger.timeline().mark());
+        let outputs =
+            g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
+        let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+        g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    }
+
+    fn answer(&mut self, group: GroupId, question: Question) -> Option<Response> {
+        let (world, names) = (&mut self.worlds[usize::from(group == G2)], &mut self.names[usize::from(group == G2)]);
+        match question {
+            Question::Replica(call) => {
+                self.pages += usize::from(matches!(call, ReportCall::Page(_)));
+                let answer = answer_report(&world.ledger, &call, call.needs_names().then_some(names), (1, &mut 0));
+                let mut answer = answer.inspect_err(|why| assert_eq!(*why, Why::Moved)).ok()?;
+                (self.alter)(&mut answer);
+                Some(Response::Report(answer))
+            }
+            Question::Leader(CutQuestion::Reach(wanted)) => {
+                world.time = world.time.max(wanted.date.0);
+                world.one(Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1))));
+                Some(Response::Cut(CutAnswer::Now(world.ledger.timeline().now())))
+            }
+            Question::Leader(other) => panic!("{other:?}"),
+        }
+    }
+
+    /// Runs a reporter to its result. `meanwhile` gets the number of each round before it.
+    fn run(
+        &mut self,
+        mut reporter: Reporter,
+        mut meanwhile: impl FnMut(&mut Bank, usize),
+    ) -> Result<Step, ReportError> {
+        let mut step = Step::Remap;
+        for round in 0..5_000 {
+            meanwhile(self, round);
+            step = match step {
+                Step::Ask(all) => reporter.on_answers(all.into_iter().map(|(to, it)| self.answer(to, it)).collect())?,
+                Step::Remap => reporter.begin(&[G1, G2]),
+                result => return Ok(result),
+            };
+        }
+        panic!("it does not end")
+    }
+
+    fn report(
+        &mut self,
+        request: &SumsRequest,
+        meanwhile: impl FnMut(&mut Bank, usize),
+    ) -> Result<Summed, ReportError> {
+        match self.run(Reporter::sums(3, request.clone(), TODAY), meanwhile)? {
+            Step::Summed(summed) => Ok(summed),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn replay(&self, request: &SumsRequest, cut: Timestamp) -> BTreeMap<LineKey, LineSums> {
+        let mut lines = BTreeMap::<LineKey, LineSums>::new();
+        for row in self.worlds.iter().flat_map(|world| world.ledger.timeline().changes(Default::default())) {
+            let Changed::Posted(posting) = row.what else { continue };
+            let (transfer, none) = (posting.transfer, Turnover::default());
+            let is_effective = request.dated == Dated::Effective && transfer.effective_at != Date(0);
+            let date = if is_effective { transfer.effective_at } else { row.at.date };
+            let is_before = Some(date) < request.since;
+            if row.at.timestamp >= cut || request.until.is_some_and(|it| it <= date) || (is_before && !request.balances)
+            {
+                continue;
+            }
+            let debit = (transfer.debit, Sides::Credit, Turnover { debits: transfer.amount.into(), ..none });
+            let credit = (transfer.credit, Sides::Debit, Turnover { credits: transfer.amount.into(), ..none });
+            for (account, _, sums) in [debit, credit].into_iter().filter(|(_, other, _)| posting.sides != *other) {
+                let Some((_, name, code)) = self.accounts.iter().flatten().find(|it| it.0 == account) else { continue };
+                if let Some(key) = request.grouping.line_of(Some(name.as_str()), *code) {
+                    let line = lines.entry(key.owned()).or_default();
+                    *(if is_before { &mut line.before } else { &mut line.during }) += sums;
+                }
+            }
+        }
+        lines
+    }
+
+    #[track_caller]
+    fn check(&mut self, request: &SumsRequest, meanwhile: impl FnMut(&mut Bank, usize)) -> Summed {
+        let summed = self.report(request, meanwhile).unwrap();
+        assert_eq!(summed.lines, self.replay(request, summed.cut), "{request:?}");
+        assert!(!summed.lines.is_empty(), "{request:?}");
+        summed
+    }
+}
+
+fn idle(_: &mut Bank, _: usize) {}
+
+fn selector(pattern: &str, code: Option<u16>) -> Selector {
+    Selector { pattern: pattern.parse().ok(), code }
+}
+
+/// A report from the date 300 to the date 700.
+fn month(by: By) -> SumsRequest {
+    let chart =
+        if by == By::Chart { vec![selector("customer:*", Some(1)), selector("shop:*", None)] } else { Vec::new() };
+    let grouping = Grouping { by, pattern: None, chart, only: None };
+    let (since, until) = (Some(Date(300)), Some(Date(700)));
+    SumsRequest { ledger: LEDGER, grouping, since, until, dated: Dated::Posted, balances: true }
+}
+
+#[test]
+fn r5_a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
+    let narrow = Grouping { pattern: "shop:*".parse().ok(), ..month(By::Code).grouping };
+    for request in [
+        month(By::Name(255)),
+        SumsRequest { since: None, ..month(By::Chart) },
+        SumsRequest { until: None, ..month(By::Code) },
+        SumsRequest { since: None, until: None, ..month(By::Name(2)) },
+        SumsRequest { until: None, balances: false, ..month(By::Name(1)) },
+        SumsRequest { dated: Dated::Effective, grouping: narrow, ..month(By::Code) },
+    ] {
+        let mut bank = Bank::new(16);
+        bank.check(&request, |bank, round| {
+            bank.pay(round % 2, Date(if round.is_multiple_of(3) { 400 } else { 0 }));
+            if round.is_multiple_of(9) {
+                bank.open(&format!("customer:new:{round}"), 1);
+                bank.pay_across();
+            }
+        });
+    }
+}
+
+#[test]
+fn r5_a_move_restarts_a_report_and_another_replica_continues_it() {
+    let (mut bank, request) = (Bank::new(16), month(By::Name(255)));
+    let before = bank.check(&request, idle).lines;
+    let moved = bank.check(&request, |bank, round| {
+        let [g1, g2] = &mut bank.worlds;
+        match round {
+            8 => _ = move_quickly(S0, g1, g2),
+            20 => _ = move_quickly(S0, g2, g1),
+            _ if round.is_multiple_of(5) => bank.names[round % 2] = Names::new(LEDGER, round as u64),
+            _ => {}
+        }
+    });
+    assert_eq!(moved.lines, before);
+    let mut bank = Bank::opened([G1, G2].map(World::new), 16);
+    let guest = bank.accounts[1][0].0;
+    (0..20).for_each(|it| bank.pay(it % 2, Date(0)));
+    bank.check(&SumsRequest { since: None, until: None, ..request }, |bank, round| {
+        let [g1, g2] = &mut bank.worlds;
+        match round {
+            6 => _ = move_accounts(&[guest.0], ShardId(2), g2, g1),
+            _ => g1.ledger = reloaded(g1),
+        }
+    });
+}
+
+#[test]
+fn r6_a_late_booking_counts_at_its_effective_date_and_other_runs_are_skipped() {
+    let mut bank = Bank::new(16);
+    // The bookings with effective dates up to 100 were posted until 1,000. This one counts long after it was posted.
+    bank.pay(0, Date(5_000));
+    let effective = SumsRequest { dated: Dated::Effective, ..month(By::Code) };
+    for (since, until) in [(20, 90), (300, 700), (4_000, 6_000)] {
+        for balances in [true, false] {
+            bank.check(
+                &SumsRequest { since: Some(Date(since)), until: Some(Date(until)), balances, ..effective.clone() },
+                idle,
+            );
+        }
+    }
+    let mut pages = |since| {
+        bank.pages = 0;
+        bank.check(&SumsRequest { since: Some(Date(since)), until: None, balances: false, ..effective.clone() }, idle);
+        bank.pages
+    };
+    assert!(2 * pages(4_000) < pages(1));
+}
+
+#[test]
+fn r7_r8_a_complete_report_never_changes() {
+    let mut bank = Bank::new(16);
+    let request = SumsRequest { until: Some(Date(2_000)), ..month(By::Name(255)) };
+    assert!(!bank.check(&request, idle).is_complete);
+    let run = |bank: &mut Bank, request: &SumsRequest| match bank
+        .run(Reporter::sums(3, request.clone(), Date(2_000)), idle)
+    {
+        Ok(Step::Summed(summed)) => (summed.is_complete, summed.lines),
+        other => panic!("{other:?}"),
+    };
+    // The clocks of both groups are behind the driver's.
+    let first = run(&mut bank, &request);
+    (0..16).for_each(|it| bank.open(&format!("late:{it}"), 9));
+    (0..40).for_each(|it| bank.pay(it % 2, Date(0)));
+    assert!(first.0);
+    assert_eq!(run(&mut bank, &request), first);
+    assert!(!run(&mut bank, &SumsRequest { dated: Dated::Effective, ..request }).0);
+}
+
+#[test]
+fn opening_accounts_count_before_every_period() {
+    let mut bank = Bank::new(16);
+    assert_eq!(bank.worlds[0].transfer(move_money(9_000, 1, 2, 3)), Some(COMMITTED));
+    let mut total = |since, until| {
+        let request = SumsRequest { ledger: 1, since, until, balances: true, ..month(By::Code) };
+        let lines = bank.report(&request, idle).unwrap().lines;
+        lines.values().fold((0, 0), |sum, it| (sum.0 + it.before.credits.low, sum.1 + it.during.credits.low))
+    };
+    assert_eq!([total(None, None), total(Some(Date(1)), None)], [(0, 203), (200, 3)]);
+    assert_eq!([total(None, Some(Date(1))), total(None, Some(Date(0)))], [(0, 200), (0, 0)]);
+}
+
+#[test]
+fn r32_a_missing_name_or_posting_fails_a_report() {
+    let mut bank = Bank::new(16);
+    bank.alter = |answer| {
+        if let ReportAnswer::Lines(page) = answer {
+            page.lines.retain(|line| line.during.credits.low % 5 != 1);
+        }
+    };
+    assert_eq!(bank.report(&month(By::Name(255)), idle), Err(ReportError::Unbalanced));
+    bank.alter = |_| {};
+    bank.names[1] = Names::new(LEDGER + 1, 0);
+    assert!(matches!(bank.report(&month(By::Chart), idle), Err(ReportError::Missing(_))));
+    bank.check(&month(By::Code), idle);
+}
+
+#[test]
+fn an_account_whose_name_a_recovery_has_lost_counts_as_unnamed() {
+    let mut bank = Bank::opened([G1, G2].map(World::new), 16);
+    let mut ids = (0..).map(|number| format!("lost:{number}").parse::<AccountName>().unwrap().account(LEDGER));
+    let id = ids.find(|id| names::map().owner_of(*id) == Some(G1)).unwrap();
+    let (new, ledger) =
+        (NewAccount { id, ledger: LEDGER, code: 1, ..NewAccount::default() }, &mut bank.worlds[0].ledger);
+    let stamp = Stamp::new(ledger.timeline().next(), UserNumber(0), TxnId { id: TransferId(0), first: id });
+    ledger.state.shards.create(new.into(), Slot(0));
+    ledger.state.history.add_transition(Transition::Created((new, None)), stamp, None);
+    let transfer = Transfer { credit: id, ..bank.transfer(0, 0) };
+    assert_eq!(bank.worlds[0].transfer(transfer), Some(COMMITTED));
+    let lines = bank.report(&SumsRequest { since: None, ..month(By::Name(1)) }, idle).unwrap().lines;
+    assert_eq!(lines[&LineKey::Unassigned].during.credits.low, transfer.amount);
+    let all = SortedRequest { ledger: LEDGER, selector: Selector::default(), after: None, limit: 15 };
+    let Ok(Step::Sorted(page)) = bank.run(Reporter::sorted(3, all), idle) else { panic!("no page") };
+    assert_eq!((page.accounts.len(), page.has_more), (15, true));
+}
+
+#[test]
+fn a_report_has_a_limited_number_of_lines() {
+    fn with_lines<const MORE: usize>(answer: &mut ReportAnswer) {
+        if let ReportAnswer::Lines(page) = answer {
+            let during = Turnover { debits: 1.into(), credits: 1.into() };
+            let line = |code: usize| PageLine { key: LineKey::Code(code as u16), all: during, during };
+            page.lines = (0..LINES_LIMIT + MORE).map(line).collect();
+            page.next = None;
+        }
+    }
+    let (mut bank, request) = (Bank::new(16), SumsRequest { balances: false, ..month(By::Code) });
+    bank.alter = with_lines::<0>;
+    assert_eq!(bank.report(&request, idle).map(|it| it.lines.len()), Ok(LINES_LIMIT));
+    bank.alter = with_lines::<1>;
+    assert_eq!(bank.report(&request, idle), Err(ReportError::TooManyLines));
+}
+
+#[test]
+fn sorted_pages_have_each_account_once_whatever_moves() {
+    let mut bank = Bank::new(600);
+    for (selector, limit) in [(selector("", None), 250), (selector("shop:fees:1*", Some(2)), 7)] {
+        let all = bank.accounts.iter().flatten().filter(|(_, name, code)| selector.selects(Some(name.as_str()), *code));
+        let mut expected = Vec::from_iter(all.map(|(id, name, _)| (name.clone(), *id)));
+        expected.sort();
+        let mut found: Vec<(AccountName, AccountId)> = Vec::new();
+        loop {
+            let after = found.last().map(|(name, _)| name.clone());
+            let reporter =
+                Reporter::sorted(3, SortedRequest { ledger: LEDGER, selector: selector.clone(), after, limit });
+            let Ok(Step::Sorted(page)) = bank.run(reporter, idle) else { panic!("no page") };
+            assert!(page.accounts.len() == limit as usize || !page.has_more);
+            if found.is_empty() {
+                let [g1, g2] = &mut bank.worlds;
+                if limit == 250 {
+                    move_quickly(S0, g1, g2)
+                } else {
+                    move_quickly(S0, g2, g1)
+                };
+            }
+            found.extend(page.accounts.into_iter().map(|(name, account)| (name, account.id)));
+            if !page.has_more {
+                break;
+            }
+        }
+        assert!(expected.len() > limit as usize);
+        assert_eq!(found, expected);
+    }
+}

@@ -1,0 +1,180 @@
+//! Queues the [calls of reports](crate::message::report), and answers them between two entries, whether this node leads or not. All
+//! that it keeps for readers is the names of their ledgers' accounts, as long as the node has memory to spare.
+
+use std::collections::BTreeMap;
+
+use super::ReplicaConfig;
+use super::common::Context;
+use super::reads::or_lagging;
+use super::streams::{Calls, LEAST_ROWS};
+use crate::ledger::{Ledger, Names, answer_report};
+use crate::message::client::{Response, Why};
+use crate::message::report::{ReportAnswer, ReportCall};
+use crate::model::UserRole;
+use crate::role::MemoryState;
+use crate::time::{Span, Time};
+use crate::wire::codec::Nothing;
+
+/// Minimum interval between two pages of all reports together. A page takes about half of it, so payments keep the rest.
+const PAGE_EVERY: Span = Span::from_millis(1);
+/// How long a ledger's names are kept after their last use.
+const NAMES_LIFETIME: Span = Span::from_millis(3_600_000);
+/// Maximum number of ledgers with names in memory. The one that was used least recently makes room.
+const LEDGERS_LIMIT: usize = 256;
+/// The bytes that names may take while memory is low, for each part of the ledger's tables: 8 MiB with the default number.
+const SPARE_BYTES_PER_PART: usize = 8 << 10;
+/// Memory counts as low for this long after it was. Otherwise dropping the names would make room to load them again, for ever.
+const LOW_MEMORY_LASTS: Span = Span::from_millis(60_000);
+
+/// The calls that are not answered yet, and the names.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reports {
+    pub(super) calls: Calls<ReportCall>,
+    next_page: Time,
+    // By ledger, with the time of their last use.
+    names: BTreeMap<u32, (Names, Time)>,
+    low_until: Time,
+}
+
+impl Reports {
+    /// Answers one call, if it is time for that.
+    pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+        let (config, now) = (&cx.common.config, cx.common.now);
+        let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, now) else { return };
+        let mut foreign = 0;
+        let answer = if !by.has_in_ledger(UserRole::Reader, call.ledger()) {
+            Err(Why::Denied)
+        } else if ledger.is_busy() {
+            Err(Why::Lagging) // The disk may take long.
+        } else {
+            let names = call.needs_names().then(|| self.names_of(call.ledger(), config, now));
+            or_lagging(|| answer_report(ledger, &call, names, (config.parts.max(LEAST_ROWS), &mut foreign)))
+        };
+        self.next_page = now + PAGE_EVERY;
+        self.trim(config, now);
+        let has_lost_names = call.needs_names() && !self.names.contains_key(&call.ledger());
+        let answer = answer.map(|answer| if has_lost_names { ReportAnswer::NoMemory(Nothing {}) } else { answer });
+        self.calls.answer((origin, &by), answer.map_or_else(Response::refused, Response::Report), foreign, cx);
+    }
+
+    fn names_of(&mut self, ledger: u32, config: &ReplicaConfig, now: Time) -> &mut Names {
+        if self.names.len() >= LEDGERS_LIMIT && !self.names.contains_key(&ledger) {
+            let oldest = self.names.iter().min_by_key(|(_, (_, used))| *used).map(|(ledger, _)| *ledger);
+            self.names.retain(|ledger, _| Some(*ledger) != oldest);
+        }
+        let (names, used) = self.names.entry(ledger).or_insert_with(|| (Names::new(ledger, config.seed), now));
+        *used = now;
+        names
+    }
+
+    /// Handles a report about the node's memory.
+    pub(super) fn on_memory(&mut self, memory: MemoryState, config: &ReplicaConfig, now: Time) {
+        if memory.is_low || memory.is_full {
+            self.low_until = now + LOW_MEMORY_LASTS;
+        }
+        self.names.retain(|_, (_, used)| now < *used + NAMES_LIFETIME);
+        self.trim(config, now);
+    }
+
+    /// Drops the largest tables while memory is low, long before the node would refuse writes (hazard R34).
+    fn trim(&mut self, config: &ReplicaConfig, now: Time) {
+        while now < self.low_until
+            && self.names.values().map(|(names, _)| names.bytes()).sum::<usize>() > config.parts * SPARE_BYTES_PER_PART
+        {
+            let largest = self.names.iter().max_by_key(|(_, (names, _))| names.bytes()).map(|(ledger, _)| *ledger);
+            self.names.retain(|ledger, _| Some(*ledger) != largest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Epoch, GroupId, NodeId, Origin, Slot, TransferId};
+    use crate::message::address::{Address, RoleKind};
+    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+    use crate::model::{AccountName, Grant, Label, NewAccount, Operation, Transaction};
+    use crate::paxos::replica::common::Common;
+    use crate::paxos::testing::{genesis, lone_config};
+    use crate::role::{Effect, Effects};
+    use crate::time::{Date, LogTime};
+    use crate::wire::codec::to_vec;
+
+    /// A replica with one named account in ledger 1, and no room for names while memory is low.
+    struct Served(Reports, Ledger, Common);
+
+    impl Served {
+        fn new() -> Served {
+            let mut names = (0..).map(|number| format!("a{number}").parse::<AccountName>().unwrap());
+            let name = names.find(|name| genesis().map.owner_of(name.account(1)) == Some(GroupId(1))).unwrap();
+            let operations = vec![Operation::Create(NewAccount::new(name.account(1), 1))];
+            let labels = vec![Label::Account { ledger: 1, name }];
+            let body =
+                to_vec(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), operations) }).into();
+            let (kind, deadline) = (CommandKind::Transaction, Span(1));
+            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+            let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+            let (mut ledger, mut common) = (Ledger::new(1, &genesis()), Common::new(lone_config()));
+            ledger.begin(Slot(0), to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
+            while !ledger.apply(512, &mut Vec::new()) {}
+            common.config.parts = 0;
+            Served(Reports::default(), ledger, common)
+        }
+
+        /// Asks for the names of some ledgers, as a reader of all but ledger 0, and returns the responses of two turns.
+        fn ask(&mut self, ledgers: &[u32], now: Time) -> Vec<Response> {
+            let (Served(reports, state, common), me) =
+                (self, Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+            let mut effects = Effects::new(me);
+            common.now = now;
+            for ledger in ledgers {
+                let by =
+                    Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![1.max(*ledger)]), None).unwrap();
+                reports.calls.on_call(
+                    Origin::default(),
+                    ReportCall::Names(*ledger),
+                    by,
+                    &mut common.with(&mut effects),
+                );
+            }
+            (0..2).for_each(|_| reports.serve(state, &mut common.with(&mut effects)));
+            let response = |effect| if let Effect::Reply { response, .. } = effect { Some(response) } else { None };
+            std::iter::from_fn(|| effects.pop()).filter_map(response).collect()
+        }
+
+        fn on_memory(&mut self, is_low: bool, now: Time) {
+            self.0.on_memory(MemoryState { is_low, is_full: false, backlog: 0 }, &self.2.config, now);
+        }
+    }
+
+    const LOADED: Response = Response::Report(ReportAnswer::Loaded(Nothing {}));
+    const NO_MEMORY: Response = Response::Report(ReportAnswer::NoMemory(Nothing {}));
+
+    #[test]
+    fn pages_need_a_reader_of_their_ledger_and_leave_pauses() {
+        let mut served = Served::new();
+        assert_eq!(served.ask(&[0, 1], Time(0)), [Response::refused(Why::Denied)]);
+        assert_eq!((served.0.calls.deadline(), served.0.names.len()), (Some(Time(0) + PAGE_EVERY), 0));
+        assert_eq!(served.ask(&[], Time(0) + PAGE_EVERY), [LOADED]);
+        assert_eq!(served.0.calls.deadline(), None);
+    }
+
+    #[test]
+    fn r34_names_give_way_when_memory_is_low_or_they_are_not_used() {
+        let mut served = Served::new();
+        assert_eq!(served.ask(&[1], Time(0)), [LOADED]);
+        served.on_memory(true, Time(0));
+        assert!(served.0.names.is_empty());
+        served.on_memory(false, Time(1_000));
+        assert_eq!(served.ask(&[1], Time(1_000)), [NO_MEMORY]);
+        assert_eq!(served.ask(&[2], Time(2_000)), [LOADED], "few names always fit");
+        let mut now = Time(0) + LOW_MEMORY_LASTS;
+        for ledger in (3..).take(LEDGERS_LIMIT - 1).chain([1]) {
+            assert_eq!(served.ask(&[ledger], now), [LOADED]);
+            now = now + PAGE_EVERY;
+        }
+        assert_eq!((served.0.names.len(), served.0.names.contains_key(&2)), (LEDGERS_LIMIT, false));
+        served.on_memory(false, now + NAMES_LIFETIME);
+        assert!(served.0.names.is_empty());
+    }
+}
