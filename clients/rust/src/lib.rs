@@ -116,6 +116,7 @@ mod outage;
 mod position;
 mod race;
 mod replicas;
+mod report;
 mod request;
 mod route;
 mod router;
@@ -171,6 +172,8 @@ pub use drachma_types::model::{
     UserName, UserRole, Value, VoidPending,
 };
 pub use drachma_types::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Transition};
+pub use drachma_types::model::{Grouping, LineKey, LineSums, Turnover};
+pub use drachma_types::stream::report::{ReportError, Sorted, SortedRequest, Summed, SumsRequest};
 pub use drachma_types::stream::{ChangeCursor, CursorError, StreamError, Window};
 pub use drachma_types::time::{Date, Dated, LogTime, Span, Timestamp};
 
@@ -178,6 +181,7 @@ pub use crate::find::LookupError;
 pub use crate::history::{Begun, Recorder, Recording};
 pub use crate::id::new_id;
 pub use crate::identity::Identity;
+pub use crate::report::ReportFailure;
 pub use crate::session::{LevelError, OtherCluster, ReadAtLevel, ReadError, Session, WithLevel};
 
 /// How long [`Client::connect`] tries if the options have no deadline.

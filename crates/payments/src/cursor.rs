@@ -27,6 +27,8 @@ pub enum Of {
     Search,
     /// The transactions that match a filter.
     Transactions,
+    /// The accounts of a ledger, by name.
+    Sorted,
 }
 
 /// Where a list continues. As text, up to 1,024 hexadecimal digits. Any client of the cluster can use it.

@@ -48,6 +48,8 @@ pub enum Code {
     NoSuchChart,
     /// A report would have more than 10,000 lines.
     TooManyLines,
+    /// The cluster cannot compute a report or a sorted list until an operator has done what the detail says.
+    ReportFailed,
 }
 
 impl Code {
@@ -66,6 +68,7 @@ impl Code {
             Code::CursorExpired => "cursor_expired",
             Code::NoSuchChart => "no_such_chart",
             Code::TooManyLines => "too_many_lines",
+            Code::ReportFailed => "report_failed",
         }
     }
 }

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::str::FromStr;
 
 use drachma_client::books::{
-    Action, Amounts, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, Error, Found, Hold, Kind,
-    LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, Receipt, Rule, Write,
+    Account, Action, Amounts, Books, Bound, By, Cancellation, Check, Code, Create, Cursor, Date, Error, Found, Hold,
+    Kind, LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, Receipt, ReportRequest, Rule, Write,
 };
 use drachma_client::{Key, Operation, Outcome, PendingState, Put, Reason, Status, Transaction, TransferId, Value};
 use drachma_protocol::message::command::{Command, Content};
@@ -142,7 +142,26 @@ fn payments_by_name() {
     let accounts = desk.all(async |paging| desk.books.accounts(&parse("EUR"), None, paging, None).await);
     assert_eq!((&*total.balance.to_string(), total.accounts), ("0.00", accounts.len() as u64));
     assert_eq!(total.debits.units.narrow(), Some(accounts.iter().map(|it| it.raw.debits_posted).sum()));
+    reports(&desk, &accounts);
     rig.says(0, "audit");
+}
+
+/// Reports and sorted lists agree with the accounts, after all shards have moved.
+fn reports(desk @ Desk { rig, books }: &Desk<'_>, accounts: &[Account]) {
+    let (ledger, mut expected) = (parse("EUR"), Vec::from_iter(accounts.iter().filter(|it| it.raw.id.is_named())));
+    expected.sort_by_key(|it| it.name.to_string());
+    let sorted = desk.all(async |paging| books.accounts_by_name(&ledger, None, None, paging, None).await);
+    assert_eq!(Vec::from_iter(&sorted), expected);
+    let end = desk.pay("after-the-period", &pay("bank till 1.00")).unwrap().at;
+    let request = ReportRequest { until: Some(end), ..ReportRequest::new(By::Name(255)) };
+    let report = rig.block_on(books.report(&ledger, &request, None)).unwrap();
+    let used = expected.iter().filter(|it| it.raw.debits_posted > 0 || it.raw.credits_posted > 0);
+    let lines = report.lines.iter().filter(|it| !it.label.contains(' '));
+    assert_eq!(
+        texts(lines.map(|it| format!("{}={}", it.label, it.figures.closing.unwrap()))),
+        texts(used.map(|it| format!("{}={}", it.name, it.balance)))
+    );
+    assert!(report.complete);
 }
 
 #[test]

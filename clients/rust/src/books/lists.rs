@@ -13,9 +13,9 @@ use drachma_types::wire::codec::{Decode, Encode, Nothing};
 use super::pay::RECORDS_AT_ONCE;
 use super::{
     Account, AccountRef, Amount, Books, Code, Cursor, Effect, Entry, Error, Ledger, LedgerRef, Line, OpenHold,
-    PAGE_LIMIT, Page, Paging, Period, Receipt, Statement, TransactionFilter, Transactions, Until,
+    PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, Selector, Statement, TransactionFilter, Transactions, Until,
 };
-use crate::{ChangesError, Client, Status, changes};
+use crate::{ChangesError, Client, Sorted, SortedRequest, Status, changes};
 
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
 const REQUESTS: usize = 64;
@@ -169,6 +169,39 @@ impl Books {
             );
         }
         Ok(page(rows, Of::Accounts, &filter, next))
+    }
+
+    /// The named accounts of a ledger that match a pattern and have a code, in the order of the bytes of their names. The rows are no
+    /// snapshot. A cursor stays valid whatever moves.
+    ///
+    /// # Errors
+    /// [`Code::ReportFailed`] if no replica of a group can keep the names in memory.
+    pub async fn accounts_by_name(
+        &self,
+        ledger: &LedgerRef,
+        pattern: Option<&Pattern>,
+        code: Option<u16>,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Page<Account>, Error> {
+        let (until, (filter, last)) = (self.until(deadline), open::<(u32, Selector), AccountId>(paging, Of::Sorted)?);
+        let ledger = self.resolve(ledger, until).await?;
+        let (number, selector) =
+            filter.unwrap_or_else(|| (ledger.number, Selector { pattern: pattern.cloned(), code }));
+        if number != ledger.number || !agrees(pattern, selector.pattern.as_ref()) || !agrees(code, selector.code) {
+            return Err(other_list());
+        }
+        // A cursor has no room for both a pattern and a name.
+        let after = match self.names(last.as_slice(), until.left()).await?.pop() {
+            Some(AccountRef::Name(name)) => Some(name),
+            Some(AccountRef::Raw(_)) => return Err(other_list()),
+            None => None,
+        };
+        let request = SortedRequest { ledger: number, selector, after, limit: paging.limit };
+        let Sorted { accounts, has_more, .. } = self.client.sorted(&request, until.left()).await?;
+        let next = accounts.last().filter(|_| has_more).map(|(_, raw)| raw.id);
+        let rows = accounts.into_iter().map(|(name, raw)| Account::of(ledger.clone(), AccountRef::Name(name), raw));
+        Ok(page(rows.collect(), Of::Sorted, &(number, request.selector), next))
     }
 
     /// The open holds from and for an account, oldest first.

@@ -164,6 +164,8 @@ fn calls_can_be_sent(
             books.search(None, paging, None).await,
         );
         let _ = books.transactions(&TransactionFilter::default(), paging, None).await;
+        let _ = books.report(ledger, &ReportRequest::new(By::Code), None).await;
+        let _ = books.accounts_by_name(ledger, None, None, paging, None).await;
         let _ = books.account_at(ledger, account, Date(0), None).await;
     }
 }

@@ -4,10 +4,48 @@ use std::time::Duration;
 
 use drachma_types::model::{Operation, Reason, Reply};
 
-use super::{Books, Chart, Code, Error, Ledger, LedgerRef, Until};
-use crate::{Status, new_id};
+use super::{Books, Chart, Code, Error, Ledger, LedgerRef, Report, ReportRequest, Until};
+use crate::{ReportError, ReportFailure, Status, SumsRequest, new_id};
+
+impl From<ReportFailure> for Error {
+    fn from(failure: ReportFailure) -> Error {
+        let code = match failure {
+            ReportFailure::Status(status) => return status.into(),
+            ReportFailure::Report(ReportError::TooManyLines) => Code::TooManyLines,
+            ReportFailure::Report(_) | ReportFailure::TooOld(_) => Code::ReportFailed,
+        };
+        Error::refused(code, failure.to_string())
+    }
+}
 
 impl Books {
+    /// The sums of a ledger's accounts in a period, at one cut through all groups, which includes everything that was acknowledged
+    /// before the call. It reads all accounts and the postings since the period's start, so a large ledger needs a long deadline.
+    /// No payment waits for it, and dropping the call ends the work.
+    ///
+    /// # Errors
+    /// [`Code::NoSuchChart`], [`Code::TooManyLines`], [`Code::ReportFailed`]; [`Code::Invalid`] for a request that makes no sense.
+    pub async fn report(
+        &self,
+        ledger: &LedgerRef,
+        request: &ReportRequest,
+        deadline: Option<Duration>,
+    ) -> Result<Report, Error> {
+        let until = self.until(deadline);
+        let ledger = self.resolve(ledger, until).await?;
+        let chart = if request.needs_chart() { self.chart_of(&ledger, until).await? } else { None };
+        let sums = SumsRequest {
+            ledger: ledger.number,
+            grouping: request.grouping(chart.as_ref())?,
+            since: request.since,
+            until: request.until,
+            dated: request.dates,
+            balances: request.balances,
+        };
+        let summed = self.client.report(&sums, until.left()).await?;
+        Ok(Report::of(ledger, request, chart.as_ref(), summed.lines, summed.is_complete))
+    }
+
     /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups all reports, also those of the
     /// past, and changes no account.
     ///

@@ -68,6 +68,8 @@ kinds! {
         "This key belongs to another request, which may have moved money. Find out why they differ before you take a new key.";
     OVERLOADED 429 "overloaded" "Overloaded"
         "Too many requests are in progress on this node. Repeat the request after Retry-After, with the same key.";
+    REPORT_FAILED 503 "report_failed" "Report failed"
+        "The nodes lack memory for the names, are too old, or have an inconsistent history. Show `detail` to an operator.";
     UNAVAILABLE 503 "unavailable" "No final answer"
         "If this was a payment, money may have moved: repeat it with the same key, or cancel it.";
 }

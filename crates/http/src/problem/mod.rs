@@ -194,6 +194,7 @@ impl Problem {
             Code::CursorExpired => &kinds::CURSOR_EXPIRED,
             Code::NoSuchChart => &kinds::NO_SUCH_CHART,
             Code::TooManyLines => &kinds::TOO_MANY_LINES,
+            Code::ReportFailed => &kinds::REPORT_FAILED,
         };
         // The library's detail says what to do.
         let mut problem = kind.with_detail(detail);

@@ -1,0 +1,197 @@
+//! Drives a [`Reporter`] over the network.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use drachma_types::ids::{GroupId, NodeId};
+use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::message::report::{ReportAnswer, ReportCall};
+use drachma_types::stream::report::{
+    Question, ReportError, Reporter, Sorted, SortedRequest, Step, Summed, SumsRequest,
+};
+use drachma_types::time::Date;
+use drachma_types::wire::codec::Nothing;
+use tokio::time::Instant;
+
+use crate::all_groups::learn_all;
+use crate::backoff::Backoff;
+use crate::batch::join_all;
+use crate::moves::Miss;
+use crate::race::within;
+use crate::route::Route;
+use crate::{Client, Inner, Status, cut, replicas, request, single};
+
+/// How long a replica may lag before the next one is asked. That one would have to load the names, and may be the leader.
+const LAG_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Why a report or a sorted page has no result.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum ReportFailure {
+    /// `Denied`; or `Unavailable` or `Unknown` if a group has not responded in time, keeps a transaction in doubt, or has a hole in the
+    /// history of all its replicas.
+    #[error("no result ({})", .0.name())]
+    Status(Status),
+    /// Repeating the request would not help.
+    #[error(transparent)]
+    Report(#[from] ReportError),
+    /// All replicas of this group run version 0.2.0.
+    #[error("the nodes of {0} are too old for reports and sorted lists; upgrade them")]
+    TooOld(GroupId),
+}
+
+impl Client {
+    /// The sums of a ledger's accounts by line, at one cut, which includes everything that was acknowledged before the call. It needs
+    /// a reader of the ledger. [`Books::report`](crate::books::Books::report) adds labels, decimals and signs.
+    ///
+    /// It reads all accounts and the postings since the period's start, on read-only members if there are any. So give it a long
+    /// deadline. A move makes it begin again. Dropping the call ends the work.
+    ///
+    /// # Errors
+    /// See [`ReportFailure`].
+    pub async fn report(&self, request: &SumsRequest, deadline: Option<Duration>) -> Result<Summed, ReportFailure> {
+        let today = Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+        let reporter = Reporter::sums(self.inner.router.map().0.map.owners.len(), request.clone(), today);
+        match drive(&self.inner, reporter, self.until(deadline)).await? {
+            Step::Summed(summed) => Ok(summed),
+            _ => Err(ReportError::Protocol.into()),
+        }
+    }
+
+    /// A page of a ledger's named accounts, sorted by name. It takes one pass over all names, and needs a reader of the ledger.
+    ///
+    /// # Errors
+    /// See [`ReportFailure`].
+    pub async fn sorted(&self, request: &SortedRequest, deadline: Option<Duration>) -> Result<Sorted, ReportFailure> {
+        let reporter = Reporter::sorted(self.inner.router.map().0.map.owners.len(), request.clone());
+        match drive(&self.inner, reporter, self.until(deadline)).await? {
+            Step::Sorted(sorted) => Ok(sorted),
+            _ => Err(ReportError::Protocol.into()),
+        }
+    }
+}
+
+/// Runs a reporter until it has its result.
+async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) -> Result<Step, ReportFailure> {
+    let (mut backoff, mut replicas) = (Backoff::of_moves(), BTreeMap::<GroupId, NodeId>::new());
+    loop {
+        let route = inner.router.route([]);
+        let groups = Vec::from_iter(BTreeSet::from_iter(route.shards().owners.iter().copied()));
+        let mut step = reporter.begin(&groups);
+        while step != Step::Remap {
+            let Step::Ask(questions) = step else { return Ok(step) };
+            if has_passed(until) {
+                return Err(ReportFailure::Status(Status::Unknown));
+            }
+            let asked = questions
+                .iter()
+                .map(|(group, it)| ask(inner, &route, (*group, replicas.get(group).copied()), it, until));
+            let (mut answers, found) = (Vec::new(), join_all(Vec::from_iter(asked)).await);
+            for ((group, _), found) in questions.iter().zip(found) {
+                let (answer, node) = found?.unzip();
+                replicas.extend(node.flatten().map(|node| (*group, node)));
+                answers.push(answer);
+            }
+            step = reporter.on_answers(answers)?;
+        }
+        single::pause(&mut backoff, until).await;
+        learn_all(inner, until).await.map_err(ReportFailure::Status)?;
+    }
+}
+
+fn has_passed(until: Option<Instant>) -> bool {
+    until.is_some_and(|until| until <= Instant::now())
+}
+
+/// A group's response, and the replica to ask next time; `None` if something has moved.
+type Asked = Result<Option<(Response, Option<NodeId>)>, ReportFailure>;
+
+async fn ask(
+    inner: &Inner,
+    route: &Route,
+    (group, last): (GroupId, Option<NodeId>),
+    question: &Question,
+    until: Option<Instant>,
+) -> Asked {
+    match question {
+        Question::Replica(call) => any_replica(inner, route, (group, last), call, until).await,
+        Question::Leader(question) => match cut::ask(inner, route, group, question.clone(), Some, until).await {
+            Ok(answer) => Ok(Some((Response::Cut(answer), None))),
+            Err(Miss::Moved(_)) => Ok(None),
+            Err(Miss::Over(status)) => Err(ReportFailure::Status(status)),
+        },
+    }
+}
+
+/// The replicas of a group: the one that has answered last, the read-only members, the followers, and the leader. Otherwise all clients
+/// use the same order, so that only one replica keeps the names.
+fn in_turn(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<NodeId> {
+    let (mut nodes, voters) = (inner.router.readers(group), inner.router.nodes(group));
+    let leader = inner.router.next(group, |_| false);
+    nodes.sort_by_key(|node| (voters.contains(node), Some(*node) == leader, *node));
+    inner.router.by_silence(&mut nodes);
+    nodes.sort_by_key(|node| Some(*node) != last);
+    nodes
+}
+
+/// Asks the replicas of a group one after the other, until the deadline.
+async fn any_replica(
+    inner: &Inner,
+    route: &Route,
+    (group, last): (GroupId, Option<NodeId>),
+    call: &ReportCall,
+    until: Option<Instant>,
+) -> Asked {
+    let mut backoff = Backoff::of_requests();
+    loop {
+        let nodes = in_turn(inner, group, last);
+        let (mut old, mut lacks_memory, mut may_catch_up) = (0, false, false);
+        for node in &nodes {
+            match one_replica(inner, (group, *node), call, until).await {
+                Some(Response::Report(ReportAnswer::NoMemory(_))) => lacks_memory = true,
+                Some(Response::Refused(refused)) => match refused.why {
+                    Why::Moved => return Ok(None),
+                    Why::Denied => return Err(ReportFailure::Status(Status::Denied)),
+                    Why::Malformed => return Err(ReportError::Protocol.into()),
+                    Why::Level => old += 1,
+                    _ => may_catch_up = true,
+                },
+                Some(answer) => return Ok(Some((answer, Some(*node)))),
+                None => {}
+            }
+        }
+        if lacks_memory && !may_catch_up {
+            return Ok(Some((Response::Report(ReportAnswer::NoMemory(Nothing {})), None)));
+        }
+        if old > 0 && old == nodes.len() {
+            return Err(ReportFailure::TooOld(group));
+        }
+        if has_passed(until) {
+            return Err(ReportFailure::Status(request::status(&inner.router, [&group])));
+        }
+        if inner.router.may_look() {
+            within(until, inner.router.look(group)).await;
+        }
+        if inner.router.has_lost(&BTreeSet::from([group]), route.routed.seen) || inner.router.is_closed(group) {
+            return Ok(None);
+        }
+        single::pause(&mut backoff, until).await;
+    }
+}
+
+/// Asks one replica, and waits a little if it lags; `None` if it does not respond.
+async fn one_replica(
+    inner: &Inner,
+    at: (GroupId, NodeId),
+    call: &ReportCall,
+    until: Option<Instant>,
+) -> Option<Response> {
+    let (mut backoff, end) = (Backoff::of_requests(), Instant::now() + LAG_TIMEOUT);
+    loop {
+        let response = replicas::ask_node(inner, at, |_| Call::Report(call.clone()), until).await?;
+        let lags = matches!(&response, Response::Refused(refused) if refused.why == Why::Lagging);
+        if !lags || has_passed(Some(end)) || has_passed(until) {
+            return Some(response);
+        }
+        single::pause(&mut backoff, until).await;
+    }
+}
