@@ -29,6 +29,7 @@ impl From<books::Error> for Failure {
             Code::Invalid | Code::InvalidAmount => Failure::usage(message),
             Code::NoSuchLedger => Failure::usage(message)
                 .hint("`drachma ledger list` shows the ledgers; `drachma ledger define` adds one"),
+            Code::NoSuchChart => Failure::usage(message).hint("`drachma ledger chart LEDGER --set FILE` sets a chart"),
             Code::Denied => Failure::failed(format!("denied: {message}")).hint(RIGHTS),
             Code::CursorExpired => Failure::unavailable(message),
             _ => Failure::failed(message),
@@ -165,6 +166,9 @@ fn hint(error: &Error) -> Option<String> {
         }
         Error::UpgradeNearLimit { .. } => {
             "set that limit on all nodes, or give them more memory; then restart them one at a time"
+        }
+        Error::UpgradeReservedKey(_) => {
+            "copy its value if you need it, delete the key with `drachma txn`, and repeat the command"
         }
         Error::RaiseBusy(_) => "repeat the command when `drachma member list` shows no change",
         Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",

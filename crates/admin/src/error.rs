@@ -244,6 +244,12 @@ pub enum Error {
         .near.used, .near.node, .near.setting, .near.limit
     )]
     UpgradeNearLimit { group: GroupId, near: crate::upgrade::NearLimit },
+    /// A key begins like those that format level 2 reserves for ledgers.
+    #[error(
+        "the key {{ hex = \"{}\" }} begins like those that format level 2 reserves for ledgers",
+        String::from_iter(.0.as_bytes().iter().map(|byte| format!("{byte:02x}")))
+    )]
+    UpgradeReservedKey(drachma_protocol::model::Key),
     /// A group's level cannot be raised now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
@@ -309,6 +315,7 @@ impl Error {
             | Error::NotUpgraded { .. }
             | Error::UpgradeNeedsNode(_)
             | Error::UpgradeNearLimit { .. }
+            | Error::UpgradeReservedKey(_)
             | Error::RaiseBusy(_)
             | Error::NoSnapshotSinceRaise { .. }
             | Error::NeedsDowntime { .. }

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use drachma_client::KeysQuestion;
 use drachma_protocol::format::SECOND;
-use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::members::{RaiseCall, RaiseDone, RaiseResult};
 use drachma_protocol::message::memory::{MemoryStatus, is_near};
 use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Key;
+use drachma_protocol::time::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use crate::{Admin, Error, node};
@@ -123,6 +126,23 @@ impl Survey {
     }
 }
 
+/// Checks that no group below format level 2 has a reserved key. Any user could have written it, and it would become a ledger's
+/// chart (hazard R20). Upgraded leaders let no new one in, so one look is enough.
+async fn check_keys(admin: &Admin, survey: &Survey) -> Result<(), Error> {
+    let owners = admin.client.map().map.owners;
+    for (shard, group) in (0..=u16::MAX).map(ShardId).zip(owners) {
+        if survey.groups.get(&group).is_some_and(|it| it.level >= SECOND) {
+            continue;
+        }
+        let question = KeysQuestion { shard, from: Key::new(Key::RESERVED), mark: Timestamp(0) };
+        let page = admin.client.shard_keys(question, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(group))?;
+        if let Some(key) = page.rows.into_iter().map(|(key, _)| key).chain(page.next).next().filter(Key::is_reserved) {
+            return Err(Error::UpgradeReservedKey(key));
+        }
+    }
+    Ok(())
+}
+
 /// The limits that a node derives from its memory, and that a group with this much data has nearly reached.
 fn near_limits(used: Capacity, node: NodeId, memory: &MemoryStatus) -> Vec<NearLimit> {
     let used = [("accounts", used.accounts), ("key_bytes", used.key_bytes), ("holds", used.holds)];
@@ -142,16 +162,20 @@ fn has_snapshot(answer: Option<&OperatorAnswer>, level: u8) -> bool {
 /// Calls `raised` with each group and its new level. From the first raise on, no node can go back to its old version.
 ///
 /// # Errors
-/// At once if a node is down or has an older version, or a group is near a new default limit; otherwise if a group makes no progress for a minute, or for the timeout if
+/// At once if a node is down or has an older version, or a group is near a new default limit or has a reserved key; otherwise if a group makes no progress for a minute, or for the timeout if
 /// that is longer. Call it again to continue.
 pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Result<u8, Error> {
     let limit = admin.timeout.max(STEP_TIMEOUT);
-    let mut deadline = Instant::now() + limit;
+    let (mut deadline, mut has_checked_keys) = (Instant::now() + limit, false);
     loop {
         // Again each time, because a group may be founded at the old level meanwhile.
         let survey = Survey::take(admin).await?;
         survey.check_nodes()?;
         survey.check_limits()?;
+        if !has_checked_keys && survey.target() >= SECOND {
+            check_keys(admin, &survey).await?;
+            has_checked_keys = true;
+        }
         let (target, mut obstacle, mut is_done) = (survey.target(), None, true);
         for (group, known) in survey.groups {
             if known.level < target {

@@ -170,6 +170,7 @@ impl Change {
         match row {
             Changed::Posted(posting) => Some(Change::of_transfer(ChangeType::TransferPosted, &posting.transfer)),
             Changed::Transition(transition) => Change::of_transition(transition),
+            Changed::Key((key, _)) if key.is_reserved() => None,
             Changed::Key((key, value)) => Some(Change {
                 kind: if value.is_some() { ChangeType::KeySet } else { ChangeType::KeyDeleted },
                 key: Some(BASE64_STANDARD.encode(key.as_bytes())),
