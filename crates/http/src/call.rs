@@ -151,6 +151,12 @@ impl Call {
         self.until.saturating_duration_since(Instant::now())
     }
 
+    /// Lets the caller wait longer than other requests may: up to this many seconds.
+    pub(crate) fn allow_wait(&mut self, longest: u64) {
+        let seconds = preferred_seconds(&self.headers).unwrap_or(WAIT).min(longest);
+        self.until += Duration::from_secs(seconds.saturating_sub(LONGEST_WAIT));
+    }
+
     /// Whether the caller has said how long it wants to wait.
     pub(crate) fn prefers_to_wait(&self) -> bool {
         preferred_seconds(&self.headers).is_some_and(|seconds| seconds > 0)

@@ -38,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::guard::Guard;
 pub use crate::json::changes::ChangeTransaction;
+pub use crate::json::reports::chart_of_json;
 use crate::users::Users;
 
 /// The configuration of a front.
@@ -74,6 +75,7 @@ pub enum Access {
 /// The state that all requests share.
 struct Shared {
     users: Users,
+    reports: api::reports::Turns,
     cluster: String,
     is_cut_off: Arc<AtomicBool>,
     stopping: CancellationToken,
@@ -87,7 +89,7 @@ pub fn router(front: Front) -> Router {
     let Front { options, access, is_loopback, is_cut_off, stopping, memory } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access, memory);
-    let shared = Shared { users, cluster: cluster.to_string(), is_cut_off, stopping };
+    let shared = Shared { users, reports: Default::default(), cluster: cluster.to_string(), is_cut_off, stopping };
     api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{accounts, changes, ledgers, search, service, transactions};
+use crate::api::{accounts, changes, ledgers, reports, search, service, transactions};
 use crate::json::text;
 use crate::problem;
 
@@ -13,11 +13,13 @@ use crate::problem;
         transactions::pay, transactions::capture, transactions::release, transactions::reverse, transactions::batch,
         transactions::cancel, transactions::get_transaction, search::search_transactions,
         ledgers::define_ledger, ledgers::get_ledger, ledgers::list_ledgers, ledgers::get_trial_balance,
+        reports::set_chart, reports::get_chart, reports::get_report,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
         accounts::list_holds, accounts::list_entries, accounts::read, changes::list_changes,
         service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
     ),
     components(schemas(
+        reports::ReportBy, accounts::AccountOrder, text::Depth, text::Flag,
         problem::Members, text::Cursor, text::Limit, text::CodeFilter, text::Seconds, accounts::Dates, accounts::Order,
         accounts::Format, text::ChangeLimit, search::OutcomeFilter,
     )),
@@ -26,6 +28,7 @@ use crate::problem;
         (name = "transactions", description = "Batches, and the records of transactions."),
         (name = "ledgers", description = "Currencies and other units."),
         (name = "accounts", description = "Accounts, balances, statements and keys."),
+        (name = "reports", description = "Charts of accounts, balance sheets and income statements."),
         (name = "changes", description = "The stream of all changes, in one order."),
         (name = "service", description = "The caller, the server and the cluster."),
     ),
@@ -77,7 +80,7 @@ fn shared_parameters() -> Value {
         },
         "Prefer": {
             "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
-            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30. \
+            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report. \
                 `handling=strict` treats the request as if its token were strict.",
         },
         "Cluster": {

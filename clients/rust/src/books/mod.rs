@@ -62,7 +62,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use drachma_types::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
-pub use drachma_types::model::{AccountType, By, Chart, ChartError, ChartLine, Pattern, Selector};
+pub use drachma_types::model::{AccountType, By, CHART_LIMIT, Chart, ChartError, ChartLine, Pattern, Selector};
 pub use drachma_types::time::{Date, Dated};
 
 pub use drachma_payments::{

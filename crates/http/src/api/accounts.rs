@@ -1,15 +1,14 @@
 //! Accounts, their statements and holds, and consistent reads.
 
-use axum::http::header::CONTENT_DISPOSITION;
-use axum::http::{HeaderName, HeaderValue, StatusCode};
-use drachma_client::books::{Found, Period, Read};
+use axum::http::{HeaderName, HeaderValue};
+use drachma_client::books::{Found, Of, Period, Read};
 use serde::Deserialize;
 
 use super::{csv, made};
-use crate::call::{Answer, Nothing, With};
+use crate::call::{Answer, Call, Nothing, With};
 use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
 use crate::json::responses::{Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement};
-use crate::json::text::{AccountName, CodeFilter, Cursor, DateTime, LedgerId, LedgerName, Limit, paging};
+use crate::json::text::{AccountName, CodeFilter, Cursor, DateTime, LedgerId, LedgerName, Limit, Pattern, paging};
 use crate::problem::{Problem, kinds};
 
 const NEXT: HeaderName = HeaderName::from_static("drachma-next");
@@ -80,26 +79,44 @@ pub(crate) async fn get_account(With(call, Dated { ledger, name, at }): With<Dat
     call.ok(&account)
 }
 
+/// `name` sorts by the bytes of the names, and leaves out accounts without a name. `match` implies it.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AccountOrder {
+    Name,
+}
+
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listing {
     ledger: LedgerId,
     code: Option<CodeFilter>,
+    order: Option<AccountOrder>,
+    #[serde(rename = "match")]
+    pattern: Option<Pattern>,
     cursor: Option<Cursor>,
     limit: Option<Limit>,
 }
 
 /// List accounts
 ///
-/// In no particular order. The balances are not those of one moment: for that, use `POST /v1/reads`.
+/// In no particular order, unless `order` or `match` is given. The balances are not those of one moment: for that, use `POST /v1/reads`.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/accounts", tag = "accounts", params(Listing),
     responses((status = 200, description = "A page.", body = AccountPage)),
 ))]
-pub(crate) async fn list_accounts(With(call, Listing { ledger, code, cursor, limit }): With<Listing>) -> Answer {
-    let (code, paging) = (code.map(|code| code.0), paging(cursor, limit));
-    let page = call.books().await?.accounts(&ledger.0, code, &paging, Some(call.time_left())).await?;
+pub(crate) async fn list_accounts(With(call, asked): With<Listing>) -> Answer {
+    let Listing { ledger, code, order, pattern, cursor, limit } = asked;
+    let (code, pattern, paging) = (code.map(|code| code.0), pattern.map(|it| it.0), paging(cursor, limit));
+    let (books, deadline) = (call.books().await?, Some(call.time_left()));
+    let page = if order.is_some() || pattern.is_some() || paging.cursor.as_ref().is_some_and(|it| it.is_of(Of::Sorted))
+    {
+        books.accounts_by_name(&ledger.0, pattern.as_ref(), code, &paging, deadline).await?
+    } else {
+        books.accounts(&ledger.0, code, &paging, deadline).await?
+    };
     call.ok(&AccountPage::from(page))
 }
 
@@ -145,13 +162,19 @@ pub(crate) enum Order {
     Desc,
 }
 
-/// The format of a statement; by default the one that `Accept` names, or else `json`.
+/// The format of the response; by default the one that `Accept` names, or else `json`.
 #[derive(Deserialize, PartialEq)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Format {
     Json,
     Csv,
+}
+
+impl Format {
+    pub(super) fn is_csv(format: Option<Format>, call: &Call) -> bool {
+        format.map_or_else(|| call.prefers_csv(), |format| format == Format::Csv)
+    }
 }
 
 #[derive(Deserialize)]
@@ -193,11 +216,10 @@ pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer
     let paging = paging(cursor, limit);
     call.reserve_records(paging.limit)?;
     let statement = call.books().await?.statement(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
-    if !format.map_or_else(|| call.prefers_csv(), |format| format == Format::Csv) {
+    if !Format::is_csv(format, &call) {
         return call.ok(&Statement::from(statement));
     }
-    let mut response = call.respond(StatusCode::OK, "text/csv; charset=utf-8", csv::of(&statement.page.rows).into())?;
-    response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=statement.csv"));
+    let mut response = csv::respond(call, "attachment; filename=statement.csv", csv::of(&statement.page.rows))?;
     if let Some(next) = statement.page.next {
         response.headers_mut().insert(NEXT, HeaderValue::try_from(next.to_string()).expect("a cursor is ASCII"));
     }

@@ -1,8 +1,12 @@
-//! Statements as CSV (RFC 4180).
+//! Statements and reports as CSV (RFC 4180).
 
-use drachma_client::books::Entry;
+use axum::http::header::CONTENT_DISPOSITION;
+use axum::http::{HeaderValue, StatusCode};
+use drachma_client::books::{AccountType, Entry, Figures, ReportLine};
 use drachma_formats::date;
 use drachma_formats::escape::escape;
+
+use crate::call::{Answer, Call};
 
 const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,reference\r\n";
 
@@ -14,6 +18,25 @@ pub(super) fn of(entries: &[Entry]) -> String {
         format!("{at},{effective_at},{transaction},{other},{amount},{balance},{code},{reference}\r\n")
     };
     entries.iter().map(row).fold(HEADER.to_owned(), |text, row| text + &row)
+}
+
+pub(super) fn of_report(lines: &[ReportLine]) -> String {
+    let row = |line: &ReportLine| {
+        let Figures { opening, debits, credits, change, closing } = line.figures;
+        let [opening, closing] = [opening, closing].map(|sum| sum.map(|sum| sum.to_string()).unwrap_or_default());
+        let (label, kind) = (cell(&line.label), line.kind.map_or("", AccountType::name));
+        format!("{label},{kind},{opening},{debits},{credits},{change},{closing}\r\n")
+    };
+    lines
+        .iter()
+        .map(row)
+        .fold("label,type,opening,debits,credits,change,closing\r\n".to_owned(), |text, row| text + &row)
+}
+
+pub(super) fn respond(call: Call, disposition: &'static str, text: String) -> Answer {
+    let mut response = call.respond(StatusCode::OK, "text/csv; charset=utf-8", text.into())?;
+    response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
+    Ok(response)
 }
 
 /// A name as a cell. It has no separators, but a spreadsheet would evaluate a leading `-`.

@@ -6,6 +6,7 @@ pub(crate) mod accounts;
 pub(crate) mod changes;
 mod csv;
 pub(crate) mod ledgers;
+pub(crate) mod reports;
 pub(crate) mod search;
 pub(crate) mod service;
 pub(crate) mod transactions;
@@ -30,6 +31,8 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         .route("/v1/ledgers", get(ledgers::list_ledgers))
         .route("/v1/ledgers/{ledger}", get(ledgers::get_ledger).put(ledgers::define_ledger))
         .route("/v1/ledgers/{ledger}/trial-balance", get(ledgers::get_trial_balance))
+        .route("/v1/ledgers/{ledger}/chart", get(reports::get_chart).put(reports::set_chart))
+        .route("/v1/ledgers/{ledger}/report", get(reports::get_report))
         .route("/v1/ledgers/{ledger}/accounts", get(accounts::list_accounts))
         .route(
             "/v1/ledgers/{ledger}/accounts/{name}",

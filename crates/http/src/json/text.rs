@@ -47,6 +47,9 @@ parsed! {
     DateTime "a date and time, as a string" date_time;
     Reference "a string" reference;
     Cursor "a cursor" from_str;
+    Pattern "a pattern, as a string" from_str;
+    Flag "true or false" |text| text.parse::<bool>().map_err(|_| "expected true or false".to_owned());
+    Depth "a number" |text| number(text, 1, u8::MAX);
     Limit "a number" |text| number(text, 1, PAGE_LIMIT);
     ChangeLimit "a number" |text| number(text, 1, 10_000);
     CodeFilter "a number" |text| number(text, 0, u16::MAX);
@@ -63,7 +66,7 @@ macro_rules! shown {
     )+};
 }
 
-shown!(TransactionId, LedgerId, AccountName, Amount, Cursor);
+shown!(TransactionId, LedgerId, AccountName, Amount, Cursor, Pattern);
 
 /// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in its home account,
 /// as in `order-4711@978:customer:alice`.
@@ -108,6 +111,20 @@ impl From<books::Ledger> for LedgerId {
     example = "customer:alice"
 ))]
 pub(crate) struct AccountName(pub(crate) AccountRef);
+
+/// Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9_.:=@*-]+$", max_length = 256, example = "customer:*"))]
+pub(crate) struct Pattern(pub(crate) books::Pattern);
+
+/// Cuts names after this many segments, so with 1, `customer:alice` counts as `customer`. By default they are whole.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(minimum = 1, maximum = 255))]
+pub(crate) struct Depth(pub(crate) u8);
+
+/// Yes or no.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Flag(pub(crate) bool);
 
 /// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but not `50` or
 /// `0.001`. Responses have exactly the ledger's scale.

@@ -38,7 +38,7 @@ impl Kind {
         self.with_detail(format!("{}. {}", cut(cause.as_ref()).trim_end_matches('.'), self.advice))
     }
 
-    fn with_detail(&self, detail: String) -> Problem {
+    pub(crate) fn with_detail(&self, detail: String) -> Problem {
         let Kind { status, code, title, .. } = *self;
         let outcome = match status {
             402 => ProblemOutcome::Rejected,
@@ -134,6 +134,14 @@ pub(crate) struct Members {
 impl Problem {
     pub(crate) fn status(&self) -> StatusCode {
         StatusCode::from_u16(self.0.status).expect("kinds have valid statuses")
+    }
+
+    /// Where a body is wrong, and how, for a command that has read it from a file.
+    pub(crate) fn into_text(self) -> String {
+        let Members { pointer, detail, .. } = *self.0;
+        let place = pointer.as_deref().and_then(|it| it.strip_prefix('#')).filter(|it| !it.is_empty());
+        place.map_or(String::new(), |place| format!("{place}: "))
+            + detail.rsplit_once(". ").map_or(&*detail, |(cause, _advice)| cause)
     }
 
     /// Points at a part of the body, such as `/transfers/0`.

@@ -1,0 +1,163 @@
+//! Charts of accounts, and reports.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use drachma_client::books::{By, Dated, Error, ReportRequest};
+use serde::Deserialize;
+use tokio::sync::Semaphore;
+use tokio::time::timeout_at;
+
+use super::accounts::{Dates, Format};
+use super::csv;
+use crate::call::{Answer, With};
+use crate::json::reports::{Chart, Report};
+use crate::json::text::{DateTime, Depth, Flag, LedgerId, LedgerName, Pattern};
+use crate::problem::kinds;
+
+/// The longest `Prefer: wait` for a report, in seconds.
+const LONGEST_WAIT: u64 = 900;
+
+/// An estimate of a report with 10,000 lines, before it is rendered.
+const REPORT_MEMORY: usize = 12 << 20;
+
+/// Lets each user run one report at a time, whatever its tokens (hazard R33).
+#[derive(Default)]
+pub(crate) struct Turns(Mutex<HashMap<Option<String>, Weak<Semaphore>>>);
+
+impl Turns {
+    fn of(&self, user: Option<String>) -> Arc<Semaphore> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, turn| turn.strong_count() > 0);
+        let turn = all.get(&user).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Semaphore::new(1)));
+        all.insert(user, Arc::downgrade(&turn));
+        turn
+    }
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Named {
+    ledger: LedgerName,
+}
+
+/// Set a chart of accounts
+///
+/// Replaces the ledger's chart, which regroups all reports, also those of the past. Needs the role `manager` for the ledger.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Named), request_body = Chart,
+    responses((status = 200, description = "The chart.", body = Chart)),
+))]
+pub(crate) async fn set_chart(With(call, Named { ledger }): With<Named>) -> Answer {
+    let chart = call.body::<Chart>()?.checked()?;
+    call.books().await?.set_chart(&ledger.0.into(), &chart, Some(call.time_left())).await?;
+    call.ok(&Chart::from(&chart))
+}
+
+/// Get a chart of accounts
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Named),
+    responses((status = 200, description = "The chart.", body = Chart)),
+))]
+pub(crate) async fn get_chart(With(call, Named { ledger }): With<Named>) -> Answer {
+    let chart = call.books().await?.chart(&ledger.0.into(), Some(call.time_left())).await?;
+    call.ok(&Chart::from(&chart.ok_or_else(|| kinds::NO_SUCH_CHART.problem())?))
+}
+
+/// What the lines of a report are: those of the ledger's `chart`, or the accounts' `code` or `name`. The default is `chart`, or
+/// with `depth`, `name`.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReportBy {
+    Chart,
+    Code,
+    Name,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Asked {
+    ledger: LedgerId,
+    by: Option<ReportBy>,
+    depth: Option<Depth>,
+    #[serde(rename = "match")]
+    pattern: Option<Pattern>,
+    /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that line.
+    line: Option<String>,
+    /// The start of the period, inclusive.
+    since: Option<DateTime>,
+    /// The end of the period, exclusive.
+    until: Option<DateTime>,
+    dates: Option<Dates>,
+    /// With `false`, there are no opening and closing amounts, and only the period's transfers are read.
+    balances: Option<Flag>,
+    format: Option<Format>,
+}
+
+/// Get a report
+///
+/// Adds up a ledger's accounts by line, at one moment in all groups. By chart, the closing amounts are the balance sheet, and the
+/// changes are the income statement. It has at most 10,000 lines. A user gets one at a time, and `Prefer: wait` may be up to 900.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/report", tag = "reports", params(Asked),
+    responses((status = 200, description = "The report.", content((Report = "application/json"), (String = "text/csv")))),
+))]
+pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
+    let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, format } = asked;
+    let by = match (by, depth) {
+        (None | Some(ReportBy::Chart), None) => By::Chart,
+        (Some(ReportBy::Code), None) => By::Code,
+        (None | Some(ReportBy::Name), depth) => By::Name(depth.map_or(u8::MAX, |depth| depth.0)),
+        (Some(_), Some(_)) => {
+            return Err(kinds::INVALID_REQUEST.because("`depth` needs by=name").in_parameter("depth"));
+        }
+    };
+    let request = ReportRequest {
+        by,
+        pattern: pattern.map(|it| it.0),
+        line,
+        since: since.map(|it| it.0),
+        until: until.map(|it| it.0),
+        dates: if dates == Some(Dates::Effective) { Dated::Effective } else { Dated::Posted },
+        balances: balances.is_none_or(|it| it.0),
+    };
+    call.allow_wait(LONGEST_WAIT);
+    let shared = Arc::clone(&call.shared);
+    let turns = shared.reports.of(call.grant().await?.user().map(ToString::to_string));
+    let computing = async {
+        let turn = timeout_at(call.until, turns.acquire()).await;
+        let _turn =
+            turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
+        call.reserve(REPORT_MEMORY)?;
+        call.books().await?.report(&ledger.0, &request, Some(call.time_left())).await.map_err(|error| match error {
+            Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE
+                .with_detail("The report did not finish in time. A large one needs `Prefer: wait=900`.".to_owned()),
+            error => error.into(),
+        })
+    };
+    let report = shared.stopping.run_until_cancelled(computing).await;
+    let report = report.ok_or_else(|| kinds::UNAVAILABLE.because("this node is stopping"))??;
+    if Format::is_csv(format, &call) {
+        return csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines));
+    }
+    call.ok(&Report::from(report))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r33_a_user_has_one_turn_and_takes_none_from_the_others() {
+        let turns = Turns::default();
+        let of = |user: &str| turns.of(Some(user.to_owned()));
+        let running = of("shop").try_acquire_owned().unwrap();
+        assert!(of("shop").try_acquire().is_err() && of("bank").try_acquire().is_ok());
+        drop(running);
+        assert!(of("shop").try_acquire().is_ok());
+        assert_eq!(turns.0.lock().unwrap().len(), 1, "idle users are forgotten");
+    }
+}
