@@ -225,11 +225,14 @@ pub fn main() -> ExitCode {
         Command::Ask(Ask::Log(ref args @ LogArgs { offline: Some(ref directory), .. })) => {
             commands::log::offline::log(directory, args, globals.output)
         }
-        Command::Ask(Ask::Export(args)) if args.source.backup.is_some() => {
+        Command::Ask(Ask::Export(args)) if args.source.place.backup.is_some() => {
             commands::block_on(commands::export::export(None, &args, globals.output))
         }
-        Command::Ask(Ask::TrialBalance(args)) if args.source.backup.is_some() => {
+        Command::Ask(Ask::TrialBalance(args)) if args.source.place.backup.is_some() => {
             commands::block_on(commands::ledger::trial_balance(None, &args, globals.output))
+        }
+        Command::Ask(Ask::Report(args)) if args.place.backup.is_some() => {
+            commands::block_on(commands::report::report(None, &args, globals))
         }
         Command::Ask(Ask::Changes(ref args @ ChangesArgs { backup: Some(ref url), .. })) => {
             commands::block_on(commands::changes::of_backup(url, args, globals.output))

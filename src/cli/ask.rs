@@ -19,6 +19,7 @@ use crate::commands::lookup::LookupArgs;
 use crate::commands::nodes::TargetArgs;
 use crate::commands::pending::PendingArgs;
 use crate::commands::placement::PlacementArgs;
+use crate::commands::report::ReportArgs;
 use crate::commands::reshard::ReshardCommand;
 use crate::commands::shard::ShardCommand;
 use crate::commands::status::StatusArgs;
@@ -74,7 +75,7 @@ pub(crate) enum Ask {
     Log(LogArgs),
     /// Show the transfers that replicas have applied
     Committed(TargetArgs),
-    /// Define a ledger's name and scale, or list the ledgers
+    /// Define or list ledgers, or show or set a chart of accounts
     #[command(subcommand)]
     Ledger(LedgerCommand),
     /// Add up a ledger's debits and credits by account code
@@ -82,6 +83,9 @@ pub(crate) enum Ask {
         after_help = "The sums are those of one moment, also while payments continue. Exit status 1 if they differ."
     )]
     TrialBalance(Box<TrialBalanceArgs>),
+    /// Add up a ledger by its chart of accounts, by name or by code
+    #[command(after_help = commands::report::HELP)]
+    Report(Box<ReportArgs>),
     /// Write the books as of a date to CSV or JSON files
     Export(Box<ExportArgs>),
     /// Create, show, list, close or move accounts, or show a statement
@@ -123,7 +127,7 @@ impl Ask {
             Ask::Pending(args) => args.account.is_none() && args.ledger.named().is_none(),
             Ask::Account(AccountCommand::List(args)) => args.ledger.ledger.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::Move(_)),
-            Ask::Ledger(_) | Ask::TrialBalance(_) | Ask::Export(_) => false,
+            Ask::Ledger(_) | Ask::TrialBalance(_) | Ask::Report(_) | Ask::Export(_) => false,
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
         }
     }
@@ -137,6 +141,8 @@ impl Ask {
             Ask::Account(command) => command.check(),
             Ask::Balance(args) => args.ledger.check(&args.accounts),
             Ask::Changes(args) => args.check(),
+            Ask::Export(args) => args.source.check(),
+            Ask::TrialBalance(args) => args.source.check(),
             Ask::Lookup(args) => args.check(),
             Ask::Pending(args) => args.ledger.check(&args.account),
             Ask::Transactions(args) => args.filter().map(drop),
@@ -167,6 +173,7 @@ impl Ask {
             Ask::Status(_) | Ask::Health(_) | Ask::Leader(_) | Ask::Ping | Ask::Whoami | Ask::Performance => false,
             Ask::Group(_) | Ask::Events(_) | Ask::Placement(_) | Ask::Shard(_) | Ask::Log(_) | Ask::InDoubt => false,
             Ask::Upgrade(_) => false,
+            Ask::Report(_) => true,
             Ask::Audit | Ask::Db(_) | Ask::Committed(_) | Ask::Pending(_) | Ask::Reshard(_) | Ask::Changes(_) => true,
             Ask::Ledger(_) | Ask::TrialBalance(_) | Ask::Export(_) | Ask::Account(_) | Ask::Balance(_) => true,
             Ask::Transfer(_) | Ask::Lookup(_) | Ask::Transactions(_) | Ask::Key(_) | Ask::Txn(_) => true,
@@ -198,6 +205,7 @@ impl Ask {
             Ask::Committed(args) => commands::committed::committed(context, &args.target).await,
             Ask::Ledger(command) => commands::ledger::ledger(context, command).await,
             Ask::TrialBalance(args) => commands::ledger::trial_balance(Some(context), args, context.format).await,
+            Ask::Report(args) => commands::report::report(Some(context), args, globals).await,
             Ask::Export(args) => commands::export::export(Some(context), args, context.format).await,
             Ask::Account(command) => commands::account::account(context, command).await,
             Ask::Balance(args) => commands::balance::balance(context, args).await,

@@ -16,6 +16,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
             "changes",
             "ledger",
             "trial-balance",
+            "report",
             "export",
         ],
     ),

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use drachma_client::Status;
-use drachma_client::books::{self, Code, Create, LedgerRef};
+use drachma_client::books::{self, Code, Create, LedgerRef, Pattern};
 use drachma_formats::json::{self, Creation, Optional, named};
 use drachma_formats::literals::{LedgerWord, Word, read};
 use drachma_formats::transaction::fields::CreateFields;
@@ -58,6 +58,9 @@ pub(crate) struct ListArgs {
     /// Only accounts with this code
     #[arg(long, value_name = "N", requires = "ledger", value_parser = read::<u16>)]
     code: Option<u16>,
+    /// Only accounts with such a name, in which one `*` stands for any text: 'customer:*'
+    #[arg(long = "match", value_name = "PATTERN", requires = "ledger")]
+    pattern: Option<Pattern>,
     /// Include the shards' reserved accounts
     #[arg(long, conflicts_with = "ledger")]
     all: bool,
@@ -89,6 +92,9 @@ impl AccountCommand {
             | AccountCommand::Open(SwitchArgs { account, ledger, .. })
             | AccountCommand::Statement(HistoryArgs { account, ledger, .. }) => ledger.check([account]),
             AccountCommand::Move(args) => args.ledger.check(&args.accounts),
+            AccountCommand::List(args) if args.pattern.is_some() && args.ledger.name().is_none() => {
+                Err("--match needs a ledger with a name".to_owned())
+            }
             AccountCommand::List(_) => Ok(()),
         }
     }
@@ -261,6 +267,15 @@ async fn list(context: &Context, args: &ListArgs) -> Outcome {
                 let number = Optional(row.number.0.filter(|_| context.format == Format::Json));
                 (row.account.clone(), named::Account { number, ..row })
             };
+            if let Some(pattern) = &args.pattern {
+                let (ledger, timeout) = (request::ledger(ledger), Some(context.timeout));
+                let (from, limit) = (paging::cursor(&args.page.from)?, args.page.limit.unwrap_or(u32::MAX));
+                let (accounts, next) = paging::collect(from, limit, async |page| {
+                    context.books.accounts_by_name(&ledger, Some(pattern), args.code, page, timeout).await
+                })
+                .await?;
+                return paging::print(context, accounts.iter().map(|it| row(it).1).collect(), next);
+            }
             return args
                 .page
                 .print(context, of_ledger(context, &request::ledger(ledger), args.code).await?.iter().map(row));

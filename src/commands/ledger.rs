@@ -1,13 +1,15 @@
 //! `drachma ledger` and `drachma trial-balance`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use drachma_client::books::{LedgerDefinition, LedgerName, Sum, Sums};
 use drachma_formats::json::{Decimal, Optional, Table, named};
 use drachma_formats::literals::{LedgerWord, read};
 use drachma_protocol::model::SCALE_LIMIT;
 
-use super::export::{self, FileFormat, Sheet, SourceArgs};
-use super::{Context, paging};
+use super::export::{self, FileFormat, SourceArgs};
+use super::{Context, paging, report};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::named::{request, rows};
 use crate::output::{self, Format};
@@ -28,6 +30,15 @@ pub(crate) enum LedgerCommand {
     },
     /// List the ledgers that have a name
     List,
+    /// Show a ledger's chart of accounts, or replace it
+    #[command(after_help = report::CHART_HELP)]
+    Chart {
+        /// The ledger, such as EUR
+        name: LedgerName,
+        /// Replace the chart with the one in this JSON file
+        #[arg(long, value_name = "FILE")]
+        set: Option<PathBuf>,
+    },
 }
 
 /// `drachma trial-balance`.
@@ -60,6 +71,7 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand) -> Outcom
             let ledgers = paging::all(async |page| books.ledgers(page, timeout).await).await?;
             output::print_rows(context.format, ledgers.iter().map(rows::ledger))?;
         }
+        LedgerCommand::Chart { name, set } => report::chart(context, name, set.as_deref()).await?,
     }
     Ok(Exit::Done)
 }
@@ -87,11 +99,7 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
     let table = Table::of(codes.chain([row(None, &found.total)]));
     match args.format {
         None => output::page(format, table, None)?,
-        Some(format) => {
-            let mut sheet = Sheet::new(Vec::new(), format, table.headers)?;
-            table.rows.into_iter().try_for_each(|row| sheet.add(row))?;
-            output::line(String::from_utf8_lossy(&sheet.finish()?.0).trim_end())?;
-        }
+        Some(format) => format.print(table)?,
     }
     if args.ledger.is_none() && format == Format::Table {
         output::remark("This is ledger 1 only; choose another with --ledger");

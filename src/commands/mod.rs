@@ -40,6 +40,7 @@ pub mod performance;
 pub mod ping;
 pub mod placement;
 pub mod recover;
+pub mod report;
 pub mod reshard;
 pub mod restore;
 pub mod rights;

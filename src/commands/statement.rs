@@ -1,9 +1,10 @@
 //! `drachma account statement` in a ledger with a name, or by effective dates.
 
-use drachma_client::books::{AccountRef, LedgerRef, Period, Statement};
+use drachma_client::books::{AccountRef, LedgerRef, Paging, Period, Statement};
 use drachma_formats::json::named;
 use drachma_protocol::time::Date;
 
+use super::export::IMPORTED_LATER;
 use super::lists::HistoryArgs;
 use super::{Context, paging};
 use crate::exit::Outcome;
@@ -45,6 +46,13 @@ pub(super) async fn statement(
     output::print_rows(context.format, last)?;
     if context.format == Format::Table {
         output::line("")?;
+    }
+    if entries.is_empty() && next.is_none() && page.from.is_none() && page.until.is_some() && !args.effective {
+        let (period, paging) = (Period { effective: Some(true), ..period }, Paging { cursor: None, limit: 1 });
+        let other = context.books.statement(ledger, account, period, &paging, Some(context.timeout)).await;
+        if other.is_ok_and(|it| !it.page.rows.is_empty()) {
+            output::remark(IMPORTED_LATER);
+        }
     }
     paging::print(context, entries.into_iter().map(rows::entry).collect(), next)
 }

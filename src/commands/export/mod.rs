@@ -14,9 +14,10 @@ use drachma_client::books::Rule;
 use drachma_protocol::model::{ChangeFilter, Flags, PendingTransfer, Transfer};
 use drachma_protocol::time::Date;
 
-pub(crate) use self::sheet::{FileFormat, Sheet};
-pub(crate) use self::source::SourceArgs;
+pub(crate) use self::sheet::FileFormat;
+use self::sheet::Sheet;
 use self::source::{End, Source};
+pub(crate) use self::source::{IMPORTED_LATER, PlaceArgs, SourceArgs};
 use self::tally::{Event, Naming, Tally};
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -24,7 +25,7 @@ use crate::files::create_private;
 use crate::named::rows;
 use crate::output::{self, Cell, Format};
 
-pub(crate) use self::tally::trial_balance;
+pub(crate) use self::tally::{report, trial_balance};
 
 const LEDGER: [&str; 3] = ["ledger", "name", "scale"];
 const ACCOUNT: [&str; 18] = [
@@ -107,6 +108,7 @@ pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format:
     let (at, cursor) = match source.end {
         End::Date(date) => (Cell::moment(date), Cell::None),
         End::Cursor(cursor) => (Cell::None, Cell::text(cursor)),
+        End::Effective(date, cursor) => (Cell::moment(date), Cell::text(cursor)),
     };
     let headers = ["ledgers", "accounts", "transfers", "holds", "at", "cursor"];
     let summary = Vec::from_iter(counts.map(Cell::number).into_iter().chain([at, cursor]));

@@ -4,9 +4,10 @@ use std::io::{self, BufWriter, Write};
 
 use drachma_formats::date;
 use drachma_formats::escape::escape;
+use drachma_formats::json::Table;
 use serde::Serializer;
 
-use crate::output::Cell;
+use crate::output::{self, Cell};
 
 /// This column is quoted in every row. DuckDB guesses the quote character from the first rows, and a reference could mislead it.
 const QUOTED: &str = "transaction";
@@ -21,6 +22,13 @@ pub(crate) enum FileFormat {
 }
 
 impl FileFormat {
+    /// Prints a table to standard output.
+    pub(crate) fn print(self, table: Table) -> io::Result<()> {
+        let mut sheet = Sheet::new(Vec::new(), self, table.headers)?;
+        table.rows.into_iter().try_for_each(|row| sheet.add(row))?;
+        String::from_utf8_lossy(&sheet.finish()?.0).lines().try_for_each(output::line)
+    }
+
     pub(super) fn extension(self) -> &'static str {
         match self {
             FileFormat::Csv => "csv",

@@ -5,21 +5,28 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_backup::Backup;
+use drachma_client::books::LedgerRef;
 use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::{Change, ChangeFilter};
+use drachma_protocol::model::{Change, ChangeFilter, Changed, Chart, Transfer};
 use drachma_protocol::stream::{ChangeCursor, CursorError, Opening, Window};
-use drachma_protocol::time::{Date, Timestamp};
+use drachma_protocol::time::{Date, Dated, Timestamp};
 
 use super::tally::{Event, Tally};
 use crate::commands::backup::shown;
 use crate::commands::{Context, rights};
 use crate::exit::{Exit, Failure};
+use crate::output;
 use crate::progress::Progress;
 
 /// A report that takes less shows no progress.
 const QUIET: Duration = Duration::from_secs(1);
+/// If a date finds nothing, this many later postings are searched for an import. An import usually comes first.
+const LOOK_AHEAD: usize = 100_000;
+
+/// The hint for a date that finds nothing, because the history was imported later.
+pub(crate) const IMPORTED_LATER: &str = "hint: nothing was posted then, but transfers that were imported later have such effective dates; --effective counts them";
 
 /// The moment and the source of a report.
 #[derive(Args, Clone, Debug)]
@@ -27,9 +34,19 @@ pub(crate) struct SourceArgs {
     /// Count only changes dated before this: 2026-11-01, today, 2h (ago) [default: now, or the end of the backup]
     #[arg(long, value_name = "DATE", value_parser = date::parse)]
     at: Option<u64>,
-    /// Count only changes before this cursor of the change stream
-    #[arg(long, conflicts_with = "at")]
+    /// Compare --at with each transfer's effective date, if it has one, whenever it was posted
+    #[arg(long, requires = "at")]
+    effective: bool,
+    /// Count only changes before this cursor of the change stream; with --at, it needs --effective
+    #[arg(long)]
     cursor: Option<ChangeCursor>,
+    #[command(flatten)]
+    pub(crate) place: PlaceArgs,
+}
+
+/// Where a report reads.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct PlaceArgs {
     /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL", value_parser = crate::files::location)]
     pub(crate) backup: Option<String>,
@@ -41,7 +58,23 @@ pub(crate) struct SourceArgs {
 impl SourceArgs {
     /// Whether it asks for the present state of a cluster.
     pub(crate) fn is_live(&self) -> bool {
-        self.at.is_none() && self.cursor.is_none() && self.backup.is_none()
+        self.at.is_none() && self.cursor.is_none() && self.place.backup.is_none()
+    }
+
+    /// All changes in a place, or those before a date.
+    pub(super) fn of(place: PlaceArgs, at: Option<Date>, dates: Dated) -> SourceArgs {
+        SourceArgs { at: at.map(|at| at.0), effective: dates == Dated::Effective, cursor: None, place }
+    }
+
+    /// Checks the combination of the options.
+    ///
+    /// # Errors
+    /// What is wrong.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.at.is_some() && self.cursor.is_some() && !self.effective {
+            return Err("--at cannot be used with --cursor, except with --effective".to_owned());
+        }
+        Ok(())
     }
 }
 
@@ -52,15 +85,56 @@ pub(super) enum End {
     Date(Date),
     /// It has the rows before this place: a state that the cluster really had.
     Cursor(ChangeCursor),
+    /// Of the rows before this place, it has the postings with an earlier effective date, and the other rows with an earlier date.
+    Effective(Date, ChangeCursor),
+}
+
+/// The date for which a transfer counts, if it was posted at `posted`.
+pub(super) fn effective_date(transfer: &Transfer, posted: Date) -> Date {
+    if transfer.effective_at == Date(0) { posted } else { transfer.effective_at }
 }
 
 impl End {
     /// Whether the report has a row. The opening accounts are older than any date.
     pub(super) fn has(&self, row: &Change) -> bool {
-        match self {
-            End::Date(date) => row.at.date < *date || row.at.timestamp == Timestamp(0),
-            End::Cursor(cursor) => cursor.has_passed(row),
+        let is_before = |date: Date, end: &Date| date < *end || row.at.timestamp == Timestamp(0);
+        match (self, &row.what) {
+            (End::Date(end), _) => is_before(row.at.date, end),
+            (End::Cursor(cursor), _) => cursor.has_passed(row),
+            (End::Effective(end, cursor), Changed::Posted(it)) => {
+                cursor.has_passed(row) && is_before(effective_date(&it.transfer, row.at.date), end)
+            }
+            (End::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
         }
+    }
+}
+
+/// Finds out whether a date of posting finds nothing only because the history was imported later.
+#[derive(Default)]
+struct Imports {
+    has_postings: bool,
+    is_imported: bool,
+    later: usize,
+}
+
+impl Imports {
+    fn add(&mut self, end: End, filter: &ChangeFilter, rows: &[Change]) {
+        let End::Date(date) = end else { return };
+        // The opening balances of a data set are no history.
+        for row in rows.iter().filter(|row| row.at.timestamp > Timestamp(0) && filter.selects(&row.what)) {
+            match &row.what {
+                Changed::Posted(_) if end.has(row) => self.has_postings = true,
+                Changed::Posted(it) => {
+                    self.later += 1;
+                    self.is_imported |= effective_date(&it.transfer, row.at.date) < date;
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn is_settled(&self) -> bool {
+        self.has_postings || self.is_imported || self.later >= LOOK_AHEAD
     }
 }
 
@@ -100,14 +174,15 @@ pub(super) struct Source<'a> {
 impl<'a> Source<'a> {
     /// Opens the source, and checks that it has the moment. A backup is verified.
     pub(super) async fn open(context: Option<&'a Context>, args: &SourceArgs) -> Result<Source<'a>, Failure> {
+        args.check().map_err(Failure::usage)?;
         let at = args.at.map(Date);
         if let Some(at) = args.at.filter(|at| *at > date::now()) {
             return Err(Failure::usage(format!("{} is in the future", date::show(at)))
                 .hint("--at excludes the date itself, and is in UTC; leave it out to include everything"));
         }
-        let (place, cluster, origin, cut) = match (&args.backup, context) {
+        let (place, cluster, origin, cut) = match (&args.place.backup, context) {
             (Some(url), _) => {
-                let backup = Backup::open(url, args.key.as_deref()).await?;
+                let backup = Backup::open(url, args.place.key.as_deref()).await?;
                 if let Some(at) = at.filter(|at| *at > backup.complete()) {
                     let (at, complete) = (date::show(at.0), date::show(backup.complete().0));
                     return Err(Failure::usage(format!(
@@ -130,7 +205,7 @@ impl<'a> Source<'a> {
             }
             (None, None) => return Err(Failure::usage("there is no cluster to read; name a backup with --backup")),
         };
-        let (end, limit) = match (at, args.cursor) {
+        let (end, limit) = match (at.filter(|_| !args.effective), args.cursor) {
             (Some(date), _) => (End::Date(date), cut),
             (None, None) => (End::Cursor(place.cursor_at(cut).await?), cut),
             (None, Some(cursor)) => {
@@ -150,7 +225,28 @@ impl<'a> Source<'a> {
             // Only the checks after the moment prove that nothing before it is missing.
             shown(backup.activity(), "verified", backup.verify()).await?;
         }
+        let end = match (end, at) {
+            (End::Cursor(cursor), Some(date)) => End::Effective(date, cursor),
+            _ => end,
+        };
         Ok(Source { place, origin, start: ChangeCursor::start(cluster), end, limit })
+    }
+
+    /// The latest chart of a ledger.
+    pub(super) async fn chart(&self, ledger: u32) -> Result<Option<Chart>, Failure> {
+        let backup = match &self.place {
+            Place::Cluster(context) => {
+                return Ok(context.books.chart(&LedgerRef::Number(ledger), Some(context.timeout)).await?);
+            }
+            Place::Backup(backup) => backup,
+        };
+        let replay = backup.replay_without_lost_keys::<drachma_backup::Error>(backup.end(), async |_, _| Ok(()));
+        let ((books, lost), key) = (shown(backup.activity(), "searched", replay).await?, Chart::key(ledger));
+        if lost.is_some_and(|lost| lost.has(&key)) {
+            return Err(Failure::failed("the backup ends in a gap of its keys, so it lacks the chart")
+                .hint("give the chart with --chart FILE"));
+        }
+        Ok(books.keys.get(&key).and_then(Chart::from_value))
     }
 
     /// Adds up the rows of the report, and passes its postings and ended holds to `each`. `filter` only saves a cluster work: a
@@ -162,8 +258,10 @@ impl<'a> Source<'a> {
     ) -> Result<Tally, Failure> {
         let mut tally = Tally::new(self.origin.layout.clone(), self.end);
         let (mut progress, begun, mut first, mut count) = (Progress::in_parts(), Instant::now(), None, 0);
+        let (mut imports, wanted) = (Imports::default(), filter.clone());
         let take = |window: &Window| {
             window.transactions().try_for_each(|rows| tally.add(rows, &mut each))?;
+            imports.add(self.end, &wanted, &window.rows);
             count += window.rows.len();
             first = first.or(window.rows.first().map(|row| row.at.timestamp.0).filter(|it| *it > 0));
             if begun.elapsed() >= QUIET {
@@ -172,7 +270,8 @@ impl<'a> Source<'a> {
                 progress.reach(since_first(window.until) as f64 / since_first(self.limit).max(1) as f64);
                 progress.draw(begun.elapsed(), |_| format!("read {count} changes"));
             }
-            Ok(())
+            let has_all = matches!(self.end, End::Date(date) if date.0 > 0 && window.complete >= date);
+            Ok(window.until >= self.limit || (has_all && imports.is_settled()))
         };
         let read = tokio::select! {
             biased;
@@ -180,24 +279,25 @@ impl<'a> Source<'a> {
             read = self.windows(filter, take) => read,
         };
         progress.end();
-        read.and_then(|()| tally.finish())
+        read?;
+        if imports.is_imported && !imports.has_postings {
+            output::remark(IMPORTED_LATER);
+        }
+        tally.finish()
     }
 
+    /// Passes windows to `take`, until that returns that it has had the last one.
     async fn windows(
         &self,
         filter: ChangeFilter,
-        mut take: impl FnMut(&Window) -> Result<(), Failure>,
+        mut take: impl FnMut(&Window) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        let is_last = |window: &Window| {
-            window.until >= self.limit || matches!(self.end, End::Date(date) if date.0 > 0 && window.complete >= date)
-        };
         match &self.place {
             Place::Backup(backup) => {
-                Opening::new(&self.origin, &self.start).try_for_each(|window| take(&window))?;
+                Opening::new(&self.origin, &self.start).try_for_each(|window| take(&window).map(drop))?;
                 let mut windows = backup.windows(Timestamp(1));
                 while let Some(window) = windows.next().await? {
-                    take(&window)?;
-                    if is_last(&window) {
+                    if take(&window)? {
                         break;
                     }
                 }
@@ -207,8 +307,7 @@ impl<'a> Source<'a> {
                 let mut changes = context.client.changes(self.start, filter, timeout).await.map_err(failure)?;
                 changes.stop_at(Some(self.limit));
                 while let Some(window) = changes.next(timeout).await.map_err(failure)? {
-                    take(&window)?;
-                    if window.until > Timestamp(0) && is_last(&window) {
+                    if take(&window)? && window.until > Timestamp(0) {
                         break;
                     }
                     // Replicas may lag for a while, but the stream may never reach a cursor that the cluster did not give out.

@@ -5,20 +5,21 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use drachma_client::books::{self, Ledger};
+use drachma_client::books::{self, Ledger, Report, ReportRequest};
+use drachma_formats::date;
 use drachma_formats::literals::LedgerWord;
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
 use drachma_protocol::model::{
-    Account, AccountName, Change, ChangeFilter, Changed, Flags, Label, LedgerDefinition, PendingState, PendingTransfer,
-    Transfer, Transition, TxnName, UserName,
+    Account, AccountName, Change, ChangeFilter, Changed, Chart, Flags, Label, LedgerDefinition, LineKey, LineSums,
+    PendingState, PendingTransfer, Transfer, Transition, Turnover, TxnName, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::stream::Replay;
-use drachma_protocol::time::{Date, Timestamp};
+use drachma_protocol::time::{Date, Dated, Timestamp};
 
-use super::source::{End, Source, SourceArgs};
+use super::source::{End, PlaceArgs, Source, SourceArgs, effective_date};
 use crate::commands::Context;
 use crate::exit::Failure;
 use crate::named::{not_in_backup, request};
@@ -81,10 +82,11 @@ impl Tally {
     ) -> Result<(), Failure> {
         let Some(first) = rows.first() else { return Ok(()) };
         let record = rows.iter().find_map(|row| if let Changed::Outcome(it) = &row.what { it.decoded() } else { None });
-        let (name, counts) = (record.as_ref().map(|it| it.name.clone()), self.end.has(first));
+        let name = record.as_ref().map(|it| it.name.clone());
         let naming =
             Naming { txn: first.txn, name, reference: record.and_then(books::reference), author: first.by.clone() };
         for row in rows {
+            let counts = self.end.has(row);
             match &row.what {
                 Changed::Posted(posting) if counts => {
                     let it = &posting.transfer;
@@ -172,7 +174,8 @@ impl Tally {
         let defined = self.definitions.iter().filter(|(_, (_, counts))| *counts);
         let mut has_name = BTreeMap::from_iter(defined.map(|(number, _)| (*number, true)));
         for entry in self.accounts() {
-            *has_name.entry(entry.account.ledger).or_default() |= entry.name.is_some();
+            *has_name.entry(entry.account.ledger).or_default() |=
+                entry.name.is_some() || matches!(self.end, End::Effective(..));
         }
         has_name.into_iter().map(|(number, has_name)| match self.definitions.get(&number) {
             Some((definition, _)) if has_name => definition.clone().into(),
@@ -191,6 +194,36 @@ impl Tally {
     }
 }
 
+/// Reads the rows of a ledger, and passes each posting and ended hold to `each`. From a backup, it gets those of all ledgers.
+async fn read_ledger(
+    context: Option<&Context>,
+    source: &Source<'_>,
+    ledger: &LedgerWord,
+    each: &mut dyn FnMut(Event<'_>),
+) -> Result<(Ledger, Tally), Failure> {
+    let known = match context {
+        Some(context) => Some(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?),
+        None => None,
+    };
+    let filter = ChangeFilter { ledger: known.as_ref().map(|it| it.number), ..ChangeFilter::LEDGER };
+    let each = |_: &Tally, event: Event<'_>| {
+        each(event);
+        Ok(())
+    };
+    let tally = source.read(filter, each).await?;
+    let ledger = match (known, ledger) {
+        (Some(known), _) => known,
+        (None, LedgerWord::Number(number)) => Ledger { name: None, number: *number, scale: 0 },
+        (None, LedgerWord::Name(name)) => {
+            // By effective dates, a ledger has transfers before it was defined.
+            let defined = || tally.definitions.values().map(|(definition, _)| definition);
+            let unknown = || Failure::usage(not_in_backup(name, defined().map(|it| it.name.clone())));
+            defined().find(|it| it.name == *name).ok_or_else(unknown)?.clone().into()
+        }
+    };
+    Ok((ledger, tally))
+}
+
 /// The sums of a ledger, from the rows that an export with the same arguments has.
 ///
 /// # Errors
@@ -201,22 +234,52 @@ pub(crate) async fn trial_balance(
     ledger: &LedgerWord,
 ) -> Result<books::TrialBalance, Failure> {
     let source = Source::open(context, args).await?;
-    let known = match context.filter(|_| args.backup.is_none()) {
-        Some(context) => Some(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?),
-        None => None,
-    };
-    let filter = ChangeFilter { ledger: known.as_ref().map(|it| it.number), ..ChangeFilter::LEDGER };
-    let tally = source.read(filter, |_, _| Ok(())).await?;
-    let ledger = match (known, ledger) {
-        (Some(known), _) => known,
-        (None, LedgerWord::Number(number)) => Ledger { name: None, number: *number, scale: 0 },
-        (None, LedgerWord::Name(name)) => tally
-            .ledgers()
-            .find(|it| it.name.as_ref() == Some(name))
-            .ok_or_else(|| Failure::usage(not_in_backup(name, tally.ledgers().filter_map(|it| it.name))))?,
-    };
+    let (ledger, tally) =
+        read_ledger(context.filter(|_| args.place.backup.is_none()), &source, ledger, &mut |_| ()).await?;
     let sums = tally.trial_balance(ledger.number);
     Ok(books::TrialBalance::of(ledger, &sums)?)
+}
+
+/// A report with any number of lines, from the rows of an export. Without `chart`, it has the latest one of the ledger.
+///
+/// # Errors
+/// As [`trial_balance`]. Exit status 2 if the request is invalid.
+pub(crate) async fn report(
+    context: Option<&Context>,
+    place: &PlaceArgs,
+    ledger: &LedgerWord,
+    asked: &ReportRequest,
+    chart: Option<Chart>,
+) -> Result<Report, Failure> {
+    let ended = asked.until.filter(|until| until.0 <= date::now());
+    let source = Source::open(context, &SourceArgs::of(place.clone(), ended, asked.dates)).await?;
+    let mut accounts = HashMap::<AccountId, LineSums>::new();
+    let mut each = |event: Event<'_>| {
+        let Event::Posted(it, posted, _) = event else { return };
+        let date = if asked.dates == Dated::Effective { effective_date(it, posted) } else { posted };
+        if asked.until.is_some_and(|until| date >= until) {
+            return;
+        }
+        for (account, debits, credits) in [(it.debit, it.amount, 0), (it.credit, 0, it.amount)] {
+            let LineSums { before, during } = accounts.entry(account).or_default();
+            let sums = if asked.since.is_some_and(|since| date < since) { before } else { during };
+            *sums += Turnover { debits: debits.into(), credits: credits.into() };
+        }
+    };
+    let (ledger, tally) = read_ledger(context.filter(|_| place.backup.is_none()), &source, ledger, &mut each).await?;
+    let chart = match chart {
+        None if asked.needs_chart() => source.chart(ledger.number).await?,
+        given => given,
+    };
+    let (grouping, mut lines) = (asked.grouping(chart.as_ref())?, BTreeMap::<LineKey, LineSums>::new());
+    for Entry { account, name, .. } in tally.accounts.values().filter(|it| it.account.ledger == ledger.number) {
+        let line = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code);
+        if let Some((line, sums)) = line.zip(accounts.get(&account.id)) {
+            *lines.entry(line.owned()).or_default() += *sums;
+        }
+    }
+    let is_complete = ended.is_some() && asked.dates == Dated::Posted;
+    Ok(Report::of(ledger, asked, chart.as_ref(), lines, is_complete))
 }
 
 #[cfg(test)]

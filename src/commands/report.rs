@@ -1,0 +1,212 @@
+//! `drachma report` and `drachma ledger chart`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use drachma_client::books::{
+    AccountType, By, Chart, Code, Date, Dated, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest, Sum,
+};
+use drachma_formats::json::Table;
+use drachma_formats::literals::{LedgerWord, read};
+use drachma_formats::{date, text_file};
+use drachma_protocol::model::Total;
+
+use super::Context;
+use super::export::{self, FileFormat, IMPORTED_LATER, PlaceArgs};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
+use crate::named::request;
+use crate::output::{self, Cell, Format};
+
+/// How long a cluster may compute a report, unless `--timeout` is given.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
+
+pub(crate) const HELP: &str = "By chart, the closing amounts are the balance sheet, and the changes are the income statement. \
+    Assets and expenses are debits less credits; all other amounts are credits less debits. Without --timeout, it waits up to 15 \
+    minutes.";
+
+pub(crate) const CHART_HELP: &str = r#"The file has up to 200 lines. An account belongs to the first that matches its name, its code, or both:
+  {"lines": [{"label": "Deposits", "type": "liability", "match": "customer:*"},
+             {"label": "Fees", "type": "income", "code": 2}]}
+The types are asset, liability, equity, income and expense."#;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Lines {
+    /// The lines of the ledger's chart of accounts
+    Chart,
+    /// The names of accounts
+    Name,
+    /// The codes of accounts
+    Code,
+}
+
+/// `drachma report`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ReportArgs {
+    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units
+    #[arg(long, value_parser = read::<LedgerWord>)]
+    ledger: LedgerWord,
+    /// What the lines are [default: chart; with --depth, name]
+    #[arg(long, value_enum)]
+    by: Option<Lines>,
+    /// Cut names after this many segments: with 1, customer:alice counts as customer
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    depth: Option<u8>,
+    /// Only accounts with such a name, in which one `*` stands for any text: 'customer:*'
+    #[arg(long = "match", value_name = "PATTERN")]
+    pattern: Option<Pattern>,
+    /// Only the accounts of this line of the chart, or `unassigned`, with its sign
+    #[arg(long, value_name = "LABEL")]
+    line: Option<String>,
+    /// The start of the period, inclusive: 2026-10-01, today, 2h (ago)
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    since: Option<u64>,
+    /// The end of the period, exclusive
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    until: Option<u64>,
+    /// Select the period by effective dates
+    #[arg(long)]
+    effective: bool,
+    /// Leave out opening and closing amounts; a cluster then reads only the period's transfers
+    #[arg(long)]
+    no_balances: bool,
+    /// Print the lines in the format of an export, without totals
+    #[arg(long = "as", value_name = "FORMAT", value_enum)]
+    format: Option<FileFormat>,
+    #[command(flatten)]
+    pub(crate) place: PlaceArgs,
+    /// Use the chart in this JSON file instead of the backup's
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    chart: Option<PathBuf>,
+}
+
+impl ReportArgs {
+    fn request(&self) -> Result<ReportRequest, Failure> {
+        let by = match (self.by, self.depth) {
+            (None | Some(Lines::Chart), None) => By::Chart,
+            (Some(Lines::Code), None) => By::Code,
+            (None | Some(Lines::Name), depth) => By::Name(depth.unwrap_or(u8::MAX)),
+            (Some(_), Some(_)) => return Err(Failure::usage("--depth needs --by name")),
+        };
+        Ok(ReportRequest {
+            by,
+            pattern: self.pattern.clone(),
+            line: self.line.clone(),
+            since: self.since.map(Date),
+            until: self.until.map(Date),
+            dates: if self.effective { Dated::Effective } else { Dated::Posted },
+            balances: !self.no_balances,
+        })
+    }
+}
+
+/// Shows a report. With `--backup` it needs no `context`.
+///
+/// # Errors
+/// Exit status 2 if the options are invalid or the chart is missing; 1 if a right is missing or the backup is damaged; 3 if a group
+/// does not respond in time.
+pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals: &Globals) -> Outcome {
+    let (asked, chart) = (args.request()?, args.chart.as_deref().map(read_chart).transpose()?);
+    let live = match context.filter(|_| args.place.backup.is_none()) {
+        Some(context) => of_cluster(context, &request::ledger(&args.ledger), &asked, globals.timeout).await?,
+        None => None,
+    };
+    let found = match live {
+        Some(found) => found,
+        None => export::report(context, &args.place, &args.ledger, &asked, chart).await?,
+    };
+    let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
+    let table = |first: &[&'static str], rows: Vec<(Vec<Cell>, &Figures)>| {
+        let amounts = ["opening", "debits", "credits", "change", "closing"];
+        let cells = |(mut cells, it): (Vec<Cell>, &Figures)| {
+            let sums = [it.opening, Some(it.debits), Some(it.credits), Some(it.change), it.closing];
+            cells.extend(sums.into_iter().flatten().map(|sum| Cell::wide(Sum { scale, ..sum })));
+            cells
+        };
+        let headers = [first, if asked.balances { &amounts[..] } else { &amounts[1..4] }].concat();
+        Table { headers, rows: rows.into_iter().map(cells).collect() }
+    };
+    let lines = found
+        .lines
+        .iter()
+        .map(|it| (vec![Cell::text(&it.label), Cell::maybe(it.kind.map(AccountType::name))], &it.figures));
+    let lines = table(&["label", "type"], lines.collect());
+    if let Some(format) = args.format {
+        format.print(lines)?;
+        return Ok(Exit::Done);
+    }
+    let format = context.map_or(globals.output, |context| context.format);
+    output::page(format, lines, None)?;
+    let totals = found.types.iter().map(|(kind, figures)| (kind.name(), figures));
+    let totals = totals.chain(found.earnings.as_ref().map(|it| ("earnings", it))).chain([("all", &found.all)]);
+    let mut totals = table(&["total"], totals.map(|(name, it)| (vec![Cell::text(name)], it)).collect());
+    if format == Format::Table {
+        output::line("")?;
+    } else {
+        totals.headers.push("complete");
+        totals.rows.iter_mut().for_each(|row| row.push(Cell::Bool(found.complete)));
+    }
+    output::page(format, totals, None)?;
+    Ok(Exit::Done)
+}
+
+/// The report that the cluster computes; `None` if it has too many lines for that.
+async fn of_cluster(
+    context: &Context,
+    ledger: &LedgerRef,
+    asked: &ReportRequest,
+    timeout: Option<Duration>,
+) -> Result<Option<Report>, Failure> {
+    // A group that is down should not take the whole wait to show.
+    context.client.cut(None, Some(context.timeout)).await.map_err(drachma_client::books::Error::from)?;
+    let found = match context.books.report(ledger, asked, timeout.or(Some(REPORT_TIMEOUT))).await {
+        Err(error) if error.code() == Some(Code::TooManyLines) => {
+            output::remark("The report has more than 10,000 lines, so it is computed from the whole change stream");
+            return Ok(None);
+        }
+        found => found?,
+    };
+    let is_empty = |it: &Report| it.all.debits.units == Total::ZERO && it.all.credits.units == Total::ZERO;
+    if is_empty(&found) && asked.until.is_some() && asked.dates == Dated::Posted {
+        let other = ReportRequest { by: By::Code, dates: Dated::Effective, balances: false, ..asked.clone() };
+        // If it takes long, it has many transfers to read, but perhaps none of these accounts.
+        match context.books.report(ledger, &other, Some(context.timeout)).await {
+            Ok(other) if is_empty(&other) => {}
+            Ok(_) => output::remark(IMPORTED_LATER),
+            Err(_) => {
+                output::remark("hint: nothing was posted then; if the history was imported later, add --effective")
+            }
+        }
+    }
+    Ok(Some(found))
+}
+
+fn read_chart(path: &Path) -> Result<Chart, Failure> {
+    let chart = drachma_http::chart_of_json(text_file::read(path)?.as_bytes());
+    chart.map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))
+}
+
+/// Shows a ledger's chart, after replacing it with the one in a file.
+///
+/// # Errors
+/// Exit status 2 if the file is invalid, or the ledger has no chart; 1 if a right is missing; 3 if a group does not respond in time.
+pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Path>) -> Result<(), Failure> {
+    let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
+    let chart = match file.map(read_chart).transpose()? {
+        Some(chart) => context.books.set_chart(&ledger, &chart, timeout).await.map(|()| Some(chart))?,
+        None => context.books.chart(&ledger, timeout).await?,
+    };
+    let chart = chart
+        .ok_or_else(|| Failure::usage(format!("{name} has no chart of accounts")).hint("--set FILE gives it one"))?;
+    let rows = chart.lines().iter().map(|it| {
+        let (pattern, code) = (it.selector.pattern.as_ref(), it.selector.code);
+        vec![
+            Cell::text(&it.label),
+            Cell::text(it.kind.name()),
+            Cell::maybe(pattern),
+            code.map_or(Cell::None, Cell::number),
+        ]
+    });
+    Ok(output::print(context.format, &["label", "type", "match", "code"], &Vec::from_iter(rows))?)
+}
