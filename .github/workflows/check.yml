@@ -34,7 +34,7 @@ jobs:
       - name: Install the other programs
         run: |
           sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends python3-venv prometheus
+          sudo apt-get install --yes --no-install-recommends python3-venv prometheus hledger
           go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
           echo "$(go env GOPATH)/bin" >> "$GITHUB_PATH"
       - run: ./check.sh

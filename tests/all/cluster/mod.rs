@@ -21,6 +21,7 @@ mod growth;
 mod health;
 mod hot;
 mod joins;
+mod journal;
 mod keys;
 mod leaders;
 mod levels;

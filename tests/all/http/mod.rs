@@ -9,6 +9,7 @@ mod changes;
 mod failures;
 mod lists;
 mod payments;
+mod reports;
 mod resources;
 pub(crate) mod schema;
 pub(crate) mod strict;

@@ -74,6 +74,9 @@ fn read_over_http(api: &Api, names: &[TxnName]) {
         let sums = get(&format!("/v1/ledgers/{ledger}/trial-balance"));
         assert_eq!(sums["debits"], sums["credits"]);
         list(&format!("/v1/ledgers/{ledger}/accounts"), "");
+        list(&format!("/v1/ledgers/{ledger}/accounts"), "order=name");
+        let report = get(&format!("/v1/ledgers/{ledger}/report?by=name&dates=effective&since=2020-01-01T00:00:00Z"));
+        assert_eq!(report["totals"]["all"]["debits"], report["totals"]["all"]["credits"]);
         for account in accounts.iter().map(|name| format!("/v1/ledgers/{ledger}/accounts/{name}")) {
             get(&account);
             list(&format!("{account}/holds"), "");

@@ -9,6 +9,7 @@ mod limits;
 mod misleading;
 mod openapi;
 mod record;
+mod reserved;
 mod states;
 mod step;
 mod vectors;

@@ -1,0 +1,28 @@
+//! Starts a cluster in which a client of 0.2.0 has written the key of a ledger's chart. `tests/reserved-key/record.sh` has recorded it.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::{DATA, ROOT, Release};
+use crate::http::api::Api;
+use crate::rig::{Rig, until};
+
+#[test]
+fn r20_no_planted_chart_survives_the_upgrade() {
+    let rig = Rig::resume("reserved", Release(Path::new(ROOT).join("tests/reserved-key")).unpack(DATA));
+    let (api, path) = (Api::new(&rig), "/v1/ledgers/EUR/chart");
+    let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
+    api.put(path, chart.clone()).fails(400, "invalid_request").says("upgrade finish");
+    api.get("/v1/ledgers/EUR/report?by=name").is(200);
+
+    let refusal = rig.says(1, "upgrade finish");
+    let hex = refusal.split('"').nth(1).expect("the key as a file has it");
+    rig.scratch.file("delete.json", &json!({"operations": [{"delete": {"hex": hex}}]}).to_string());
+    rig.says(0, "txn delete.json");
+    rig.expect(1, "txn put.json", "cancelled");
+    rig.says(0, "upgrade finish");
+    api.get(path).fails(404, "no_such_chart");
+    until("the level is known", || api.put(path, chart.clone()).status == 200);
+    rig.says(0, "upgrade finish");
+}
