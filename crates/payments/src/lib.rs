@@ -14,6 +14,7 @@
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
 //! | `criteria`, `lister` | lists of transactions: their filters, and the state machine that reads a page |
 //! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
+//! | `event` | the events in the change stream |
 //! | `report` | the lines, signs and totals of a report |
 
 mod amount;
@@ -21,6 +22,7 @@ mod caution;
 mod criteria;
 mod cursor;
 mod error;
+mod event;
 mod lister;
 mod lookup;
 mod note;
@@ -40,6 +42,7 @@ pub use caution::Caution;
 pub use criteria::{METADATA_FILTERS_LIMIT, Outcomes, TransactionFilter};
 pub use cursor::{Cursor, Of};
 pub use error::{Code, Error, Refusal};
+pub use event::{Event, EventBatch, EventId, EventKind, Happened, Known, Needs};
 pub use lister::{ListStep, Lister, Listing};
 pub use lookup::Lookup;
 pub use note::reference_hash;

@@ -1,5 +1,6 @@
 //! Plans, notes and receipts, without a cluster.
 
+mod events;
 mod lists;
 mod machines;
 

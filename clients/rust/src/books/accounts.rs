@@ -18,7 +18,7 @@ fn no_such_account(ledger: &Ledger, account: &AccountRef) -> Error {
 }
 
 /// An account as that of a ledger. A raw number may belong to another ledger, or to a definition.
-fn in_ledger(ledger: &Ledger, name: &AccountRef, raw: Option<model::Account>) -> Option<Account> {
+pub(super) fn in_ledger(ledger: &Ledger, name: &AccountRef, raw: Option<model::Account>) -> Option<Account> {
     let raw = raw.filter(|raw| raw.ledger == ledger.number && !raw.id.is_definition())?;
     Some(Account::of(ledger.clone(), name.clone(), raw))
 }

@@ -20,7 +20,7 @@ const UNDEFINED_FOR: Duration = Duration::from_secs(1);
 /// How long an unknown name's error may wait for a suggestion, which may need another group.
 const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for the user's rights, if the call has no deadline.
-const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Books {
     /// Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.

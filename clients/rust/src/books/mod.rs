@@ -49,6 +49,7 @@
 //! hold's record, and a reversal also the earlier reversals.
 
 mod accounts;
+mod events;
 mod ledgers;
 mod lists;
 mod pay;
@@ -72,7 +73,9 @@ pub use drachma_payments::{
     Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement,
     Sum, Sums, Title, TransactionFilter, Transactions, TrialBalance, Write, reference, with_home,
 };
+pub use drachma_payments::{Event, EventBatch, EventId, EventKind, Happened, Known, Needs};
 pub use drachma_payments::{Figures, Report, ReportLine, ReportRequest};
+pub use events::{EventPage, Events};
 
 use crate::Client;
 

@@ -1,0 +1,416 @@
+//! Turns the transactions of the change stream into events, which have names and decimal amounts.
+//!
+//! A record has all that its event needs. Other rows only have numbers, so an [`EventBatch`] collects the transactions of a page,
+//! says what it [needs](EventBatch::needs), and gets that in one round of lookups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::model::{
+    Change, Changed, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Switch, Transfer, Transition,
+};
+use drachma_types::stream::ChangeCursor;
+use drachma_types::time::{Date, Timestamp};
+use drachma_types::wire::codec::to_vec;
+
+use crate::note::{Fields, hash128};
+use crate::question::Titles;
+use crate::request::AccountRef;
+use crate::stored::Stored;
+use crate::view::{Effect, Ledger, Ledgers, Line, Receipt, Title};
+
+/// Identifies an event in its cluster, and in those that are restored from it. Its text is `evt_` and 32 hexadecimal digits.
+///
+/// It never depends on when the event happened, so a payment that is sent again after a restore has the same (hazard R21).
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct EventId(u128);
+
+impl EventId {
+    /// Receivers store these ids, so the derivation never changes.
+    fn of(kind: EventKind, account: Option<AccountId>, txn: Option<TxnId>) -> EventId {
+        // The home of a name depends on the layout, and its id is unique anyway.
+        let (id, first) = (txn.map(|txn| txn.id), txn.map(|txn| txn.first).filter(|first| !first.is_name_home()));
+        EventId(hash128(&to_vec(&Fields(&[&kind.name(), &account, &id, &first]))))
+    }
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "evt_{:032x}", self.0)
+    }
+}
+
+impl FromStr for EventId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<EventId, &'static str> {
+        let id = text.strip_prefix("evt_").and_then(|digits| u128::from_str_radix(digits, 16).ok()).map(EventId);
+        id.filter(|id| id.to_string() == text).ok_or("expected the id of an event: `evt_` and 32 hexadecimal digits")
+    }
+}
+
+/// The type of an event.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum EventKind {
+    /// A payment, hold, capture, release or reversal has committed.
+    TransactionCommitted,
+    /// A named transaction was rejected or cancelled.
+    TransactionRejected,
+    /// A transfer of a hold has expired.
+    HoldExpired,
+    /// An account was created.
+    AccountCreated,
+    /// An account was closed, or opened again.
+    AccountUpdated,
+}
+
+impl EventKind {
+    /// All types.
+    pub const ALL: [EventKind; 5] = [
+        EventKind::TransactionCommitted,
+        EventKind::TransactionRejected,
+        EventKind::HoldExpired,
+        EventKind::AccountCreated,
+        EventKind::AccountUpdated,
+    ];
+
+    /// The type as a word, such as `hold.expired`.
+    pub fn name(self) -> &'static str {
+        match self {
+            EventKind::TransactionCommitted => "transaction.committed",
+            EventKind::TransactionRejected => "transaction.rejected",
+            EventKind::HoldExpired => "hold.expired",
+            EventKind::AccountCreated => "account.created",
+            EventKind::AccountUpdated => "account.updated",
+        }
+    }
+}
+
+impl FromStr for EventKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<EventKind, String> {
+        let unknown = || format!("the types of events are {}", EventKind::ALL.map(EventKind::name).join(", "));
+        EventKind::ALL.into_iter().find(|kind| kind.name() == text).ok_or_else(unknown)
+    }
+}
+
+/// Something that has happened in the books.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Event {
+    /// Its id, by which a consumer recognises a repeat.
+    pub id: EventId,
+    /// Where to continue after it. A cursor cannot point into a transaction, so all its events but the last have the place before
+    /// it: they may be repeated, but none is lost.
+    pub cursor: ChangeCursor,
+    /// When it happened.
+    pub at: Date,
+    /// What happened.
+    pub what: Happened,
+}
+
+/// The content of an [`Event`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Happened {
+    /// A named transaction has its outcome. It appears whole, whatever the filter.
+    Named(Box<Receipt>),
+    /// A transaction has committed that has no name, or whose record the user may not see.
+    Raw {
+        /// Its identity.
+        txn: TxnId,
+        /// Its transfers, as far as the filter selects them and the user may read them.
+        transfers: Vec<Line>,
+    },
+    /// A held transfer has expired.
+    Expired {
+        /// The identity of the pending transfer.
+        hold: TxnId,
+        /// The transfer, which is released.
+        transfer: Box<Line>,
+        /// The payment that held it, if that has a record that the user may see.
+        title: Option<Title>,
+    },
+    /// An account was created.
+    Created {
+        /// Its ledger.
+        ledger: Ledger,
+        /// Its name, or its number if it has none.
+        name: AccountRef,
+        /// Its number, code and flags.
+        account: NewAccount,
+    },
+    /// An account was closed, or opened again.
+    Switched {
+        /// Its ledger.
+        ledger: Ledger,
+        /// Its name, or its number if it has none.
+        name: AccountRef,
+        /// Whether it is closed after the transaction.
+        is_closed: bool,
+    },
+}
+
+impl Event {
+    /// Its type.
+    pub fn kind(&self) -> EventKind {
+        match &self.what {
+            Happened::Named(receipt) => of_outcome(receipt.outcome),
+            Happened::Raw { .. } => EventKind::TransactionCommitted,
+            Happened::Expired { .. } => EventKind::HoldExpired,
+            Happened::Created { .. } => EventKind::AccountCreated,
+            Happened::Switched { .. } => EventKind::AccountUpdated,
+        }
+    }
+
+    /// The accounts that it is about, with repetitions. Those of a rejection may not exist.
+    pub fn accounts(&self) -> Vec<(&Ledger, &AccountRef)> {
+        let lines: &[Line] = match &self.what {
+            Happened::Named(receipt) => &receipt.transfers,
+            Happened::Raw { transfers, .. } => transfers,
+            Happened::Expired { transfer, .. } => std::slice::from_ref(&**transfer),
+            Happened::Created { ledger, name, .. } | Happened::Switched { ledger, name, .. } => {
+                return vec![(ledger, name)];
+            }
+        };
+        lines.iter().flat_map(|line| [(&line.ledger, &line.from), (&line.ledger, &line.to)]).collect()
+    }
+}
+
+fn of_outcome(outcome: Outcome) -> EventKind {
+    if outcome == Outcome::Committed { EventKind::TransactionCommitted } else { EventKind::TransactionRejected }
+}
+
+/// What the events of a batch lack. Each list is sorted, and has no repetitions.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Needs {
+    /// The definitions of these ledgers.
+    pub ledgers: Vec<u32>,
+    /// The names of these accounts.
+    pub names: Vec<AccountId>,
+    /// The [titles](crate::title) of these transactions.
+    pub records: Vec<TxnId>,
+}
+
+/// The answers to [`Needs`]. Whatever is missing appears as a number.
+#[derive(Default)]
+pub struct Known {
+    /// The ledgers.
+    pub ledgers: Ledgers,
+    /// The names of accounts.
+    pub names: BTreeMap<AccountId, AccountRef>,
+    /// The titles of the transactions whose records the user may see.
+    pub titles: Titles,
+}
+
+impl Known {
+    fn name(&self, id: AccountId) -> AccountRef {
+        self.names.get(&id).cloned().unwrap_or(AccountRef::Raw(id))
+    }
+
+    fn line(&self, effect: Effect, transfer: &Transfer) -> Line {
+        let ledger = self.ledgers.by_number(transfer.ledger);
+        let (from, to) = (self.name(transfer.debit), self.name(transfer.credit));
+        Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect }
+    }
+}
+
+/// An event before the lookups.
+enum Draft {
+    Named(Box<Stored>),
+    Raw(TxnId, Vec<(Effect, Transfer)>),
+    Expired(Box<PendingTransfer>),
+    Created(NewAccount, AccountRef),
+    Switched(Switch),
+}
+
+impl Draft {
+    fn kind(&self) -> EventKind {
+        match self {
+            Draft::Named(stored) => of_outcome(stored.record.decision.outcome),
+            Draft::Raw(..) => EventKind::TransactionCommitted,
+            Draft::Expired(_) => EventKind::HoldExpired,
+            Draft::Created(..) => EventKind::AccountCreated,
+            Draft::Switched(_) => EventKind::AccountUpdated,
+        }
+    }
+
+    fn id(&self, txn: TxnId) -> EventId {
+        let (account, txn) = match self {
+            Draft::Named(_) | Draft::Raw(..) => (None, Some(txn)),
+            // These two happen once, but each attempt may have an id of its own.
+            Draft::Expired(hold) => (None, Some(TxnId::from(&hold.transfer))),
+            Draft::Created(new, _) => (Some(new.id), None),
+            Draft::Switched(switch) => (Some(switch.account), Some(txn)),
+        };
+        EventId::of(self.kind(), account, txn)
+    }
+
+    fn finish(self, known: &Known) -> Happened {
+        match self {
+            Draft::Named(stored) => Happened::Named(Box::new(stored.receipt(&known.ledgers, false))),
+            Draft::Raw(txn, moves) => {
+                Happened::Raw { txn, transfers: moves.iter().map(|(effect, it)| known.line(*effect, it)).collect() }
+            }
+            Draft::Expired(hold) => Happened::Expired {
+                hold: TxnId::from(&hold.transfer),
+                transfer: Box::new(known.line(Effect::Released, &hold.transfer)),
+                title: known.titles.get(&hold.begun_by).cloned(),
+            },
+            Draft::Created(account, name) => {
+                Happened::Created { ledger: known.ledgers.by_number(account.ledger), name, account }
+            }
+            Draft::Switched(Switch { account, ledger, is_closed }) => {
+                Happened::Switched { ledger: known.ledgers.by_number(ledger), name: known.name(account), is_closed }
+            }
+        }
+    }
+}
+
+/// The events of consecutive transactions of the change stream.
+pub struct EventBatch {
+    grant: Grant,
+    kinds: Vec<EventKind>,
+    drafts: Vec<(EventId, ChangeCursor, Date, Draft)>,
+}
+
+impl EventBatch {
+    /// An empty batch for the reader with these rights. Nodes have removed what it may not read; the rights only decide about
+    /// records without a ledger (hazard R29).
+    pub fn new(grant: Grant) -> EventBatch {
+        EventBatch { grant, kinds: Vec::new(), drafts: Vec::new() }
+    }
+
+    /// Takes only events of these types from now on; all if there are none.
+    #[must_use]
+    pub fn only(self, kinds: &[EventKind]) -> EventBatch {
+        EventBatch { kinds: kinds.to_vec(), ..self }
+    }
+
+    /// Where to read for the events after a cursor. The opening accounts are no events, and there may be millions.
+    pub fn start(from: ChangeCursor) -> ChangeCursor {
+        if from.timestamp == Timestamp(0) { ChangeCursor::before(from.cluster, Timestamp(1)) } else { from }
+    }
+
+    /// The number of its events.
+    pub fn len(&self) -> usize {
+        self.drafts.len()
+    }
+
+    /// Whether it has no events.
+    pub fn is_empty(&self) -> bool {
+        self.drafts.is_empty()
+    }
+
+    /// Adds the events in the rows of one transaction, if it has any. `before` is a cursor after all earlier selected transactions.
+    pub fn push(&mut self, before: ChangeCursor, rows: &[Change]) {
+        let Some(first) = rows.first().filter(|first| first.at.timestamp > Timestamp(0)) else { return };
+        let drafts = transitions(rows).into_iter().chain(self.transaction(first.txn, rows));
+        let drafts = drafts.filter(|draft| self.kinds.is_empty() || self.kinds.contains(&draft.kind()));
+        let count = self.drafts.len();
+        self.drafts.extend(drafts.map(|draft| (draft.id(first.txn), before, first.at.date, draft)));
+        if let Some((_, cursor, ..)) = self.drafts[count..].last_mut() {
+            *cursor = ChangeCursor::after(before.cluster, first);
+        }
+    }
+
+    /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves one, too.
+    fn transaction(&self, txn: TxnId, rows: &[Change]) -> Option<Draft> {
+        let record = rows.iter().find_map(|row| match &row.what {
+            Changed::Outcome(decided) if decided.id == txn => decided.decoded(),
+            _ => None,
+        });
+        match record.filter(|record| record.is_listed_for(&self.grant)) {
+            Some(record) => Some(Draft::Named(Box::new(record.into()))),
+            None => Some(moves(rows)).filter(|moves| !moves.is_empty()).map(|moves| Draft::Raw(txn, moves)),
+        }
+    }
+
+    /// What [`EventBatch::finish`] needs to know.
+    pub fn needs(&self) -> Needs {
+        let (mut ledgers, mut names, mut records) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut transfers = Vec::new();
+        for (.., draft) in &self.drafts {
+            match draft {
+                Draft::Named(stored) => ledgers.extend(stored.ledgers().iter().copied()),
+                Draft::Raw(_, moves) => transfers.extend(moves.iter().map(|(_, transfer)| transfer)),
+                Draft::Expired(hold) => {
+                    transfers.push(&hold.transfer);
+                    records.insert(hold.begun_by);
+                }
+                Draft::Created(new, _) => _ = ledgers.insert(new.ledger),
+                Draft::Switched(switch) => {
+                    ledgers.insert(switch.ledger);
+                    names.insert(switch.account);
+                }
+            }
+        }
+        ledgers.extend(transfers.iter().map(|it| it.ledger));
+        names.extend(transfers.iter().flat_map(|it| [it.debit, it.credit]));
+        Needs {
+            ledgers: ledgers.into_iter().collect(),
+            names: names.into_iter().filter(|id| id.is_named()).collect(),
+            records: records.into_iter().filter(|txn| txn.first.is_name_home()).collect(),
+        }
+    }
+
+    /// Its events, in the order of the stream.
+    pub fn finish(self, known: &Known) -> Vec<Event> {
+        self.drafts
+            .into_iter()
+            .map(|(id, cursor, at, draft)| Event { id, cursor, at, what: draft.finish(known) })
+            .collect()
+    }
+}
+
+/// The events of a transaction besides its own: new accounts, changed ones, and expiries.
+fn transitions(rows: &[Change]) -> Vec<Draft> {
+    let (mut created, mut switched, mut expired) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for row in rows {
+        let Changed::Transition(transition) = &row.what else { continue };
+        match &**transition {
+            Transition::Created((new, _)) if new.id.is_definition() => {}
+            Transition::Created((new, label)) => {
+                created.push(Draft::Created(*new, AccountRef::of(new.id, label.as_ref())))
+            }
+            // A transaction may close an account and open it again. Two events would have one id.
+            Transition::Switched(switch) => _ = switched.insert(switch.account, *switch),
+            Transition::Hold(hold) if hold.state == PendingState::Expired => {
+                expired.push(Draft::Expired(Box::new(*hold)))
+            }
+            Transition::Hold(_) => {}
+        }
+    }
+    created.into_iter().chain(switched.into_values().map(Draft::Switched)).chain(expired).collect()
+}
+
+/// What a transaction has done with money, by its rows alone.
+fn moves(rows: &[Change]) -> Vec<(Effect, Transfer)> {
+    let content = |it: &Transfer| (it.debit, it.credit, it.amount);
+    // A capture is also a posting, which comes after it, and must not count twice.
+    let (mut moves, mut captures) = (Vec::new(), BTreeMap::<_, Vec<usize>>::new());
+    for row in rows {
+        match &row.what {
+            Changed::Transition(transition) => {
+                let Transition::Hold(hold) = &**transition else { continue };
+                match hold.state {
+                    PendingState::Open => moves.push((Effect::Held, hold.transfer)),
+                    PendingState::Voided => moves.push((Effect::Released, hold.transfer)),
+                    PendingState::Expired => {}
+                    PendingState::Posted => {
+                        let captured = Transfer { amount: hold.posted, ..hold.transfer };
+                        captures.entry(content(&captured)).or_default().push(moves.len());
+                        moves.push((Effect::Captured, captured));
+                    }
+                }
+            }
+            Changed::Posted(posting) => match captures.get_mut(&content(&posting.transfer)).and_then(Vec::pop) {
+                Some(index) => moves[index].1 = posting.transfer,
+                None => moves.push((Effect::Posted, posting.transfer)),
+            },
+            Changed::Outcome(_) | Changed::Key(_) => {}
+        }
+    }
+    moves
+}

@@ -1,0 +1,132 @@
+//! Events, from rows that are made by hand.
+
+use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
+use drachma_types::model::{
+    Change, Changed, Decided, Grant, NewAccount, PendingState, PendingTransfer, Posting, PostingKind, Sides, Switch,
+    Transfer, Transition,
+};
+use drachma_types::stream::ChangeCursor;
+use drachma_types::time::{Date, Moment, Timestamp};
+use drachma_types::wire::codec::to_vec;
+
+use super::{ledgers, made, parse, pay};
+use crate::{AccountRef, Effect, Event, EventBatch, EventId, Happened, Known, Needs};
+
+const RAW: TxnId = TxnId { id: TransferId(5), first: AccountId(1) };
+
+fn start() -> ChangeCursor {
+    ChangeCursor::start(ClusterId(1))
+}
+
+fn batch(timestamp: u64, txn: TxnId, rows: Vec<Changed>) -> EventBatch {
+    let at = Moment { timestamp: Timestamp(timestamp), date: Date(timestamp) };
+    let mut batch = EventBatch::new(Grant::UNRESTRICTED);
+    batch.push(start(), &Vec::from_iter(rows.into_iter().map(|what| Change { at, txn, by: None, what })));
+    batch
+}
+
+fn events(timestamp: u64, txn: TxnId, rows: Vec<Changed>) -> Vec<Event> {
+    batch(timestamp, txn, rows).finish(&Known { ledgers: ledgers(&["EUR"]), ..Known::default() })
+}
+
+fn transfer(id: u128, amount: u128) -> Transfer {
+    let credit = parse::<AccountRef>("bob").id(978);
+    Transfer { id: TransferId(id), debit: AccountId(1), credit, amount, ledger: 978, ..Transfer::default() }
+}
+
+fn posted(id: u128, amount: u128) -> Changed {
+    Changed::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind: PostingKind::Within })
+}
+
+fn named(shard: u16) -> TxnId {
+    TxnId { id: parse::<drachma_types::model::TxnName>("order-1").id(), first: AccountId::name_home(ShardId(shard)) }
+}
+
+fn hold(id: u128, state: PendingState, posted: u128) -> Changed {
+    Changed::Transition(Box::new(Transition::Hold(PendingTransfer {
+        transfer: transfer(id, 900),
+        sides: Sides::Both,
+        made_at: Date(1),
+        timeout: None,
+        expires_at: None,
+        state,
+        ended_at: None,
+        posted,
+        begun_by: named(0),
+        ended_by: None,
+    })))
+}
+
+fn created(account: u128) -> Changed {
+    Changed::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(account), 978), None))))
+}
+
+fn switched(is_closed: bool) -> Changed {
+    Changed::Transition(Box::new(Transition::Switched(Switch { account: AccountId(1), ledger: 978, is_closed })))
+}
+
+fn recorded(id: TxnId) -> Changed {
+    let record = made("order-1", &pay("alice bob 1.00"), None).record;
+    let (outcome, record) = (record.decision.outcome, Some(to_vec(&record).into()));
+    Changed::Outcome(Box::new(Decided { id, outcome, digest: None, blame: None, record }))
+}
+
+#[test]
+fn r21_the_id_of_an_event_follows_from_its_content() {
+    let ids = |timestamp, txn, rows| Vec::from_iter(events(timestamp, txn, rows).iter().map(|event| event.id));
+    let other = TxnId { id: TransferId(6), ..RAW };
+    let expiries = || vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
+    // Later, in a cluster with other shards; for a user who may not see the record; by other attempts.
+    let same = [
+        (ids(1, named(0), vec![recorded(named(0))]), ids(2, named(3), vec![recorded(named(3))])),
+        (ids(1, named(0), vec![recorded(named(0))]), ids(1, named(0), vec![posted(1, 100)])),
+        (ids(1, RAW, expiries()), ids(2, other, expiries())),
+        (ids(1, RAW, vec![created(1), created(2)]), ids(2, other, vec![created(1), created(2)])),
+    ];
+    same.iter().for_each(|(one, other)| assert_eq!(one, other));
+
+    let mut all = [same[0].0.clone(), same[2].0.clone(), same[3].0.clone()].concat();
+    for txn in [RAW, other, TxnId { first: AccountId(2), ..RAW }] {
+        all.extend(ids(1, txn, vec![switched(true), posted(1, 100)]));
+    }
+    assert_eq!(std::collections::BTreeSet::from_iter(&all).len(), 11, "{all:?}");
+
+    // Receivers store them.
+    assert_eq!(all[0].to_string(), "evt_3afd21072769bff34b1859474e9d1cf3");
+    assert_eq!(all[0].to_string().parse(), Ok(all[0]));
+    assert!(["", "evt_1", &all[0].to_string()[4..]].iter().all(|text| text.parse::<EventId>().is_err()));
+}
+
+#[test]
+fn only_the_last_event_of_a_transaction_moves_the_cursor() {
+    let all = events(7, RAW, vec![created(1), switched(true), switched(false), posted(1, 100)]);
+    let after = ChangeCursor { timestamp: Timestamp(7), txn: Some(RAW), ..start() };
+    assert_eq!(
+        Vec::from_iter(all.iter().map(|event| (event.kind().name(), event.cursor))),
+        [("account.created", start()), ("account.updated", start()), ("transaction.committed", after)]
+    );
+    assert!(matches!(all[1].what, Happened::Switched { is_closed: false, .. }));
+    assert!(events(0, RAW, vec![created(1)]).is_empty(), "an opening account");
+    assert!(events(7, RAW, vec![created(AccountId::of_ledger(978).0)]).is_empty(), "a definition");
+}
+
+#[test]
+fn a_raw_capture_counts_once() {
+    use PendingState::{Open, Posted, Voided};
+    let rows = vec![hold(1, Open, 0), hold(2, Posted, 400), hold(3, Voided, 0), posted(4, 400), posted(5, 400)];
+    let [Event { what: Happened::Raw { transfers, .. }, .. }] = &events(7, RAW, rows)[..] else { panic!() };
+    assert_eq!(
+        Vec::from_iter(transfers.iter().map(|line| (line.effect, line.amount))),
+        [(Effect::Held, "9.00"), (Effect::Captured, "4.00"), (Effect::Released, "9.00"), (Effect::Posted, "4.00")]
+            .map(|(effect, amount)| (effect, parse(amount)))
+    );
+}
+
+#[test]
+fn only_rows_without_a_record_need_names() {
+    let bare = Needs { ledgers: vec![978], ..Needs::default() };
+    assert_eq!(batch(7, named(0), vec![posted(1, 100), recorded(named(0))]).needs(), bare);
+    let expiries = vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
+    let names = vec![transfer(1, 1).credit];
+    assert_eq!(batch(7, RAW, expiries).needs(), Needs { names, records: vec![named(0)], ..bare });
+}
