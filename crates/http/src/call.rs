@@ -124,7 +124,7 @@ impl Call {
 
     /// The same for the records of this many transactions.
     pub(crate) fn reserve_records(&mut self, count: u32) -> Result<(), Problem> {
-        self.reserve(RECORD_MEMORY * count.min(RECORDS_AT_ONCE) as usize)
+        self.reserve(memory_of_records(count))
     }
 
     /// What the requests of the caller's token share.
@@ -241,6 +241,11 @@ impl Call {
         }
         Ok(response(status, media_type, Bytes::from_owner(Charged { bytes, _charge: charge })))
     }
+}
+
+/// An estimate of the memory that reading this many records takes.
+pub(crate) fn memory_of_records(count: u32) -> usize {
+    RECORD_MEMORY * count.min(RECORDS_AT_ONCE) as usize
 }
 
 struct Charged {

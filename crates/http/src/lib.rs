@@ -38,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::guard::Guard;
 pub use crate::json::changes::ChangeTransaction;
+pub use crate::json::events::Event;
 pub use crate::json::reports::chart_of_json;
 use crate::users::Users;
 

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{accounts, changes, ledgers, reports, search, service, transactions};
+use crate::api::{accounts, changes, events, ledgers, reports, search, service, transactions};
 use crate::json::text;
 use crate::problem;
 
@@ -16,12 +16,14 @@ use crate::problem;
         reports::set_chart, reports::get_chart, reports::get_report,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
         accounts::list_holds, accounts::list_entries, accounts::read, changes::list_changes,
+        events::list_events,
         service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
     ),
     components(schemas(
         reports::ReportBy, accounts::AccountOrder, text::Depth, text::Flag,
         problem::Members, text::Cursor, text::Limit, text::CodeFilter, text::Seconds, accounts::Dates, accounts::Order,
         accounts::Format, text::ChangeLimit, search::OutcomeFilter,
+        text::EventLimit, text::EventTypes,
     )),
     tags(
         (name = "payments", description = "Requests that move or reserve money, exactly once under their idempotency key."),
@@ -29,7 +31,7 @@ use crate::problem;
         (name = "ledgers", description = "Currencies and other units."),
         (name = "accounts", description = "Accounts, balances, statements and keys."),
         (name = "reports", description = "Charts of accounts, balance sheets and income statements."),
-        (name = "changes", description = "The stream of all changes, in one order."),
+        (name = "changes", description = "The stream of all changes in one order, and its events."),
         (name = "service", description = "The caller, the server and the cluster."),
     ),
 )]
@@ -55,8 +57,14 @@ fn document() -> Value {
     }
     document["components"]["responses"] = PROBLEMS.iter().map(|it| (it.1, problem_response(it.0, it.2))).collect();
 
-    // Generators make a class of every named schema, so strings and numbers are written in place.
     let schemas = object(&mut document["components"]["schemas"]);
+    let is_fixed = |member: &Value| !member.to_string().contains("*Current");
+    let mut members = object(&mut schemas["Transaction"]["properties"]).clone();
+    members.retain(|_, member| is_fixed(member));
+    members.append(object(&mut schemas["EventData"]["properties"]));
+    schemas["EventData"]["properties"] = members.into();
+
+    // Generators make a class of every named schema, so strings and numbers are written in place.
     let is_scalar = |schema: &Value| schema["type"] != "object" && schema.get("enum").is_none();
     let scalars: Map<_, _> = schemas.clone().into_iter().filter(|(_, schema)| is_scalar(schema)).collect();
     schemas.retain(|_, schema| !is_scalar(schema));

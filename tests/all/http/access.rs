@@ -223,6 +223,7 @@ fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(rig: &Rig, api: &
             spy.get(&format!("/v1/ledgers/{}", ledger.to_lowercase())),
             spy.get(&format!("/v1/ledgers/{ledger}/trial-balance")),
             spy.get(&format!("/v1/changes?ledger={ledger}")),
+            spy.get(&format!("/v1/events?ledger={ledger}")),
             spy.put(&format!("/v1/ledgers/{ledger}"), json!({"number": 5, "scale": 0})),
             pay("ledger", json!({"transfers": [leg(ledger, "a", "b")]})),
             spy.get(&format!("/v1/ledgers/978/accounts/{account}")),

@@ -8,6 +8,7 @@ use drachma_client::{ChangeCursor, ClusterId, NodeId, Timestamp};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, leg, one};
+use super::events::{events_have_names_and_decimals, r29_events_keep_to_the_rights};
 use super::{checks, run, start_with};
 use crate::cluster::members::{copy_all, put_back};
 use crate::rig::{Rig, configuration, text, until};
@@ -28,6 +29,8 @@ fn the_change_stream_is_read_in_pages() {
             a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point,
             b10_a_token_holds_many_polls_and_each_gets_its_own_change,
             the_trial_balances_of_one_token_do_not_delay_those_of_another,
+            events_have_names_and_decimals,
+            r29_events_keep_to_the_rights,
         ],
     );
     b30_cursors_of_lost_changes_are_refused(&mut rig, &api);
@@ -64,6 +67,8 @@ fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
     let set_back = copy_disk(rig, NodeId(1));
     api.pay("lost", &body).is(201);
     let lost = cursors("lost");
+    let event = || api.get(&format!("/v1/events?from={}", kept[0])).is(200).json["data"][0].clone();
+    let first = event();
     let mut follower = rig.spawn(&format!("changes --from {} --follow", kept[0]));
     let mut followed = BufReader::new(follower.stdout.take().unwrap()).lines();
     assert!(followed.next().unwrap().unwrap().contains("\"lost\""));
@@ -77,6 +82,8 @@ fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
         }
         api.pay("lost", &body).is(201);
     }
+    api.get(&format!("/v1/events?from={}", lost[0])).fails(409, "cursor_diverged");
+    r21_a_payment_that_is_sent_again_keeps_its_event(&first, &event());
     assert!(followed.next().is_none(), "a reader that kept running must not get the payment twice");
     let output = follower.wait_with_output().unwrap();
     assert!(output.status.code() == Some(2) && text(&output.stderr).contains("old disks"), "{output:?}");
@@ -93,6 +100,11 @@ fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
         assert_eq!(names(&read(api, &from, "limit=10")), ["lost"]);
         assert!(read(&tenant, &from, "limit=10").is_empty());
     }
+}
+
+fn r21_a_payment_that_is_sent_again_keeps_its_event(first: &Value, second: &Value) {
+    assert_has(second, &json!({"id": first["id"], "data": {"id": "lost"}}));
+    assert_ne!(second["cursor"], first["cursor"]);
 }
 
 #[test]
@@ -198,7 +210,7 @@ fn cursor(page: &Value) -> String {
     page["cursor"].as_str().unwrap().to_owned()
 }
 
-fn now(api: &Api) -> String {
+pub(super) fn now(api: &Api) -> String {
     cursor(&get(api, "from=now").is(200).has(json!({"has_more": false})).json)
 }
 

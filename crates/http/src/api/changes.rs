@@ -25,7 +25,7 @@ const BYTES_PER_TRANSACTION: usize = 512;
 const SMALLEST_WINDOW: usize = 64 << 10;
 const LARGEST_WINDOW: usize = 4 << 20;
 /// An estimate of a request's memory for each byte of its window: as rows, rendered, and as JSON.
-const MEMORY_PER_BYTE: usize = 6;
+pub(super) const MEMORY_PER_BYTE: usize = 6;
 /// A long poll that had caught up this recently when its time ends has still caught up.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
 /// A response ends after this many windows, or after a long one, so that no request costs the whole history.
@@ -66,21 +66,88 @@ pub(crate) struct Listing {
     ),
 ))]
 pub(crate) async fn list_changes(With(mut call, listing): With<Listing>) -> Answer {
+    let Listing { from, limit, ledger, account, code, keys } = listing;
+    let limit = limit.map_or(LIMIT, |limit| limit.0 as usize);
+    let account = account.map(AccountFilter::Text);
+    let query = Query { from, limit, bytes: limit * BYTES_PER_TRANSACTION, ledger, account, code, keys };
+    let mut transactions: Vec<ChangeTransaction> = Vec::new();
+    let End { cursor, has_more, .. } = read(&mut call, &query, &mut transactions).await?;
+    call.ok(&ChangePage { transactions, cursor: cursor.to_string(), has_more })
+}
+
+/// A request for changes or events.
+pub(super) struct Query {
+    pub(super) from: Option<String>,
+    /// A page ends with the transaction that brings it to this many items.
+    pub(super) limit: usize,
+    /// An estimate of the memory of their rows.
+    pub(super) bytes: usize,
+    pub(super) ledger: Option<LedgerId>,
+    pub(super) account: Option<AccountFilter>,
+    pub(super) code: Option<CodeFilter>,
+    pub(super) keys: Option<String>,
+}
+
+/// The parameter `account`.
+pub(super) enum AccountFilter {
+    /// A name if the ledger is given by its name, and otherwise a number.
+    Text(String),
+    /// An account of the ledger.
+    Named(AccountRef),
+}
+
+/// Collects the items of a page.
+pub(super) trait Items: Send {
+    /// Where to read for the items after a cursor.
+    fn start(&self, from: ChangeCursor) -> ChangeCursor {
+        from
+    }
+
+    /// Adds those of the transaction that follows a cursor. It may have none.
+    fn add(&mut self, before: ChangeCursor, rows: &[Change]);
+
+    fn count(&self) -> usize;
+}
+
+impl Items for Vec<ChangeTransaction> {
+    fn add(&mut self, before: ChangeCursor, rows: &[Change]) {
+        self.extend(ChangeTransaction::new(before.cluster, rows));
+    }
+
+    fn count(&self) -> usize {
+        self.len()
+    }
+}
+
+/// Where a page ends.
+pub(super) struct End {
+    pub(super) cursor: ChangeCursor,
+    pub(super) has_more: bool,
+    /// The memory of the rows behind its items.
+    pub(super) bytes: usize,
+}
+
+/// Reads the items of one page.
+pub(super) async fn read(call: &mut Call, query: &Query, items: &mut dyn Items) -> Result<End, Problem> {
     let (stopping, mut reached) = (call.shared.stopping.clone(), None);
-    let page = match stopping.run_until_cancelled(follow(&mut call, &listing, &mut reached)).await {
-        Some(page) => page?,
-        None => empty(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true),
-    };
-    call.ok(&page)
+    match stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await {
+        Some(end) => end,
+        // Only a long poll has a cursor, and it never waits once it has items.
+        None => Ok(empty(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true)),
+    }
 }
 
 /// Reads in the token's turn. A long poll that finds nothing waits without its memory, and reads again. `reached` has its cursor
 /// meanwhile. Readers are boxed, so that they take no room in a poll that waits.
-async fn follow(call: &mut Call, listing: &Listing, reached: &mut Option<ChangeCursor>) -> Result<ChangePage, Problem> {
-    let limit = listing.limit.as_ref().map_or(LIMIT, |limit| limit.0 as usize);
-    let bytes = (limit * BYTES_PER_TRANSACTION).clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
+async fn follow(
+    call: &mut Call,
+    query: &Query,
+    items: &mut dyn Items,
+    reached: &mut Option<ChangeCursor>,
+) -> Result<End, Problem> {
+    let bytes = query.bytes.clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
     let (books, session) = (call.books().await?.clone(), call.session());
-    let (client, filter) = (books.client(), Box::pin(listing.filter(&books, call)).await?);
+    let (client, filter) = (books.client(), Box::pin(query.filter(&books, call)).await?);
     let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
     let mut first = None;
     loop {
@@ -90,17 +157,20 @@ async fn follow(call: &mut Call, listing: &Listing, reached: &mut Option<ChangeC
             call.reserve(memory)?;
             let from = match *reached {
                 Some(cursor) => cursor,
-                None => listing.start(client, call).await?,
+                None => {
+                    let from = query.start(client, call).await?;
+                    items.start(from)
+                }
             };
             let mut changes = client.changes(from, filter.clone(), Some(call.time_left())).await?.window_bytes(bytes);
             first.get_or_insert(changes.cursor());
             if !call.prefers_to_wait() {
                 changes.stop_at(Some(now(client, call).await?));
             }
-            page(changes, call, limit, bytes).await
+            page(changes, call, items, query.limit, bytes).await
         });
         let place = match (read.await, *reached) {
-            (Ok(Read::Page(page)), _) => return Ok(page),
+            (Ok(Read::Page(end)), _) => return Ok(end),
             (Ok(Read::Idle(place)), _) => place,
             // It was woken too late to read.
             (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty(cursor, true)),
@@ -123,8 +193,8 @@ async fn follow(call: &mut Call, listing: &Listing, reached: &mut Option<ChangeC
     }
 }
 
-fn empty(cursor: ChangeCursor, has_more: bool) -> ChangePage {
-    ChangePage { transactions: Vec::new(), cursor: cursor.to_string(), has_more }
+fn empty(cursor: ChangeCursor, has_more: bool) -> End {
+    End { cursor, has_more, bytes: 0 }
 }
 
 /// A timestamp above all that is acknowledged.
@@ -138,7 +208,7 @@ fn clock() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-impl Listing {
+impl Query {
     async fn start(&self, client: &Client, call: &Call) -> Result<ChangeCursor, Problem> {
         let from = match self.from.as_deref() {
             None | Some("start") => ChangeCursor::start(client.cluster()),
@@ -167,7 +237,11 @@ impl Listing {
             None => (text.strip_prefix('~').unwrap_or(text).parse().map(AccountId))
                 .map_err(|_| "expected an account's number; its name needs the name of its `ledger`".to_owned()),
         };
-        let account = self.account.as_deref().map(account).transpose();
+        let account = self.account.as_ref().map(|given| match given {
+            AccountFilter::Text(text) => account(text),
+            AccountFilter::Named(name) => ledger.map(|it| name.id(it)).ok_or_else(|| "it needs `ledger`".to_owned()),
+        });
+        let account = account.transpose();
         Ok(ChangeFilter {
             of_ledger: true,
             ledger,
@@ -180,8 +254,8 @@ impl Listing {
 
 /// What a request's own reader has led to.
 enum Read {
-    Page(ChangePage),
-    /// A long poll has reached the present without a transaction.
+    Page(End),
+    /// A long poll has reached the present without an item.
     Idle(Place),
 }
 
@@ -190,11 +264,17 @@ fn is_recent(window: &Window) -> bool {
     window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
 }
 
-/// Reads until the page has `limit` transactions or `bytes` of rows, the stream stops, or the time or the work of a request is used
-/// up. A long poll ends with its first transactions.
-async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> Result<Read, Problem> {
+/// Reads until the page has `limit` items or `bytes` of rows, the stream stops, or the time or the work of a request is used
+/// up. A long poll ends with its first items.
+async fn page(
+    mut changes: Changes,
+    call: &Call,
+    items: &mut dyn Items,
+    limit: usize,
+    bytes: usize,
+) -> Result<Read, Problem> {
     let (from, is_poll) = (changes.cursor(), call.prefers_to_wait());
-    let (mut transactions, mut cursor, mut used, mut windows) = (Vec::new(), from, 0, 0);
+    let (mut cursor, mut used, mut windows) = (from, 0, 0);
     let may_wait = || !call.time_left().is_zero() && !call.shared.is_cut_off.load(Ordering::Relaxed);
     let has_more = 'windows: loop {
         let window = match changes.next(Some(call.time_left().min(STALL))).await {
@@ -203,19 +283,22 @@ async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> 
             Err(ChangesError::Waiting(_)) if may_wait() => continue,
             // The caller gets what was read. If the obstacle lasts, the next request reports it (hazard B31).
             Err(ChangesError::Waiting(_)) if cursor != from => break true,
-            Err(_) if !transactions.is_empty() => break true,
+            Err(_) if items.count() > 0 => break true,
             Err(error) => return Err(error.into()),
         };
         for rows in window.transactions() {
-            if transactions.len() >= limit || used >= bytes {
+            if items.count() >= limit || used >= bytes {
                 break 'windows true;
             }
-            used += rows.iter().map(Change::bytes).sum::<usize>();
-            transactions.extend(ChangeTransaction::new(cursor.cluster, rows));
+            let count = items.count();
+            items.add(cursor, rows);
+            if items.count() > count {
+                used += rows.iter().map(Change::bytes).sum::<usize>();
+            }
             cursor = rows.first().map_or(cursor, |row| ChangeCursor::after(cursor.cluster, row));
         }
         cursor = changes.cursor();
-        if is_poll && !transactions.is_empty() {
+        if is_poll && items.count() > 0 {
             break !window.is_current;
         }
         if is_poll && is_recent(&window) {
@@ -228,7 +311,7 @@ async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> 
         // The windows of the opening accounts need no I/O, and a narrow filter may pass over millions of them.
         tokio::task::yield_now().await;
     };
-    Ok(Read::Page(ChangePage { transactions, cursor: cursor.to_string(), has_more }))
+    Ok(Read::Page(End { cursor, has_more, bytes: used }))
 }
 
 impl From<ChangesError> for Problem {

@@ -5,6 +5,7 @@
 pub(crate) mod accounts;
 pub(crate) mod changes;
 mod csv;
+pub(crate) mod events;
 pub(crate) mod ledgers;
 pub(crate) mod reports;
 pub(crate) mod search;
@@ -42,6 +43,7 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         .route("/v1/ledgers/{ledger}/accounts/{name}/holds", get(accounts::list_holds))
         .route("/v1/reads", post(accounts::read))
         .route("/v1/changes", get(changes::list_changes))
+        .route("/v1/events", get(events::list_events))
         .route("/v1/cluster", get(service::get_cluster))
         .route("/v1/whoami", get(service::whoami))
         .route("/v1/session", post(service::create_session))

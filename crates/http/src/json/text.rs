@@ -52,6 +52,8 @@ parsed! {
     Depth "a number" |text| number(text, 1, u8::MAX);
     Limit "a number" |text| number(text, 1, PAGE_LIMIT);
     ChangeLimit "a number" |text| number(text, 1, 10_000);
+    EventLimit "a number" |text| number(text, 1, 1000);
+    EventTypes "types of events" |text| text.split(',').map(str::parse).collect();
     CodeFilter "a number" |text| number(text, 0, u16::MAX);
     Seconds "a number" |text| number(text, 0, 600);
 }
@@ -200,6 +202,16 @@ pub(crate) struct Limit(u32);
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(minimum = 1, maximum = 10000))]
 pub(crate) struct ChangeLimit(pub(crate) u32);
+
+/// Maximum number of events; 1,000 by default. A page has whole transactions, so its last one may exceed it.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(minimum = 1, maximum = 1000))]
+pub(crate) struct EventLimit(pub(crate) u32);
+
+/// Only events of these types, separated by commas.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, example = "transaction.rejected,hold.expired"))]
+pub(crate) struct EventTypes(pub(crate) Vec<books::EventKind>);
 
 /// Only those with this code.
 #[cfg_attr(test, derive(utoipa::ToSchema))]

@@ -1,0 +1,87 @@
+//! Events. They are read like [changes](super::changes), and get their names in one round of lookups for each page.
+
+use drachma_client::books::EventBatch;
+use drachma_client::{Change, ChangeCursor};
+use serde::Deserialize;
+
+use super::changes::{AccountFilter, End, Items, MEMORY_PER_BYTE, Query, read};
+use crate::call::{Answer, With, memory_of_records};
+use crate::json::events::{Event, EventPage};
+use crate::json::responses::Account;
+use crate::json::text::{AccountName, CodeFilter, EventLimit, EventTypes, LedgerId, Pattern};
+use crate::tail::STALL;
+
+/// The default of `limit`.
+const LIMIT: usize = 1000;
+/// An estimate of the rows of a named payment.
+const BYTES_PER_EVENT: usize = 1024;
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Listing {
+    /// A `cursor` of an earlier response or event, `start` (the default), or `now`.
+    from: Option<String>,
+    limit: Option<EventLimit>,
+    /// Only the events of this ledger: its name or number.
+    ledger: Option<LedgerId>,
+    /// Only this account of `ledger`, on either side of a transfer.
+    account: Option<AccountName>,
+    /// Only the transfers, holds and new accounts with this code.
+    code: Option<CodeFilter>,
+    #[serde(rename = "type")]
+    kinds: Option<EventTypes>,
+    /// Adds `accounts`: the present amounts of those accounts in the events whose names match.
+    balances: Option<Pattern>,
+}
+
+impl Items for EventBatch {
+    fn start(&self, from: ChangeCursor) -> ChangeCursor {
+        EventBatch::start(from)
+    }
+
+    fn add(&mut self, before: ChangeCursor, rows: &[Change]) {
+        self.push(before, rows);
+    }
+
+    fn count(&self) -> usize {
+        self.len()
+    }
+}
+
+/// List events
+///
+/// Returns what has happened in the ledgers that the user may read, oldest first, with names and decimal amounts. Pass `cursor` as
+/// the next `from`, with the same filter. The cursors are those of the change stream: they never expire, and work on every node.
+///
+/// `has_more` is only false once everything that was acknowledged before the request has been returned. With
+/// `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the first event.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/events", tag = "changes", params(Listing),
+    responses(
+        (status = 200, description = "The next events.", body = EventPage),
+        (status = 409, description = "The cluster has lost changes before the cursor, or the next transaction is unreadable."),
+    ),
+))]
+pub(crate) async fn list_events(With(mut call, listing): With<Listing>) -> Answer {
+    let Listing { from, limit, ledger, account, code, kinds, balances } = listing;
+    let limit = limit.map_or(LIMIT, |limit| limit.0 as usize);
+    let account = account.map(|it| AccountFilter::Named(it.0));
+    let query = Query { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };
+    let mut batch = EventBatch::new(call.grant().await?).only(&kinds.map(|it| it.0).unwrap_or_default());
+    let End { cursor, has_more, bytes } = read(&mut call, &query, &mut batch).await?;
+
+    let needs = batch.needs();
+    call.reserve(MEMORY_PER_BYTE * bytes + memory_of_records(needs.records.len() as u32))?;
+    // Reading may have used up the request's time. Without more, a slow reader would never get past this page.
+    let (books, deadline) = (call.books().await?, Some(call.time_left().max(STALL)));
+    let known = Box::pin(books.look_up_all(&needs, deadline)).await?;
+    let events = batch.finish(&known);
+    let accounts = match balances {
+        Some(pattern) => Some(Box::pin(books.balances(&events, &pattern.0, deadline)).await?),
+        None => None,
+    };
+    let accounts = accounts.map(|all| all.into_iter().map(Account::from).collect());
+    let data = events.into_iter().map(Event::from).collect();
+    call.ok(&EventPage { data, cursor: cursor.to_string(), has_more, accounts })
+}

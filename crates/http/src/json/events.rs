@@ -1,0 +1,153 @@
+//! Events: the change stream with names and decimal amounts.
+
+use std::collections::BTreeMap;
+
+use drachma_client::Flags;
+use drachma_client::books::{self, EventKind, Happened};
+use serde::Serialize;
+
+use super::requests::Rule;
+use super::responses::{Account, Outcome, Transaction, Transfer};
+use super::text::{AccountName, DateTime, LedgerId, TransactionId};
+
+/// A part of the stream of events.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct EventPage {
+    /// The events of whole transactions, oldest first. There may be none although more follow.
+    pub(crate) data: Vec<Event>,
+    /// The `from` for the next request. It advances even if the filter selects nothing.
+    pub(crate) cursor: String,
+    /// Whether the stream is known to continue after `cursor`. If not, the reader has caught up.
+    pub(crate) has_more: bool,
+    /// With `balances`: the accounts of these events that match it, as they are now. That includes later events.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) accounts: Option<Vec<Account>>,
+}
+
+/// Something that has happened in the books. It is also the body of a webhook.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Event {
+    /// The same in every response and delivery, and if the transaction is sent again after a restore. Use it to drop repeats.
+    id: String,
+    /// The `from` that continues after it. If further events of its transaction follow, it is the place before that transaction.
+    cursor: String,
+    #[serde(rename = "type")]
+    kind: EventType,
+    /// When it happened.
+    at: DateTime,
+    #[cfg_attr(test, schema(value_type = EventData))]
+    data: Data,
+}
+
+/// What has happened. Later versions may add types.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+enum EventType {
+    #[serde(rename = "transaction.committed")]
+    TransactionCommitted,
+    #[serde(rename = "transaction.rejected")]
+    TransactionRejected,
+    #[serde(rename = "hold.expired")]
+    HoldExpired,
+    #[serde(rename = "account.created")]
+    AccountCreated,
+    #[serde(rename = "account.updated")]
+    AccountUpdated,
+}
+
+/// Generators cannot handle alternatives, so the OpenAPI document adds the members of a transaction to those of [`EventData`].
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Data {
+    Transaction(Box<Transaction>),
+    Other(Box<EventData>),
+}
+
+/// The content of an event. Its `type` decides which members it has. A transaction whose record the user may see has all members
+/// that it has in lists.
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct EventData {
+    /// The name of the transaction. Of `hold.expired`: the name of the hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<TransactionId>,
+    /// Instead of `id`, if there is no name that the user may see: `ID@FIRST`, as in the change stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    raw_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<Outcome>,
+    /// The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is released.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transfers: Option<Vec<Transfer>>,
+    /// Your own text to search by.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reference: Option<String>,
+    /// Your own data.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<String, String>,
+    /// Of an account: its ledger.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ledger: Option<LedgerId>,
+    /// Of an account: its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<AccountName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule: Option<Rule>,
+    /// Of a new account: your own account type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account_code: Option<u16>,
+    /// Of an account: whether it refuses transfers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed: Option<bool>,
+}
+
+impl From<books::Event> for Event {
+    fn from(event: books::Event) -> Event {
+        let kind = match event.kind() {
+            EventKind::TransactionCommitted => EventType::TransactionCommitted,
+            EventKind::TransactionRejected => EventType::TransactionRejected,
+            EventKind::HoldExpired => EventType::HoldExpired,
+            EventKind::AccountCreated => EventType::AccountCreated,
+            EventKind::AccountUpdated => EventType::AccountUpdated,
+        };
+        let (id, cursor) = (event.id.to_string(), event.cursor.to_string());
+        Event { id, cursor, kind, at: DateTime(event.at), data: event.what.into() }
+    }
+}
+
+impl From<Happened> for Data {
+    fn from(what: Happened) -> Data {
+        let of_account = |ledger: books::Ledger, name, closed| EventData {
+            ledger: Some(ledger.into()),
+            name: Some(AccountName(name)),
+            closed: Some(closed),
+            ..EventData::default()
+        };
+        Data::Other(Box::new(match what {
+            Happened::Named(receipt) => return Data::Transaction(Box::new((*receipt).into())),
+            Happened::Raw { txn, transfers } => EventData {
+                raw_id: Some(txn.to_string()),
+                outcome: Some(Outcome::Committed),
+                transfers: Some(transfers.into_iter().map(Transfer::from).collect()),
+                ..EventData::default()
+            },
+            Happened::Expired { hold, transfer, title } => {
+                let bare = EventData { transfers: Some(vec![(*transfer).into()]), ..EventData::default() };
+                match title {
+                    Some(books::Title { name, reference, metadata }) => {
+                        EventData { id: Some(TransactionId(name)), reference, metadata, ..bare }
+                    }
+                    None => EventData { raw_id: Some(hold.to_string()), ..bare },
+                }
+            }
+            Happened::Created { ledger, name, account } => EventData {
+                rule: Some(books::Rule::of(account.flags).into()),
+                account_code: Some(account.code),
+                ..of_account(ledger, name, account.flags.has(Flags::CLOSED))
+            },
+            Happened::Switched { ledger, name, is_closed } => of_account(ledger, name, is_closed),
+        }))
+    }
+}
