@@ -84,6 +84,8 @@ pub(crate) enum Command {
     Shell(ShellArgs),
     #[command(flatten)]
     Ask(Ask),
+    /// Deliver events to a URL, signed, in order and at least once
+    Webhook(Box<commands::webhook::WebhookArgs>),
     /// Back up a running cluster, or verify a backup
     Backup(BackupArgs),
     /// Fill a new cluster from a backup
@@ -240,6 +242,7 @@ pub fn main() -> ExitCode {
         Command::Ask(asked) => {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }
+        Command::Webhook(args) => commands::webhook::webhook(&args, globals),
         Command::Backup(args) => commands::backup::backup(args, globals),
         Command::Restore(args) => commands::restore::restore(&args, globals),
         Command::Recover(args) => commands::recover::recover(&args, globals),
@@ -401,6 +404,8 @@ mod tests {
             "log all --txn order-1",
             "run a.csv --ledger EUR --column from=Payer --column ignore=3",
             "changes --from yesterday --follow --ledger EUR --account a --code 3 --keys k/",
+            "changes --named --from now --follow --ledger EUR",
+            "webhook --url https://a.example/b --secret-file s --cursor-file c --ledger EUR --account a --from now",
             "lookup ab",
             "lookup ab --at 1 --cancel",
             "lookup ab --key a/b",
@@ -489,6 +494,11 @@ mod tests {
             "lookup",
             "transfer list --reference r --code 1",
             "txn a.txn --ledger EUR",
+        ])
+        .chain([
+            "changes --named --keys k",
+            "webhook --url ftp://a --secret-file s --cursor-file c",
+            "webhook --url http://a",
         ])
         .chain(["member add g1", "member add g1 n4 --witness --read-only", "member replace n1", "member remove n1"])
         .chain(["group add g4", "group add n1 g4", "group relocate g1", "node drain", "node remove g1"])

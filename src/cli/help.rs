@@ -14,6 +14,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
             "transactions",
             "txn",
             "changes",
+            "webhook",
             "ledger",
             "trial-balance",
             "report",

@@ -136,11 +136,16 @@ fn metrics(activity: &Activity, began: SystemTime) -> String {
         ("changes_total", "counter", "Changes that this process has stored", activity.changes as f64),
         ("bytes_total", "counter", "Bytes that this process has stored", activity.bytes as f64),
     ];
-    let lines = rows.map(|(name, kind, help, value)| {
-        let name = format!("drachma_backup_{name}");
+    metrics_page("backup", &rows)
+}
+
+/// A command's page for Prometheus. Each row has a metric's name, type, description and value.
+pub(super) fn metrics_page(command: &str, rows: &[(&str, &str, &str, f64)]) -> String {
+    let lines = rows.iter().map(|(name, kind, help, value)| {
+        let name = format!("drachma_{command}_{name}");
         format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{name} {value}\n")
     });
-    lines.concat()
+    lines.collect()
 }
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.

@@ -1,19 +1,20 @@
 //! `drachma changes`: prints the change stream of a cluster or a backup.
 
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use drachma_backup::Backup;
-use drachma_client::books::LedgerName;
+use drachma_client::books::{Events, LedgerName};
 use drachma_client::{
-    ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
+    ChangeCursor, ChangeFilter, Changed, Changes, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
 };
 use drachma_formats::date;
 use drachma_formats::literals::Word;
-use drachma_http::ChangeTransaction;
+use drachma_http::{ChangeTransaction, Event};
 use drachma_protocol::model::{Label, Transition};
 use drachma_protocol::stream::Opening;
+use serde::Serialize;
 
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -29,14 +30,11 @@ pub struct ChangesArgs {
     /// Keep printing new changes
     #[arg(long, conflicts_with = "backup")]
     follow: bool,
+    /// Print events instead, with names and decimal amounts: one on each line
+    #[arg(long, conflicts_with_all = ["backup", "keys"])]
+    named: bool,
     #[command(flatten)]
-    ledger: LedgerArg,
-    /// Only this account, on either side of a transfer
-    #[arg(long)]
-    account: Option<Word>,
-    /// Only transfers, holds and new accounts with this code
-    #[arg(long)]
-    code: Option<u16>,
+    selection: Selection,
     /// Add the changes of the keys that begin with this text; '' for all keys
     #[arg(long, value_name = "PREFIX")]
     keys: Option<String>,
@@ -48,15 +46,28 @@ pub struct ChangesArgs {
     key: Option<PathBuf>,
 }
 
+/// The options that select changes of the ledger.
+#[derive(Args, Debug)]
+pub(super) struct Selection {
+    #[command(flatten)]
+    ledger: LedgerArg,
+    /// Only this account, on either side of a transfer
+    #[arg(long)]
+    account: Option<Word>,
+    /// Only transfers, holds and new accounts with this code
+    #[arg(long)]
+    code: Option<u16>,
+}
+
 /// The value of `--from`.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+pub(super) enum Place {
     Cursor(ChangeCursor),
     Before(Timestamp),
     Now,
 }
 
-fn place(text: &str) -> Result<Place, String> {
+pub(super) fn place(text: &str) -> Result<Place, String> {
     match (text, text.parse()) {
         ("start", _) => Ok(Place::Before(Timestamp(0))),
         ("now", _) => Ok(Place::Now),
@@ -79,7 +90,25 @@ impl ChangesArgs {
     /// # Errors
     /// If it is not valid in that ledger.
     pub fn check(&self) -> Result<(), String> {
+        self.selection.check()
+    }
+
+    fn with_keys(&self, filter: ChangeFilter) -> ChangeFilter {
+        ChangeFilter { keys: self.keys.clone().map(Into::into), ..filter }
+    }
+}
+
+impl Selection {
+    pub(super) fn check(&self) -> Result<(), String> {
         self.ledger.check(&self.account)
+    }
+
+    /// The filter in a running cluster.
+    pub(super) async fn resolve(&self, context: &Context) -> Result<ChangeFilter, Failure> {
+        match self.ledger.named() {
+            Some(name) => self.filter(Some(context.books.ledger(&name, Some(context.timeout)).await?.number)),
+            None => self.filter(self.ledger.number()),
+        }
     }
 
     /// `ledger` is the number of `--ledger`. The account need not exist yet.
@@ -89,11 +118,11 @@ impl ChangesArgs {
             Target::Raw(id) => Some(id),
             Target::Named(_, account) => ledger.map(|ledger| account.id(ledger)),
         });
-        Ok(ChangeFilter { of_ledger: true, ledger, account, code: self.code, keys: self.keys.clone().map(Into::into) })
+        Ok(ChangeFilter { of_ledger: true, ledger, account, code: self.code, keys: None })
     }
 }
 
-/// Prints one line of JSON for each transaction. Without `--follow`, it ends after all that was acknowledged before it began.
+/// Prints one line of JSON for each transaction, or each event. Without `--follow`, it ends after all that was acknowledged before it began.
 /// While a group is down it waits.
 ///
 /// # Errors
@@ -102,26 +131,15 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     if let Some(url) = &args.backup {
         return of_backup(url, args, context.format).await;
     }
-    let (client, deadline, mut waits) = (&context.client, Some(context.timeout), Waits::default());
-    let ledger = match args.ledger.named() {
-        Some(name) => Some(context.books.ledger(&name, deadline).await?.number),
-        None => args.ledger.number(),
-    };
-    let filter = args.filter(ledger)?;
-    let from = match args.from {
-        Place::Cursor(cursor) => cursor,
-        Place::Before(timestamp) => ChangeCursor::before(client.cluster(), timestamp),
-        Place::Now => loop {
-            if let Some(cut) = waits.cut(context).await? {
-                match client.cursor_at(cut, deadline).await {
-                    Ok(cursor) => break cursor,
-                    Err(error) => waits.bear(error)?,
-                }
-            }
-        },
-    };
+    let (deadline, mut waits) = (Some(context.timeout), Waits::default());
+    let filter = args.with_keys(args.selection.resolve(context).await?);
+    let from = waits.cursor(context, args.from).await?;
     let mut stream = loop {
-        match client.changes(from, filter.clone(), deadline).await {
+        let opened = match args.named {
+            true => context.books.events(from, filter.clone(), deadline).await.map(|it| Stream::Events(Box::new(it))),
+            false => context.client.changes(from, filter.clone(), deadline).await.map(|it| Stream::Rows(Box::new(it))),
+        };
+        match opened {
             Ok(stream) => break stream,
             Err(error) => waits.bear(error)?,
         }
@@ -134,13 +152,12 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
             stream.stop_at(end);
             lacks_end = end.is_none();
         }
-        is_time = match stream.next(deadline).await {
-            Ok(Some(window)) => {
-                print(client.cluster(), &window)?;
+        is_time = match stream.print_next(deadline).await {
+            Ok(Some(printed)) => {
                 if !lacks_end {
                     waits.0 = None;
                 }
-                window.is_current
+                printed?
             }
             Ok(None) => return Ok(ended(stream.cursor(), context.format)),
             Err(error) => {
@@ -154,11 +171,63 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// What the command prints.
+enum Stream {
+    Rows(Box<Changes>),
+    Events(Box<Events>),
+}
+
+impl Stream {
+    fn stop_at(&mut self, end: Option<Timestamp>) {
+        match self {
+            Stream::Rows(changes) => changes.stop_at(end),
+            Stream::Events(events) => events.stop_at(end),
+        }
+    }
+
+    fn cursor(&self) -> ChangeCursor {
+        match self {
+            Stream::Rows(changes) => changes.cursor(),
+            Stream::Events(events) => events.cursor(),
+        }
+    }
+
+    /// Prints the next window, and returns whether it is current; `None` at the end.
+    async fn print_next(&mut self, deadline: Option<Duration>) -> Result<Option<std::io::Result<bool>>, ChangesError> {
+        let cluster = self.cursor().cluster;
+        Ok(match self {
+            Stream::Rows(changes) => {
+                changes.next(deadline).await?.map(|it| print(cluster, &it).map(|()| it.is_current))
+            }
+            Stream::Events(events) => {
+                let page = events.next(deadline).await?;
+                page.map(|it| print_lines(it.events.into_iter().map(Event::from)).map(|()| it.is_current))
+            }
+        })
+    }
+}
+
 /// What the command last said that it waits for, so that it says each thing once.
 #[derive(Default)]
-struct Waits(Option<String>);
+pub(super) struct Waits(Option<String>);
 
 impl Waits {
+    /// The cursor at a place. For `now`, it waits for all groups.
+    pub(super) async fn cursor(&mut self, context: &Context, place: Place) -> Result<ChangeCursor, Failure> {
+        match place {
+            Place::Cursor(cursor) => Ok(cursor),
+            Place::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
+            Place::Now => loop {
+                if let Some(cut) = self.cut(context).await? {
+                    match context.client.cursor_at(cut, Some(context.timeout)).await {
+                        Ok(cursor) => break Ok(cursor),
+                        Err(error) => self.bear(error)?,
+                    }
+                }
+            },
+        }
+    }
+
     fn say(&mut self, what: String) {
         if self.0.as_ref() != Some(&what) {
             output::remark(format!("Waiting for {what}; `drachma status` shows why"));
@@ -178,7 +247,7 @@ impl Waits {
     }
 
     /// Returns the errors that waiting does not end.
-    fn bear(&mut self, error: ChangesError) -> Result<(), Failure> {
+    pub(super) fn bear(&mut self, error: ChangesError) -> Result<(), Failure> {
         match error {
             ChangesError::Waiting(groups) => {
                 self.say(if groups.is_empty() { "a move to end".to_owned() } else { output::list(groups) });
@@ -227,11 +296,11 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
     if !backup.proves(&from).await? {
         return Err(refused(CursorError::Lost));
     }
-    let ledger = match args.ledger.name() {
+    let ledger = match args.selection.ledger.name() {
         Some(name) => Some(defined(&backup, name).await?),
-        None => args.ledger.number(),
+        None => args.selection.ledger.number(),
     };
-    let filter = args.filter(ledger)?;
+    let filter = args.with_keys(args.selection.filter(ledger)?);
     let (mut opening, mut windows) = (Opening::new(backup.origin(), &from), backup.windows(from.timestamp));
     while !output::is_closed() {
         let window = match opening.next() {
@@ -271,7 +340,11 @@ async fn defined(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
 }
 
 fn print(cluster: ClusterId, window: &Window) -> std::io::Result<()> {
-    let mut lines = window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, rows)).peekable();
+    print_lines(window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, rows)))
+}
+
+fn print_lines(lines: impl Iterator<Item = impl Serialize>) -> std::io::Result<()> {
+    let mut lines = lines.peekable();
     // Standard output is flushed at each line otherwise.
     while lines.peek().is_some() && !output::is_closed() {
         let some: Result<Vec<String>, _> = lines.by_ref().take(256).map(|line| output::json(&line)).collect();

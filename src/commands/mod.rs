@@ -59,5 +59,6 @@ mod users;
 mod verdict;
 pub mod version;
 mod watch;
+pub mod webhook;
 
 pub use context::{Context, ask, block_on, configured, connect, data_dir, identity, present, settings, timeout};
