@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node may take to report its state.
 const ANSWER: Duration = Duration::from_secs(20);
 /// The initial balance of an account in a new cluster: more than any run spends.
-const BALANCE: u64 = 1_000_000_000_000_000;
+pub(crate) const BALANCE: u64 = 1_000_000_000_000_000;
 
 /// The environment variable that names another build for the nodes, with the same formats.
 const OTHER_NODE: &str = "DRACHMA_BENCH_NODE";

@@ -13,6 +13,8 @@ use tokio::net::TcpStream;
 pub const LEDGER: &str = "EUR";
 /// Its number.
 pub const LEDGER_NUMBER: u32 = 978;
+/// How long a report may take.
+const REPORT_SECONDS: u64 = 900;
 
 /// The HTTP ports of a cluster, and a token.
 #[derive(Clone, Debug)]
@@ -104,6 +106,9 @@ impl Connection {
         let mut out = Vec::with_capacity(512 + body.len());
         write!(out, "{method} {path} HTTP/1.1\r\n{}Content-Length: {}\r\n", self.headers, body.len())?;
         key.iter().try_for_each(|key| write!(out, "Idempotency-Key: {key}\r\n"))?;
+        if path.contains("/report") {
+            write!(out, "Prefer: wait={REPORT_SECONDS}\r\n")?;
+        }
         write!(out, "\r\n{body}")?;
         self.stream.get_mut().write_all(&out).await?;
         let (mut line, mut status, mut length) = (String::new(), None, None);

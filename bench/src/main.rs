@@ -26,7 +26,7 @@ use drachma::output::Format;
 use tokio::task::LocalSet;
 
 use experiments::{
-    balance, costly, figures, growth, large, moves, payments, reclaim, repair, reshard, scale, stream, upgrade,
+    balance, books, costly, figures, growth, large, moves, payments, reclaim, repair, reshard, scale, stream, upgrade,
 };
 use options::{Cli, Command};
 
@@ -68,6 +68,8 @@ fn main() -> ExitCode {
         Command::Plan(options) => reshard::plan(&options),
         Command::Reshard(options) => on_one_thread(reshard::apply(&options)),
         Command::Stream(options) => on_one_thread(stream::measure(&options)),
+        Command::Report(options) => on_one_thread(books::report(&options)),
+        Command::Search(options) => on_one_thread(books::search(&options)),
         Command::Scale(options) => on_one_thread(scale::measure(&options)),
         Command::Page(options) => page::main(&options),
         Command::Figures(options) => figures::main(&options),

@@ -60,6 +60,10 @@ pub(crate) enum Command {
     Reshard(experiments::reshard::ReshardOptions),
     /// Measure the change stream, and the backup, verification and restore of a large cluster
     Stream(experiments::stream::StreamOptions),
+    /// Measure reports on a large ledger, and their impact on payments
+    Report(experiments::books::ReportOptions),
+    /// Measure searches, lists and events among many named payments
+    Search(experiments::books::SearchOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
     Compare(experiments::compare::CompareOptions),

@@ -198,6 +198,18 @@ fn capped_groups_are_measured_in_parts_and_drawn() {
 }
 
 #[test]
+#[ignore = "slow: ./check.sh runs it"]
+fn reports_and_searches_are_measured() {
+    for (line, part) in [
+        ("report --groups 2 --accounts 100 --transfers 2000 --clients 1 --duration 50ms", "on read-only members"),
+        ("search --payments 1000", "279 events"),
+    ] {
+        let output = Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");
+    }
+}
+
+#[test]
 fn the_memory_during_a_snapshot_and_restarts_are_measured() {
     let binary = env!("CARGO_BIN_EXE_drachma-bench");
     for (line, part) in [

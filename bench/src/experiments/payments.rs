@@ -59,7 +59,7 @@ pub(crate) struct MemoryOptions {
 
 /// Runs clients for as long as `goes_on` allows another request. Returns payments per second, p50 and p99 in milliseconds, and the
 /// nodes' CPU time per payment in microseconds.
-async fn run(
+pub(super) async fn run(
     (work, clients): (Work, u64),
     (client, site): (&Client, &Site),
     goes_on: impl FnMut() -> bool + 'static,
@@ -151,6 +151,6 @@ pub(crate) async fn memory(options: &MemoryOptions) -> Outcome {
     audit(&client, &cluster).await
 }
 
-async fn audit(client: &Client, cluster: &Cluster) -> Outcome {
+pub(super) async fn audit(client: &Client, cluster: &Cluster) -> Outcome {
     verdict(client, cluster, &Rc::new(RefCell::new(Load::new([])))).await
 }

@@ -34,6 +34,7 @@ struct Transfers {
     last: u128,
     /// The difference between successive ids. It is odd, so they never repeat.
     stride: u128,
+    ledger: u32,
 }
 
 /// Draws two different accounts of a range.
@@ -55,7 +56,7 @@ impl Transfers {
             debit,
             credit,
             amount: 1,
-            ledger: 1,
+            ledger: self.ledger,
             code: 1,
             ..Transfer::default()
         }
@@ -84,7 +85,8 @@ impl Load {
 
     /// A load with a set of clients for each way to draw the debit and the credit account.
     pub(crate) fn of(sets: impl IntoIterator<Item = impl FnMut() -> [AccountId; 2] + 'static>) -> Load {
-        let transfers = sets.into_iter().map(|partners| Transfers { partners: Box::new(partners), last: 0, stride: 1 });
+        let transfers =
+            sets.into_iter().map(|partners| Transfers { partners: Box::new(partners), last: 0, stride: 1, ledger: 1 });
         Load {
             transfers: transfers.collect(),
             latencies: Vec::new(),
@@ -97,6 +99,12 @@ impl Load {
     /// Spreads the ids over all numbers, so that they cost as much as random ones. Otherwise they ascend.
     pub(crate) fn with_scattered_ids(mut self) -> Load {
         self.transfers.iter_mut().for_each(|set| set.stride = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+        self
+    }
+
+    /// Sets the ledger of all transfers. Otherwise it is 1.
+    pub(crate) fn in_ledger(mut self, ledger: u32) -> Load {
+        self.transfers.iter_mut().for_each(|set| set.ledger = ledger);
         self
     }
 
@@ -123,6 +131,18 @@ impl Load {
     /// Their rate and latencies, in the columns of [`HEADER`].
     pub(crate) fn row(&self, period: usize, set: usize, length: Duration) -> String {
         row(&self.latencies[period][set], length)
+    }
+
+    /// The same for several periods together, each with its length.
+    pub(crate) fn row_of_all(&self, periods: &[(usize, Duration)], set: usize) -> String {
+        let mut all = histogram();
+        periods.iter().for_each(|(period, _)| all += &self.latencies[*period][set]);
+        row(&all, periods.iter().map(|(_, length)| *length).sum())
+    }
+
+    /// The number of the present period.
+    pub(crate) fn period(&self) -> usize {
+        self.latencies.len() - 1
     }
 
     /// Begins the next period; the first one has the number 0.
