@@ -184,6 +184,11 @@ const BACKUPS: &[&str] = &[
     "retry after a restore",
 ];
 
+/// The kinds of the bookkeeper's questions. Only answers that are not empty count.
+pub const READINGS: &[&str] = &["report", "sorted accounts", "list", "events"];
+/// What else the bookkeeper meets.
+const BOOKS: &[&str] = &["complete report", "empty page before the end", "read after a restore", "stranger denied"];
+
 /// What disasters take, and the kinds of findings of their recoveries.
 const DISASTERS: &[&str] = &[
     "nothing lost",
@@ -267,6 +272,10 @@ pub enum Kind {
     Payment,
     /// The runs in which the shop has committed each kind of payment.
     PaymentSeeds,
+    /// What the bookkeeper has read.
+    Books,
+    /// The runs in which it has read each kind.
+    BooksSeeds,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -275,7 +284,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 31] = [
+    pub const ALL: [Kind; 33] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
@@ -305,6 +314,8 @@ impl Kind {
         Kind::Disaster,
         Kind::Payment,
         Kind::PaymentSeeds,
+        Kind::Books,
+        Kind::BooksSeeds,
         Kind::Timer,
         Kind::Event,
     ];
@@ -341,6 +352,8 @@ impl Kind {
             Kind::Disaster => "disasters and repairs",
             Kind::Payment => "named payments",
             Kind::PaymentSeeds => "seeds with a committed",
+            Kind::Books => "reports, lists and events",
+            Kind::BooksSeeds => "seeds that have read",
             Kind::Timer => "timers",
             Kind::Event => "events",
         }
@@ -379,6 +392,8 @@ impl Kind {
             Kind::Disaster => DISASTERS.to_vec(),
             Kind::Payment => [COMMITS, TURNS].concat(),
             Kind::PaymentSeeds => COMMITS.to_vec(),
+            Kind::Books => [READINGS, BOOKS].concat(),
+            Kind::BooksSeeds => READINGS.to_vec(),
             Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }

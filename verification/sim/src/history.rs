@@ -1,8 +1,9 @@
 //! Client requests and responses, with simulated times: the input of most checkers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use drachma_payments::{Cancellation, Details, Error, Payment, Receipt};
+use drachma_payments::{Cancellation, Details, Error, Event, Payment, Receipt, TransactionFilter};
 use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
 use drachma_protocol::message::client::{Response, TransactionDone, TransfersDone, Why};
 use drachma_protocol::message::cut::{Check, TrialBalance};
@@ -11,8 +12,11 @@ use drachma_protocol::model::{
     Account, ChangeFilter, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer, TxnName,
 };
 use drachma_protocol::stream::Window;
+use drachma_protocol::stream::report::{Sorted, SortedRequest, Summed, SumsRequest};
+use drachma_protocol::time::{Date, Timestamp};
 
 use crate::backup::Backup;
+use crate::users::Rights;
 
 /// One transfer as its client saw it.
 #[derive(Clone, Debug)]
@@ -306,6 +310,65 @@ pub struct WindowRecord {
     pub window: Window,
 }
 
+/// A place in the change stream.
+pub type Place = (Timestamp, TxnId);
+
+/// A question about the books, with its answer.
+#[derive(Clone, Debug)]
+pub struct BooksRecord {
+    /// When its first request was sent.
+    pub invoked: u64,
+    /// The rights of its user.
+    pub rights: Rights,
+    /// What was read.
+    pub reading: Reading,
+}
+
+/// The content of a [`BooksRecord`].
+#[derive(Clone, Debug)]
+pub enum Reading {
+    /// A report.
+    Report(SumsRequest, Summed),
+    /// A page of accounts, in the order of their names.
+    Accounts(SortedRequest, Sorted),
+    /// The first pages of a list of transactions.
+    Transactions {
+        /// Its filter.
+        filter: Box<TransactionFilter>,
+        /// The most rows of a page.
+        limit: u32,
+        /// The cut of the first page.
+        cut: Timestamp,
+        /// Each was requested with the cursor of the one before.
+        pages: Vec<ListedPage>,
+    },
+    /// All events of these timestamps.
+    Events(Range<Timestamp>, Vec<Event>),
+}
+
+impl Reading {
+    /// The cut, if it must have everything that was acknowledged.
+    pub fn cut(&self) -> Option<Timestamp> {
+        match self {
+            Reading::Report(_, Summed { cut, .. })
+            | Reading::Accounts(_, Sorted { cut, .. })
+            | Reading::Transactions { cut, .. } => Some(*cut),
+            Reading::Events(..) => None,
+        }
+    }
+}
+
+/// A page of a list of transactions.
+#[derive(Clone, Debug)]
+pub struct ListedPage {
+    /// Its rows, without the definitions of their ledgers.
+    pub rows: Vec<(Place, Receipt)>,
+    /// The date after which everything was searched.
+    pub searched_to: Option<Date>,
+    /// Whether it had a cursor.
+    pub has_next: bool,
+}
+
 /// What a call of the [shop](crate::shop) asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Asked {
@@ -401,6 +464,8 @@ pub struct History {
     pub lists: Vec<ListRecord>,
     /// In the order in which they ended.
     pub audits: Vec<AuditRecord>,
+    /// What the bookkeeper has read, in the order in which it ended.
+    pub books: Vec<BooksRecord>,
     /// The digests of the cluster that the auditor has got.
     pub checks: Vec<Check>,
     /// In the order of their delivery.

@@ -43,6 +43,7 @@ impl Plan {
         let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
         swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
         swarm.clients.hostile = pick(&mut own, &[0, 0, 0, 0, 5, 15]);
+        swarm.books = own.chance(90).then(|| pick(&mut own, &[40_000, 100_000]));
         let mut own = Rng::new(self.seed ^ 0x6d65_6d6f_7279);
         swarm.shape.holds = pick(&mut own, &[0, 0, 0, 0, 0, 0, 2, 8]);
         swarm.shape.lacks_memory = if swarm.kinds.is_empty() { 0 } else { pick(&mut own, &[0, 0, 0, 0, 0, 0, 10, 30]) };
@@ -122,6 +123,7 @@ const KNOBS: &[Knob] = &[
     knob("restore", 1, |s| s.restores.into(), |s, n| s.restores = n > 0),
     knob("disasters", 1000, |s| s.disasters, |s, n| s.disasters = n),
     knob("audits", 3_600_000_000, |s| s.audits.unwrap_or(0), |s, n| s.audits = (n > 0).then_some(n)),
+    knob("books", 3_600_000_000, |s| s.books.unwrap_or(0), |s, n| s.books = (n > 0).then_some(n)),
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
@@ -186,6 +188,7 @@ scrub=N (microseconds in which a scrubber reads everything) pages=N (in a file o
 broken-links=N (microseconds for which a single link stays broken, in runs with partitions; 0 for none) \
 moves=N (microseconds between two leader transfers; 0 for none) \
 audits=N (microseconds between two questions about cuts; 0 for none) \
+books=N (microseconds between two turns of a reader of reports, lists and events; 0 for none) \
 stream=N (microseconds between two turns of a reader of the change stream, which writes a backup; 0 for none) \
 restore=N (1 to restore that backup after the run; 0 for none) \
 disasters=N (pretended losses of disks, each with a recovery) \

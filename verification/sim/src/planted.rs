@@ -253,6 +253,13 @@ fn options_for(bug: Bug) -> Overrides {
         Bug::TwinRowsUnpaired => {
             "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s".parse().expect("it is a valid list")
         }
+        Bug::ListByPosition | Bug::ReportOfAnyEpoch => {
+            "books=10000,names=50,account-moves=50,shard-moves=400000".parse().expect("it is a valid list")
+        }
+        Bug::ReportBeyondCut | Bug::RunsByPostingDate | Bug::ReportBeforePeriodEnds => {
+            "books=10000,payments=200000".parse().expect("it is a valid list")
+        }
+        Bug::LedgerKeysOpen => "books=10000,format=2".parse().expect("it is a valid list"),
         Bug::OutcomesUnfiltered => "stream=10000,names=50".parse().expect("it is a valid list"),
         Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
             "stream=40000,restore=1,safety=10s".parse().expect("it is a valid list")

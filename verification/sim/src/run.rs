@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::checkers::{Checkers, Class, Violation};
-use crate::coverage::{Coverage, Kind};
+use crate::coverage::{Coverage, Kind, READINGS};
 use crate::faults::Swarm;
 use crate::node::Assembly;
 use crate::plan::{Overrides, Plan};
@@ -332,8 +332,10 @@ impl fmt::Display for Summary {
             self.passed, self.events
         )?;
         writeln!(f, "{} transfers ({} committed), {} reads", self.transfers, self.committed, self.reads)?;
-        let seeds = COMMITS.iter().map(|name| format!("{name} {}", self.coverage.count(Kind::PaymentSeeds, name)));
-        writeln!(f, "{} {}", Kind::PaymentSeeds.title(), Vec::from_iter(seeds).join(", "))?;
+        for (kind, names) in [(Kind::PaymentSeeds, COMMITS), (Kind::BooksSeeds, READINGS)] {
+            let seeds = names.iter().map(|name| format!("{name} {}", self.coverage.count(kind, name)));
+            writeln!(f, "{} {}", kind.title(), Vec::from_iter(seeds).join(", "))?;
+        }
         let [majority, destroyed] = ["seeds with a damaged majority", "seeds with a destroyed unit"]
             .map(|it| self.coverage.count(Kind::Decay, it));
         writeln!(f, "{majority} seeds damaged a majority of a group's replicas at once, {destroyed} destroyed a unit")?;

@@ -217,6 +217,7 @@ impl Search<'_> {
             "shard-moves",
             "payments",
             "audits",
+            "books",
             "stream",
             "disasters",
             "loss",

@@ -8,6 +8,7 @@ mod access;
 mod altered;
 mod auditor;
 mod balancing;
+mod bookkeeper;
 mod census;
 mod damage;
 mod decay;
@@ -334,6 +335,9 @@ impl<'a> World<'a> {
         if self.swarm.stream.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Stream);
         }
+        if self.swarm.books.is_some() {
+            self.at(self.now + SAMPLE_EVERY, Event::Books);
+        }
         if self.swarm.disasters > 0 {
             self.at(self.now + SAMPLE_EVERY, Event::Disaster);
         }
@@ -494,6 +498,7 @@ impl<'a> World<'a> {
             Event::Submit => submitter::on_turn(self),
             Event::Audit => auditor::on_turn(self),
             Event::Stream => follower::on_turn(self),
+            Event::Books => bookkeeper::on_turn(self),
             Event::Disaster => disaster::on_turn(self),
             Event::Restore => restorer::on_turn(self),
             Event::Upgrade => upgrade::on_turn(self),
@@ -575,6 +580,9 @@ impl<'a> World<'a> {
         }
         if [follower::CLIENT, follower::TENANT].map(|it| self.swarm.client_count + it).contains(&client) {
             return follower::on_response(self, correlation, response);
+        }
+        if bookkeeper::rights_of(self, client).is_some() {
+            return bookkeeper::on_response(self, (from, correlation), response);
         }
         if self.shop.has_asked(client, correlation) {
             self.shop.on_response(self.now, (from, correlation), response, &mut self.history);

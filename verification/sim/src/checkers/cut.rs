@@ -2,9 +2,10 @@
 //!
 //! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
 //! that is dropped. [`replay`] judges the order at the end, `windows` what the change stream has delivered of it,
-//! `backups` what its follower has stored, and [`recovery`] what is left after a disaster. The rules are in `docs/internals/cut.md`.
+//! `backups` what its follower has stored, `books` the reports, lists and events, and [`recovery`] what is left after a disaster. The rules are in `docs/internals/cut.md`.
 
 mod backups;
+mod books;
 pub mod recovery;
 pub mod replay;
 pub mod restored;
@@ -267,10 +268,11 @@ impl Checker for Cut {
         self.order.equals(&kept)?;
         self.order.replay(self.opening.clone(), end)?.equals(&last)?;
         self.recoveries.iter().try_for_each(|recoveries| recoveries.judge(end))?;
+        let all = self.order.changes();
+        books::judge(&all, &self.opening, end.history)?;
         if end.history.backup.is_empty() {
             return Ok(());
         }
-        let all = self.order.changes();
         windows::judge(&all, end)?;
         backups::judge(&all, &last, end).map_err(|text| format!("the backup: {text}"))
     }

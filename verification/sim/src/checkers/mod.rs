@@ -36,6 +36,7 @@
 //! | | users do and see only what their rights allow, and the history names them | [`grants`] |
 //! | | the invariants of the workloads | [`workloads`] |
 //! | 13 | timestamps order all changes; marks, trial balances and complete periods hold; no change of a key is lost unnoticed | [`cut`] |
+//! | 13 | reports, sorted accounts, lists of transactions and events equal a replay | [`cut`] |
 //! | 13 | a recovery after a lost majority keeps its promises | [`cut::recovery`] |
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
 //! | 15 | once faults are healed, everything completes | [`liveness`] |

@@ -359,6 +359,9 @@ pub struct Swarm {
     pub payments: Option<u64>,
     /// Mean time between two turns of a client that asks for trial balances, in microseconds, if there is one.
     pub audits: Option<u64>,
+    /// Mean time between two turns of a client that reads reports, lists and events, in microseconds, if there is one. Only a
+    /// [`Plan`](crate::plan::Plan) draws it.
+    pub books: Option<u64>,
     /// Mean time between two turns of a client that follows the change stream, in microseconds, if there is one.
     pub stream: Option<u64>,
     /// A cut of that client's backup is restored after the run.
@@ -445,6 +448,7 @@ impl Swarm {
             moves,
             payments: None,
             audits: None,
+            books: None,
             stream: None,
             restores: false,
             disasters: 0,
@@ -513,6 +517,7 @@ impl Swarm {
         self.shape = shape;
         self.kinds.clear();
         (self.rights, self.audits, self.stream, self.disasters) = (None, None, None, 0);
+        self.books = None;
         self.move_shards(None);
         (self.members, self.policies, self.clients.changing) = (None, None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);

@@ -6,9 +6,11 @@ use drachma_payments::{
 };
 use drachma_protocol::model::{NewAccount, Outcome, TxnName};
 use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Date;
 
 use crate::client::names::PREFIXES;
 use crate::client::pending_accounts::LONGEST_TIMEOUT;
+use crate::clock::EPOCH;
 use crate::draw::{between, exponential, pick};
 use crate::history::Asked;
 
@@ -215,8 +217,22 @@ impl Orders {
         payment
     }
 
+    /// Adds what lists and reports go by. Some texts differ only in their case or after an `@`, so that they share a tag. An effective
+    /// date may be before the run, during it, or after it.
+    fn describe(&mut self, mut payment: Payment) -> Payment {
+        let rng = &mut self.rng;
+        let text = |rng: &mut Rng| pick(rng, &["Aurora", "aurora", "dana@one", "dana@two", "stay-30"]).to_owned();
+        payment.reference = rng.chance(25).then(|| text(rng));
+        payment.metadata.extend(rng.chance(35).then(|| (pick(rng, &["merchant", "guest"]).to_owned(), text(rng))));
+        if payment.action == Action::Pay && payment.hold.is_none() && rng.chance(30) {
+            payment.effective_at = Some(Date(EPOCH - 10 * SECOND + rng.below(90 * SECOND)));
+        }
+        payment
+    }
+
     /// Orders a payment under a new name. Other calls may use that name at about the same time.
     fn issue(&mut self, after: u64, payment: Payment) {
+        let payment = self.describe(payment);
         let name = format!("{}:order-{}", pick(&mut self.rng, &PREFIXES), self.issued.len());
         let mut name: TxnName = name.parse().expect("a valid name");
         if self.rng.chance(50) {

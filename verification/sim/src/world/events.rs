@@ -159,6 +159,8 @@ pub(super) enum Event {
     Audit,
     /// The follower reads the change stream.
     Stream,
+    /// The bookkeeper reads reports, lists and events.
+    Books,
     /// Disks may be lost in pretence, to try a recovery.
     Disaster,
     /// An operator restores a backup.

@@ -363,7 +363,7 @@ fn may_see(rights: &Rights, row: &Change) -> bool {
         && match &row.what {
             Changed::Posted(posting) => is_own(posting.transfer.ledger),
             Changed::Transition(transition) => is_own(transition.ledger()),
-            Changed::Key(_) => true,
+            Changed::Key((key, _)) => key.ledger().is_none_or(is_own),
             Changed::Outcome(decided) => decided.decoded().is_none_or(|record| {
                 record.name.as_str().split(':').next() == rights.names && record.ledgers.into_iter().all(is_own)
             }),

@@ -146,7 +146,7 @@ pub(super) fn restore(
     let (books, has_keys) = backup::replay(&founding.origin, parts, cut, |_, _| {})?;
     let expected = Restored::new(backup::rows(parts), books.keys, cut)?;
     let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
-    let swarm = draw_swarm(founding, cut, rng);
+    let swarm = Swarm { books: (!old.books.is_empty()).then_some(TURN), ..draw_swarm(founding, cut, rng) };
     let roles = RealRoles::new(swarm.shape.clone());
     let mut world = World::new(&swarm, &roles, checkers(parts), rng, lines);
     // Sometimes the backup has dates in the new cluster's future.
@@ -161,7 +161,7 @@ pub(super) fn restore(
     world.play();
     if let Some(restorer) = world.newest.restorer.take().filter(|_| world.violation.is_none() && !world.hopeless) {
         let ledgers = world.healthy_replicas().map(|(_, ledger, group)| (group, ledger)).collect();
-        if let Err(text) = expected.judge(&swarm.shape, &ledgers, &restorer.answers) {
+        if let Err(text) = expected.judge(&swarm.shape, &ledgers, &restorer.answers, &world.history) {
             world.fail("restore", Class::Safety, format!("at {cut:?}: {text}"));
         }
         world.count(Kind::Backup, if has_keys { "restored" } else { "restored without keys" });

@@ -19,6 +19,7 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::World;
 use super::auditor::Auditor;
+use super::bookkeeper::Bookkeeper;
 use super::decay::Decay;
 use super::disaster::Disasters;
 use super::events::Event;
@@ -50,6 +51,7 @@ pub(super) struct Newest {
     pub(super) operator: ShardMover,
     pub(super) auditor: Auditor,
     pub(super) follower: Follower,
+    pub(super) bookkeeper: Bookkeeper,
     pub(super) disasters: Disasters,
     pub(super) decay: Decay,
     pub(super) upgrade: Upgrade,
@@ -85,6 +87,7 @@ impl Newest {
             groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
             auditor: Auditor::new(Rng::new(rng.clone().next_u64() ^ 0x0061_7564_6974)),
             follower: Follower::new(Rng::new(rng.clone().next_u64() ^ 0x666f_6c6c_6f77)),
+            bookkeeper: Bookkeeper::new(Rng::new(rng.clone().next_u64() ^ 0x0062_6f6f_6b73)),
             disasters: Disasters::new(swarm.disasters, Rng::new(rng.clone().next_u64() ^ 0x6469_7361_7374)),
             decay: Decay::new(Rng::new(rng.clone().next_u64() ^ 0x0064_6563_6179)),
             upgrade: Upgrade::new(swarm, Rng::new(rng.clone().next_u64() ^ 0x0072_6169_7365)),

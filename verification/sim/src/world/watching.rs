@@ -15,7 +15,7 @@ use drachma_workload::play::{Play, Rest};
 
 use super::census::Group;
 use super::events::Event;
-use super::{SAMPLE_EVERY, World, decay, follower, placing, restorer, upgrade};
+use super::{SAMPLE_EVERY, World, bookkeeper, decay, follower, placing, restorer, upgrade};
 use crate::checkers::rows::Stored;
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
@@ -34,7 +34,7 @@ const CLOCKS: u64 = 3_000_000;
 /// What is still being done after the healing, when that was last looked at.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
-    /// The number of requests with a response, and of rows in the backup.
+    /// The number of requests with a response, of rows in the backup, and of the bookkeeper's steps.
     answered: usize,
     /// The number of entries that replicas have to catch up on.
     missing: u64,
@@ -225,7 +225,8 @@ impl World<'_> {
         let transfers = history.transfers.values().filter(|record| !record.answers.is_empty()).count();
         let transactions = history.transactions.values().chain(history.pending_accounts.values());
         let transactions = transactions.filter(|record| !record.answers.is_empty()).count();
-        let now_answered = transfers + transactions + self.shop.answers() + self.newest.follower.rows;
+        let read = self.newest.follower.rows + self.newest.bookkeeper.steps;
+        let now_answered = transfers + transactions + self.shop.answers() + read;
         let now_missing = self.missing();
         if now_answered > answered || now_missing < missing {
             self.progress = Progress { answered: now_answered, missing: now_missing, at: self.now };
@@ -296,7 +297,9 @@ pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<
     {
         return Some(unknown);
     }
-    if let Some(unfinished) = restorer::unrest(world).or_else(|| follower::unrest(world)) {
+    if let Some(unfinished) =
+        restorer::unrest(world).or_else(|| follower::unrest(world)).or_else(|| bookkeeper::unrest(world))
+    {
         return Some(unfinished);
     }
     if world.now < world.since + world.swarm.safety + CLOCKS {

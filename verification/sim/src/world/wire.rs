@@ -13,7 +13,7 @@ use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
 
 use super::events::{Change, Event};
-use super::{World, follower, late, name, placing};
+use super::{World, bookkeeper, follower, late, name, placing};
 use crate::checkers::Class;
 use crate::coverage::{self, Wire};
 use crate::draw::{permille, pick};
@@ -286,6 +286,9 @@ impl World<'_> {
     fn grant_of(&mut self, client: u32, node: NodeId, origin: Origin, request: &Request) -> Grant {
         if client == self.swarm.client_count + follower::TENANT {
             return Rights::tenant(client).grant();
+        }
+        if let Some(rights) = bookkeeper::rights_of(self, client) {
+            return rights.grant();
         }
         let Some(period) = self.swarm.rights else { return Grant::UNRESTRICTED };
         let rights = match self.healed || client > self.swarm.client_count {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use drachma_protocol::rng::rounds;
 use drachma_sim::checkers::{Checkers, Class, canary::Canary};
-use drachma_sim::coverage::Kind;
+use drachma_sim::coverage::{Kind, READINGS};
 use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::roles::REAL;
 use drachma_sim::run::{Hunt, Progress, Simulation};
@@ -32,6 +32,10 @@ fn every_seed_keeps_every_promise() {
         let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
         // A handful of chosen seeds may well lack them.
         assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
+    }
+    for kind in READINGS {
+        let seeds = summary.coverage.count(Kind::BooksSeeds, kind);
+        assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have read: {kind}");
     }
 }
 

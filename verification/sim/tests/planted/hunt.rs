@@ -26,13 +26,15 @@ fn bugs_of_replication_commits_and_payments_are_found() {
 
 #[test]
 fn a_hostile_client_finds_the_derived_id_and_the_date() {
-    for (bug, part) in [
-        (Bug::DerivedIdTaken, "two operations with one derived id"),
-        (Bug::DateUnbounded, "beyond the calendar"),
-        (Bug::TwinRowsUnpaired, "Unpaired"),
+    for (bug, parts) in [
+        (Bug::DerivedIdTaken, &["two operations with one derived id"][..]),
+        (Bug::DateUnbounded, &["beyond the calendar"]),
+        // It neither sorts nor pairs rows with one id.
+        (Bug::TwinRowsUnpaired, &["Unpaired", "out of order"]),
     ] {
         let found = look(&REAL, bug, seeds(0, FEW));
-        assert!(found.as_ref().is_some_and(|(_, it)| it.text.contains(part)), "{}: {found:?}", bug.name());
+        let is_found = found.as_ref().is_some_and(|(_, it)| parts.iter().any(|part| it.text.contains(part)));
+        assert!(is_found, "{}: {found:?}", bug.name());
     }
 }
 

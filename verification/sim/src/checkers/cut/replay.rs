@@ -126,9 +126,9 @@ impl Order {
         let (history, outcomes) = (end.history, self.outcomes()?);
         let mut audits = Vec::from_iter(&history.audits);
         audits.sort_by_key(|audit| std::cmp::Reverse(audit.balance.cut));
-        let mut cuts =
-            audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
-        cuts.try_for_each(|cut| has_acknowledged(cut, history, &outcomes))?;
+        let cuts = audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
+        let of_books = history.books.iter().filter_map(|it| Some((it.invoked, it.reading.cut()?)));
+        have_acknowledged(cuts.chain(of_books), history, &outcomes)?;
         for ((timestamp, txn), (_, rows)) in &self.0 {
             while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
                 state.has_sums(audit, end)?;
@@ -169,18 +169,21 @@ fn is_whole(
     Ok(())
 }
 
-/// A trial balance or a backup has everything that was acknowledged before it was asked for.
-fn has_acknowledged(
-    (invoked, cut): (u64, Timestamp),
+/// A trial balance, a backup, a report or a list has everything that was acknowledged before it was asked for.
+fn have_acknowledged(
+    cuts: impl Iterator<Item = (u64, Timestamp)>,
     history: &History,
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
 ) -> Verdict {
     let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
     let transactions = history.all_transactions();
     let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
-    for (txn, answer) in transfers.chain(transactions) {
-        let is_known = answer.is_some_and(|(at, outcome)| at < invoked && outcome == Outcome::Committed);
-        if is_known && outcomes.get(txn).is_some_and(|(timestamp, _)| *timestamp >= cut) {
+    let committed = Vec::from_iter(transfers.chain(transactions).filter_map(|(txn, answer)| {
+        let (at, _) = answer.filter(|(_, outcome)| *outcome == Outcome::Committed)?;
+        Some((txn, at, outcomes.get(txn)?.0))
+    }));
+    for (invoked, cut) in cuts {
+        if let Some((txn, ..)) = committed.iter().find(|(_, at, timestamp)| *at < invoked && *timestamp >= cut) {
             return Err(format!(
                 "{txn} was acknowledged before {cut:?} was asked for at {invoked}, and is not below it"
             ));

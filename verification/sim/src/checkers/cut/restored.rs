@@ -11,7 +11,7 @@ use drachma_protocol::time::Timestamp;
 
 use super::replay::{Order, State};
 use super::windows::order_of;
-use super::{accounts, keys};
+use super::{accounts, books, keys};
 use crate::checkers::{End, Verdict, rows};
 use crate::history::History;
 use crate::shape::Shape;
@@ -43,11 +43,17 @@ impl Restored {
         self.outcomes.get(&id).map(|(_, outcome)| *outcome)
     }
 
-    /// Judges a ledger of each group of the new cluster at rest, and the answers to retries.
+    /// Judges a ledger of each group of the new cluster at rest, the answers to retries, and what the bookkeeper has read there.
     ///
     /// # Errors
     /// The first difference.
-    pub fn judge(&self, shape: &Shape, ledgers: &BTreeMap<GroupId, &Ledger>, answers: &[(TxnId, Outcome)]) -> Verdict {
+    pub fn judge(
+        &self,
+        shape: &Shape,
+        ledgers: &BTreeMap<GroupId, &Ledger>,
+        answers: &[(TxnId, Outcome)],
+        history: &History,
+    ) -> Verdict {
         let (mut opening, mut last) = (State { keys: self.keys.clone(), ..State::default() }, State::default());
         let mut all = Vec::new();
         for (group, ledger) in ledgers {
@@ -60,8 +66,9 @@ impl Restored {
             all.extend(own);
         }
         self.order.equals(&order_of(all.iter().filter(|row| row.at.timestamp < self.cut).cloned())?)?;
-        let (order, history, groups) = (order_of(all)?, History::default(), BTreeMap::new());
-        order.replay(opening, &End::new(shape, &history, &groups, None))?.equals(&last)?;
+        let (order, groups) = (order_of(all)?, BTreeMap::new());
+        books::judge(&order.changes(), &opening, history)?;
+        order.replay(opening, &End::new(shape, history, &groups, None))?.equals(&last)?;
         let outcomes = order.outcomes()?;
         for (id, (_, outcome)) in &outcomes {
             let home = shape.map.owner_of(id.first).and_then(|group| ledgers.get(&group));

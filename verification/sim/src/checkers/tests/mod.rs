@@ -1,6 +1,7 @@
 //! Tests each checker with a run that violates its property, which only this checker finds, and with a similar valid
 //! run.
 
+mod books;
 mod clients;
 mod disks;
 mod groups;

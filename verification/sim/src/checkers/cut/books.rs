@@ -1,0 +1,367 @@
+//! Compares what the bookkeeper has read with the order of all changes.
+//!
+//! - A report equals a replay up to its cut, and no posting joins the period of a complete one.
+//! - A page of sorted accounts lacks none that was created below its cut.
+//! - The pages of a list are the filtered stream, reversed.
+//! - Events tell each transaction once, with the money that it has posted, and an id means one event.
+//!
+//! It has its own rules for lines, filters and rights. With the product it shares only the rendering of a record as a receipt, which
+//! [`payments`](crate::checkers::payments) checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use drachma_payments::{
+    Effect, Event, EventId, EventKind, Happened, Kind, LedgerRef, Ledgers, Line, Outcomes, Receipt, Stored,
+    TransactionFilter,
+};
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::model::{
+    By, Change, Changed, Grouping, Label, LineKey, LineSums, Operation, Outcome, Pattern, Pend, PendingState, Posting,
+    Record, Selector, Sides, Transition, Turnover, TxnName,
+};
+use drachma_protocol::stream::report::{Sorted, SortedRequest, Summed, SumsRequest};
+use drachma_protocol::time::{Date, Dated, Moment, Timestamp};
+
+use super::replay::{State, transition};
+use crate::checkers::Verdict;
+use crate::history::{BooksRecord, History, ListedPage, Place, Reading};
+use crate::users::Rights;
+
+/// A debit account, a credit account and an amount.
+type Movement = (AccountId, AccountId, u128);
+
+/// An account with its whole history.
+#[derive(Default)]
+struct Account {
+    ledger: u32,
+    code: u16,
+    name: Option<String>,
+    created: Timestamp,
+    /// Each with its effective date. An opening balance has the date 0.
+    postings: Vec<(Moment, Date, Turnover)>,
+}
+
+/// All changes, arranged for the questions.
+struct Books<'a> {
+    all: &'a [Change],
+    accounts: BTreeMap<AccountId, Account>,
+    records: BTreeMap<Place, (Record, Receipt)>,
+}
+
+/// `all` is the order of all changes, and `opening` the state before them.
+pub(super) fn judge(all: &[Change], opening: &State, history: &History) -> Verdict {
+    let (books, mut ids) = (Books::of(all, opening), BTreeMap::new());
+    for BooksRecord { invoked, rights, reading } in &history.books {
+        let found = match reading {
+            Reading::Report(request, sums) => books.report(request, sums).map_err(|it| format!("{request:?}: {it}")),
+            Reading::Accounts(request, page) => books.sorted(request, page).map_err(|it| format!("{request:?}: {it}")),
+            Reading::Transactions { filter, limit, cut, pages } => {
+                books.list((filter, rights), (*limit, *cut), pages).map_err(|it| format!("{filter:?}: {it}"))
+            }
+            Reading::Events(span, events) => {
+                books.events(span, rights, events, &mut ids).map_err(|it| format!("the events of {span:?}: {it}"))
+            }
+        };
+        found.map_err(|text| format!("asked by {} at {invoked} us, {text}", rights.user))?;
+    }
+    Ok(())
+}
+
+fn turnover(debits: u128, credits: u128) -> Turnover {
+    Turnover { debits: debits.into(), credits: credits.into() }
+}
+
+fn matches(pattern: Option<&Pattern>, name: Option<&str>) -> bool {
+    let Some(pattern) = pattern.map(Pattern::to_string) else { return true };
+    name.is_some_and(|name| match pattern.split_once('*') {
+        Some((head, tail)) => name.len() >= head.len() + tail.len() && name.starts_with(head) && name.ends_with(tail),
+        None => name == pattern,
+    })
+}
+
+fn is_within(date: Date, since: Option<Date>, until: Option<Date>) -> bool {
+    since.is_none_or(|since| since <= date) && until.is_none_or(|until| date < until)
+}
+
+impl Account {
+    fn is_selected(&self, selector: &Selector) -> bool {
+        matches(selector.pattern.as_ref(), self.name.as_deref()) && selector.code.is_none_or(|code| code == self.code)
+    }
+
+    fn line(&self, Grouping { by, pattern, chart, only }: &Grouping) -> Option<LineKey> {
+        let index = chart.iter().take_while(|selector| !self.is_selected(selector)).count();
+        let line = match (by, &self.name) {
+            (By::Chart, _) if index < chart.len() => LineKey::Chart(index as u8),
+            (By::Code, _) => LineKey::Code(self.code),
+            (By::Name(depth), Some(name)) => {
+                LineKey::Name(Vec::from_iter(name.split(':').take(usize::from(*depth))).join(":"))
+            }
+            _ => LineKey::Unassigned,
+        };
+        let is_wanted = only.is_none_or(|only| usize::from(only) == index);
+        (is_wanted && matches(pattern.as_ref(), self.name.as_deref())).then_some(line)
+    }
+
+    fn totals_at(&self, cut: Timestamp) -> Turnover {
+        let mut totals = Turnover::default();
+        self.postings.iter().filter(|(at, ..)| at.timestamp < cut).for_each(|(.., amounts)| totals += *amounts);
+        totals
+    }
+}
+
+/// Whether a user gets a record without knowing its name. Every tenant here has a prefix of names.
+fn may_see(rights: &Rights, record: &Record) -> bool {
+    rights.names.is_none_or(|prefix| record.name.as_str().split(':').next() == Some(prefix))
+        && rights.ledger.is_none_or(|own| record.ledgers.iter().all(|ledger| *ledger == own))
+}
+
+fn has_text(receipt: &Receipt, text: &str) -> bool {
+    let earlier = match &receipt.kind {
+        Kind::Capture(of) | Kind::Release(of) | Kind::Reversal(of) => Some(of),
+        Kind::Payment | Kind::Other => None,
+    };
+    let names = earlier.into_iter().chain([&receipt.name]).map(TxnName::as_str);
+    let names = names.flat_map(|name| name.split('@').take(1).chain([name]));
+    let others = receipt.reference.iter().chain(receipt.metadata.values()).map(String::as_str);
+    names.chain(others).any(|own| own.eq_ignore_ascii_case(text))
+}
+
+/// Whether a filter selects a record; `None` if a forged note may decide it, in a record that moves no money.
+fn selects(filter: &TransactionFilter, (record, receipt): &(Record, Receipt)) -> Option<bool> {
+    let ledger = if let Some(LedgerRef::Number(number)) = filter.ledger { Some(number) } else { None };
+    let operations = || record.operations.iter().map(|(_, operation)| operation);
+    let effective = operations().find_map(|operation| match operation {
+        Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) if it.effective_at > Date(0) => {
+            Some(it.effective_at)
+        }
+        _ => None,
+    });
+    let date = effective.or(receipt.effective_at).filter(|_| filter.effective).unwrap_or(receipt.at);
+    let has_account = |wanted: AccountId| {
+        let mut used = operations().flat_map(|it| it.subjects()).flatten().filter_map(|it| it.account());
+        used.any(|it| it == wanted) || receipt.transfers.iter().map(movement).any(|it| [it.0, it.1].contains(&wanted))
+    };
+    let [least, most] = [filter.min_amount, filter.max_amount].map(|amount| amount.map(|it| it.digits()));
+    let amounts = least.unwrap_or(0)..=most.unwrap_or(u128::MAX);
+    let has_amount = |line: &Line| Some(line.ledger.number) == ledger && amounts.contains(&line.amount.digits());
+    let is_committed = receipt.outcome == Outcome::Committed;
+    let is_selected = ledger.is_none_or(|ledger| record.ledgers.contains(&ledger))
+        && filter.outcome.unwrap_or_default() != if is_committed { Outcomes::Rejected } else { Outcomes::Committed }
+        && filter.account.as_ref().zip(ledger).is_none_or(|(account, ledger)| has_account(account.id(ledger)))
+        && filter.text.as_ref().is_none_or(|text| has_text(receipt, text))
+        && (filter.reference.is_none() || filter.reference == receipt.reference)
+        && filter.metadata.iter().all(|(key, value)| receipt.metadata.get(key) == Some(value))
+        && (least.or(most).is_none() || receipt.transfers.iter().any(has_amount))
+        && is_within(date, filter.since, filter.until);
+    let is_forged = receipt.kind == Kind::Other && record.operations.is_empty() && !record.note.is_empty();
+    (!(filter.effective && is_forged)).then_some(is_selected)
+}
+
+fn movement(line: &Line) -> Movement {
+    (line.from.id(line.ledger.number), line.to.id(line.ledger.number), line.amount.digits())
+}
+
+/// What an event says, as far as the rows of its transaction can tell.
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Told {
+    Created(AccountId),
+    Switched(AccountId),
+    Expired(TxnId),
+    /// With what it has posted, if its note follows the rules of payments.
+    Named(String, Option<Vec<Movement>>),
+    Raw(TxnId, Vec<Movement>),
+}
+
+fn posted(lines: &[Line]) -> Vec<Movement> {
+    let posts = |line: &&Line| matches!(line.effect, Effect::Posted | Effect::Captured | Effect::Reversed);
+    sorted(lines.iter().filter(posts).map(movement))
+}
+
+fn sorted(movements: impl Iterator<Item = Movement>) -> Vec<Movement> {
+    let mut movements = Vec::from_iter(movements.filter(|(.., amount)| *amount > 0));
+    movements.sort_unstable();
+    movements
+}
+
+fn told(event: &Event) -> Told {
+    match &event.what {
+        Happened::Named(receipt) => {
+            let lines = if event.kind() == EventKind::TransactionCommitted { &receipt.transfers[..] } else { &[] };
+            Told::Named(receipt.name.to_string(), (receipt.kind != Kind::Other).then(|| posted(lines)))
+        }
+        Happened::Raw { txn, transfers } => Told::Raw(*txn, posted(transfers)),
+        Happened::Expired { hold, .. } => Told::Expired(*hold),
+        Happened::Created { account, .. } => Told::Created(account.id),
+        Happened::Switched { ledger, name, .. } => Told::Switched(name.id(ledger.number)),
+    }
+}
+
+impl<'a> Books<'a> {
+    fn of(all: &'a [Change], opening: &State) -> Books<'a> {
+        let (mut accounts, mut records) = (BTreeMap::<AccountId, Account>::new(), BTreeMap::new());
+        for (id, it) in &opening.accounts {
+            let postings = vec![(Moment::default(), Date(0), turnover(it.debits_posted, it.credits_posted))];
+            accounts.insert(*id, Account { ledger: it.ledger, code: it.code, postings, ..Account::default() });
+        }
+        for Change { at, txn, what, .. } in all {
+            if let Some(Transition::Created((new, label))) = transition(what) {
+                let account = accounts.entry(new.id).or_default();
+                (account.ledger, account.code, account.created) = (new.ledger, new.code, at.timestamp);
+                account.name =
+                    if let Some(Label::Account { name, .. }) = label { Some(name.to_string()) } else { None };
+            } else if let Changed::Posted(Posting { transfer: it, sides, .. }) = what {
+                let (id, amounts) = match sides {
+                    Sides::Debit => (it.debit, turnover(it.amount, 0)),
+                    _ => (it.credit, turnover(0, it.amount)),
+                };
+                let effective = if it.effective_at > Date(0) { it.effective_at } else { at.date };
+                accounts.entry(id).or_default().postings.push((*at, effective, amounts));
+            } else if let Changed::Outcome(decided) = what
+                && let Some(record) = decided.decoded()
+            {
+                let receipt = Stored::from(record.clone()).receipt(&Ledgers::default(), false);
+                records.insert((at.timestamp, *txn), (record, receipt));
+            }
+        }
+        Books { all, accounts, records }
+    }
+
+    /// Hazards R5 to R8.
+    fn report(&self, request: &SumsRequest, sums: &Summed) -> Verdict {
+        let mut lines = BTreeMap::<LineKey, LineSums>::new();
+        for (id, account) in self.accounts.iter().filter(|(_, it)| it.ledger == request.ledger) {
+            let mut own = LineSums::default();
+            for (at, effective, amounts) in &account.postings {
+                let date = if request.dated == Dated::Effective { *effective } else { at.date };
+                match (is_within(date, None, request.until), at.timestamp < sums.cut) {
+                    (true, true) if is_within(date, request.since, None) => own.during += *amounts,
+                    (true, true) if request.balances => own.before += *amounts,
+                    (true, false) if sums.is_complete => {
+                        return Err(format!("it is complete at {:?}, but {id} gets a posting at {at:?}", sums.cut));
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(line) = account.line(&request.grouping).filter(|_| !own.is_zero()) {
+                *lines.entry(line).or_default() += own;
+            }
+        }
+        if lines == sums.lines { Ok(()) } else { Err(format!("it has {sums:?}, but a replay gives {lines:?}")) }
+    }
+
+    fn sorted(&self, request: &SortedRequest, page: &Sorted) -> Verdict {
+        let after = request.after.as_ref().map(ToString::to_string);
+        let is_wanted =
+            |it: &Account| it.ledger == request.ledger && it.is_selected(&request.selector) && it.name > after;
+        let wanted = self.accounts.iter().filter(|(_, it)| is_wanted(it));
+        let wanted = BTreeMap::from_iter(wanted.map(|(id, it)| (&it.name, (id, it))));
+        let mut rows = page.accounts.iter().peekable();
+        let mut has_more = false;
+        for (name, (id, account)) in wanted {
+            let least = account.totals_at(page.cut);
+            match rows.next_if(|(own, _)| Some(own.to_string()) == *name) {
+                Some((_, found)) => {
+                    let totals = turnover(found.debits_posted, found.credits_posted);
+                    if found.id != *id || totals.debits < least.debits || totals.credits < least.credits {
+                        return Err(format!("{name:?} is {found:?}, but {id} has {least:?} at {:?}", page.cut));
+                    }
+                }
+                None if rows.peek().is_none() && page.has_more => has_more = true,
+                None if account.created < page.cut => return Err(format!("{page:?} lacks {name:?}")),
+                None => {}
+            }
+        }
+        let (length, limit) = (page.accounts.len(), request.limit as usize);
+        let is_right =
+            rows.peek().is_none() && if page.has_more { has_more && length == limit } else { length <= limit };
+        if is_right { Ok(()) } else { Err(format!("{page:?} has other accounts, or the wrong length")) }
+    }
+
+    /// Hazards R1, R2 and R29.
+    fn list(
+        &self,
+        (filter, rights): (&TransactionFilter, &Rights),
+        (limit, cut): (u32, Timestamp),
+        pages: &[ListedPage],
+    ) -> Verdict {
+        let visible = self.records.range(..(cut, TxnId::default())).rev().filter(|(_, it)| may_see(rights, &it.0));
+        let mut rest = visible.map(|(place, it)| (place, &it.1, selects(filter, it))).filter(|it| it.2 != Some(false));
+        for (number, page) in pages.iter().enumerate() {
+            for (place, receipt) in &page.rows {
+                let next = rest.find(|(own, _, is_selected)| is_selected.is_some() || *own == place);
+                if next.is_none_or(|(own, expected, _)| (own, expected) != (place, receipt)) {
+                    return Err(format!("page {number} has {receipt:?} at {place:?}, but the stream has {next:?}"));
+                }
+            }
+            let is_missed = |at: Date| !page.has_next || page.searched_to.is_none_or(|searched| at > searched);
+            if let Some(missed) = rest.clone().find(|(_, it, is_selected)| is_selected.is_some() && is_missed(it.at)) {
+                return Err(format!("page {number} has searched to {:?}, but lacks {missed:?}", page.searched_to));
+            }
+            if page.rows.len() > limit as usize {
+                return Err(format!("page {number} has {} rows, with a limit of {limit}", page.rows.len()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The events of one transaction.
+    fn expected(&self, rows: &[Change], rights: &Rights) -> BTreeSet<Told> {
+        let is_own = |ledger| rights.ledger.is_none_or(|own| own == ledger);
+        let (mut events, mut postings, mut moves) = (BTreeSet::new(), Vec::new(), false);
+        for row in rows {
+            match (&row.what, transition(&row.what).filter(|it| is_own(it.ledger()))) {
+                (Changed::Posted(Posting { transfer: it, sides: Sides::Debit, .. }), _) if is_own(it.ledger) => {
+                    postings.push((it.debit, it.credit, it.amount));
+                }
+                (_, Some(Transition::Created((new, _)))) if !new.id.is_definition() => {
+                    events.insert(Told::Created(new.id));
+                }
+                (_, Some(Transition::Switched(switch))) => _ = events.insert(Told::Switched(switch.account)),
+                (_, Some(Transition::Hold(hold))) if hold.state == PendingState::Expired => {
+                    events.insert(Told::Expired(TxnId::from(&hold.transfer)));
+                }
+                (_, Some(Transition::Hold(_))) => moves = true,
+                _ => {}
+            }
+        }
+        let (moves, postings) = (moves || !postings.is_empty(), sorted(postings.into_iter()));
+        events.extend(
+            match self.records.get(&(rows[0].at.timestamp, rows[0].txn)).filter(|it| may_see(rights, &it.0)) {
+                Some((_, it)) => Some(Told::Named(it.name.to_string(), (it.kind != Kind::Other).then_some(postings))),
+                None => moves.then_some(Told::Raw(rows[0].txn, postings)),
+            },
+        );
+        events
+    }
+
+    /// `ids` has the place of each event so far, by its id (hazard R21).
+    fn events(
+        &self,
+        span: &Range<Timestamp>,
+        rights: &Rights,
+        events: &[Event],
+        ids: &mut BTreeMap<EventId, Place>,
+    ) -> Verdict {
+        let index = |at: Timestamp| self.all.partition_point(|row| row.at.timestamp < at);
+        let (place, mut rest) = (|row: &Change| (row.at.timestamp, row.txn), events);
+        for rows in self.all[index(span.start)..index(span.end)].chunk_by(|one, other| place(one) == place(other)) {
+            let (expected, here) = (self.expected(rows, rights), place(&rows[0]));
+            let (own, later) = rest.split_at(expected.len().min(rest.len()));
+            if own.iter().map(told).collect::<BTreeSet<Told>>() != expected {
+                return Err(format!("{here:?} must give {expected:?}, but the next ones are {own:?}"));
+            }
+            let own_ids = BTreeSet::from_iter(own.iter().map(|event| event.id));
+            if own_ids.len() < own.len() || own_ids.iter().any(|id| *ids.entry(*id).or_insert(here) != here) {
+                return Err(format!("one of {own:?} has the id of another event"));
+            }
+            for (number, event) in own.iter().enumerate() {
+                if event.at != rows[0].at.date || event.cursor.has_passed(&rows[0]) != (number + 1 == own.len()) {
+                    return Err(format!("{event:?} has a wrong date or cursor for {here:?}"));
+                }
+            }
+            rest = later;
+        }
+        rest.first().map_or(Ok(()), |event| Err(format!("no transaction explains {event:?}")))
+    }
+}

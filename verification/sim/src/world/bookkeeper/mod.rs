@@ -1,0 +1,395 @@
+//! A client that reads the books with the state machines of the client library: reports, sorted accounts, lists of transactions and
+//! events. [`Cut`](crate::checkers::cut::Cut) compares each answer with a replay.
+//!
+//! It asks any replica, however stale, and pauses between pages, so that postings and moves fall between them. Sometimes it has only
+//! a tenant's rights. After the healing, one question of each kind must get its answer, also in a restored cluster.
+
+mod questions;
+mod trespass;
+
+use std::collections::BTreeMap;
+
+use drachma_payments::{EventBatch, Known, Ledgers, ListStep, Lister, Paging, TransactionFilter};
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
+use drachma_protocol::message::changes::ChangesCall;
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::cut::{CutCall, CutQuestion};
+use drachma_protocol::model::{ChangeFilter, UserRole};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::stream::report::{self, ReportError, Reporter, SortedRequest, SumsRequest};
+use drachma_protocol::stream::{self, ChangeCursor, Reader, Window};
+use drachma_protocol::time::{Date, Span, Timestamp};
+
+use super::World;
+use super::events::Event;
+use crate::checkers::Class;
+use crate::clock::EPOCH;
+use crate::coverage::{Kind, READINGS};
+use crate::draw::{exponential, pick};
+use crate::history::{BooksRecord, ListedPage, Reading};
+use crate::users::Rights;
+
+/// Its numbers, counted from the first after the ordinary clients: with all rights, as [`Rights::tenant`], and as a manager of
+/// another ledger.
+const OWNER: u32 = 10;
+const TENANT: u32 = 11;
+const STRANGER: u32 = 12;
+const CLUSTER: ClusterId = ClusterId(1);
+const DEADLINE: Span = Span::from_millis(500);
+/// How long it waits for the answers of one step, and before the healing for a whole job, in microseconds.
+const STEP_PATIENCE: u64 = 1_500_000;
+const JOB_PATIENCE: u64 = 5_000_000;
+/// The mean time between two turns after the healing, in microseconds.
+const HEALED_TURN: u64 = 20_000;
+/// The most pages that it reads of a list.
+const PAGES: usize = 8;
+/// The most steps after the healing that count as progress, so that a job which circles is found.
+const STEPS: usize = 5_000;
+
+/// See the module.
+pub(super) struct Bookkeeper {
+    rng: Rng,
+    asked: u64,
+    job: Option<Job>,
+    /// The number of jobs that it has begun and finished since the healing.
+    last_jobs: usize,
+    /// The number of their steps.
+    pub(super) steps: usize,
+    trespasses: trespass::Open,
+}
+
+/// One question, until its answer is complete.
+struct Job {
+    user: u32,
+    invoked: u64,
+    is_last: bool,
+    machine: Machine,
+    /// The calls of the present step, with their answers. Without any, the machine begins at the next turn.
+    calls: Vec<(GroupId, Call, Option<Response>)>,
+    /// The index of each call, by correlation id.
+    asked: BTreeMap<u64, usize>,
+    /// When the step began.
+    begun: u64,
+    /// The node that has last answered for each group.
+    replicas: BTreeMap<GroupId, NodeId>,
+}
+
+enum Machine {
+    Report(Box<Reporter>, SumsRequest),
+    Accounts(Box<Reporter>, SortedRequest),
+    List(Box<List>),
+    Events(Box<Reader>),
+}
+
+/// A list of transactions, of which `lister` reads the next page.
+struct List {
+    lister: Lister,
+    filter: TransactionFilter,
+    limit: u32,
+    /// The cut of the first page.
+    cut: Option<Timestamp>,
+    pages: Vec<ListedPage>,
+}
+
+/// What follows a step of a machine.
+enum Next {
+    Ask(Vec<(GroupId, Call)>),
+    Begin,
+    Done(Reading),
+}
+
+impl Bookkeeper {
+    pub(super) fn new(rng: Rng) -> Bookkeeper {
+        // The checker tells its questions from those of the auditor and the follower by their correlation ids.
+        Bookkeeper { rng, asked: 2 << 32, job: None, last_jobs: 0, steps: 0, trespasses: trespass::Open::new() }
+    }
+}
+
+/// The rights of a client, if it is one of the bookkeeper's.
+pub(super) fn rights_of(world: &World<'_>, client: u32) -> Option<Rights> {
+    client.checked_sub(world.swarm.client_count).filter(|user| (OWNER..=STRANGER).contains(user)).map(rights)
+}
+
+fn rights(user: u32) -> Rights {
+    match user {
+        TENANT => Rights::tenant(user),
+        STRANGER => Rights { roles: &[UserRole::Manager], ledger: Some(2), ..Rights::all(user) },
+        _ => Rights::all(user),
+    }
+}
+
+fn of_leader(question: CutQuestion) -> Call {
+    Call::Cut(CutCall { question, deadline: DEADLINE })
+}
+
+fn of_stream(questions: Vec<(GroupId, stream::Question)>) -> Next {
+    let call = |question| match question {
+        stream::Question::Replica(call) => Call::Changes(call),
+        stream::Question::Leader(question) => of_leader(question),
+    };
+    Next::Ask(questions.into_iter().map(|(group, question)| (group, call(question))).collect())
+}
+
+fn of_report(questions: Vec<(GroupId, report::Question)>) -> Next {
+    let call = |question| match question {
+        report::Question::Replica(call) => Call::Report(call),
+        report::Question::Leader(question) => of_leader(question),
+    };
+    Next::Ask(questions.into_iter().map(|(group, question)| (group, call(question))).collect())
+}
+
+/// A reader of one page. Few rounds give short and empty pages, as a huge history would.
+fn lister(world: &World<'_>, rng: &mut Rng, filter: &TransactionFilter, paging: &Paging) -> Result<Lister, String> {
+    let ledger = filter.ledger.as_ref().map(questions::ledger);
+    let lister = Lister::new(CLUSTER, &world.swarm.shape.map.layout, filter, ledger.as_ref(), paging);
+    let mut lister = lister.map_err(|error| format!("{filter:?} is refused: {error}"))?;
+    lister.set_rounds(pick(rng, &[1, 2, 64]));
+    Ok(lister)
+}
+
+/// The events of a window. The lookups of names are left out, so accounts without a record appear as numbers.
+fn events(window: &Window, user: u32) -> Reading {
+    let (mut batch, mut before) = (EventBatch::new(rights(user).grant()), ChangeCursor::before(CLUSTER, window.since));
+    for rows in window.transactions() {
+        batch.push(before, rows);
+        before = ChangeCursor::after(CLUSTER, &rows[0]);
+    }
+    Reading::Events(window.since..window.until, batch.finish(&Known::default()))
+}
+
+impl List {
+    fn take(&mut self, world: &World<'_>, rng: &mut Rng, step: ListStep) -> Result<Next, String> {
+        let listing = match step {
+            ListStep::Ask(questions) => return Ok(of_stream(questions)),
+            ListStep::Remap => return Ok(Next::Begin),
+            ListStep::Done(listing) => listing,
+        };
+        let (cut, ledgers) = (*self.cut.get_or_insert(listing.below), Ledgers::default());
+        let rows = listing.rows.into_iter().map(|(place, stored)| (place, stored.receipt(&ledgers, false))).collect();
+        self.pages.push(ListedPage { rows, searched_to: listing.searched_to, has_next: listing.next.is_some() });
+        if listing.next.is_none() || self.pages.len() == PAGES {
+            let (filter, limit, pages) = (self.filter.clone(), self.limit, std::mem::take(&mut self.pages));
+            return Ok(Next::Done(Reading::Transactions { filter: Box::new(filter), limit, cut, pages }));
+        }
+        // The cursor contains the filter.
+        let filter = if rng.chance(50) { self.filter.clone() } else { TransactionFilter::default() };
+        self.lister = lister(world, rng, &filter, &Paging { cursor: listing.next, limit: self.limit })?;
+        Ok(Next::Begin)
+    }
+}
+
+impl Machine {
+    /// Draws a question of one of the [`READINGS`].
+    fn draw(world: &World<'_>, rng: &mut Rng, kind: usize, user: u32) -> Result<Machine, String> {
+        let (layout, is_tenant) = (&world.swarm.shape.map.layout, user == TENANT);
+        Ok(match kind {
+            0 => {
+                // Its clock may be ahead of the cluster's.
+                let today = Date(EPOCH + world.now + pick(rng, &[0, 0, 2_000, 50_000]));
+                let request = questions::report(world, rng, is_tenant, today);
+                Machine::Report(Box::new(Reporter::sums(layout.shards(), request.clone(), today)), request)
+            }
+            1 => {
+                let request = questions::accounts(world, rng, is_tenant);
+                Machine::Accounts(Box::new(Reporter::sorted(layout.shards(), request.clone())), request)
+            }
+            2 => {
+                let (filter, limit) = (questions::filter(world, rng, is_tenant), pick(rng, &[1, 3, 10, 50]));
+                let lister = lister(world, rng, &filter, &Paging { cursor: None, limit })?;
+                Machine::List(Box::new(List { lister, filter, limit, cut: None, pages: Vec::new() }))
+            }
+            _ => {
+                let since = Timestamp::from(questions::past_date(world, rng));
+                let mut reader = Reader::new(layout, since, ChangeFilter::LEDGER, 50_000);
+                reader.stop_at(Some(Timestamp(since.0 + Timestamp::from(Date(2_000_000)).0)));
+                Machine::Events(Box::new(reader))
+            }
+        })
+    }
+}
+
+impl Job {
+    /// Passes the answers to its machine, or lets that begin.
+    fn step(&mut self, world: &World<'_>, rng: &mut Rng, answers: Option<Vec<Response>>) -> Result<Next, String> {
+        let groups = world.census.data().map(|group| group.id());
+        let groups = Vec::from_iter(groups.filter(|group| !world.newest.map.shards_of(*group).is_empty()));
+        let answers = answers.map(|answers| Vec::from_iter(answers.into_iter().map(Some)));
+        let step = match &mut self.machine {
+            Machine::Report(reporter, _) | Machine::Accounts(reporter, _) => match answers {
+                Some(answers) => reporter.on_answers(answers),
+                None => Ok(reporter.begin(&groups)),
+            },
+            Machine::List(list) => {
+                let step = match answers {
+                    Some(answers) => list.lister.on_answers(answers).map_err(|it| format!("a list fails: {it}"))?,
+                    None => list.lister.begin(&groups),
+                };
+                return list.take(world, rng, step);
+            }
+            Machine::Events(reader) => {
+                let step = match answers {
+                    Some(answers) => reader.on_answers(answers).map_err(|it| format!("the events fail: {it}"))?,
+                    None => reader.begin(&groups),
+                };
+                return Ok(match step {
+                    stream::Step::Ask(questions) => of_stream(questions),
+                    stream::Step::Deliver(window) => Next::Done(events(&window, self.user)),
+                    stream::Step::Wait => Next::Done(events(&reader.idle(), self.user)),
+                    stream::Step::Remap => Next::Begin,
+                });
+            }
+        };
+        Ok(match (step, &self.machine) {
+            (Ok(report::Step::Ask(questions)), _) => of_report(questions),
+            (Ok(report::Step::Remap), _) => Next::Begin,
+            (Ok(report::Step::Summed(sums)), Machine::Report(_, request)) => {
+                Next::Done(Reading::Report(request.clone(), sums))
+            }
+            (Ok(report::Step::Sorted(page)), Machine::Accounts(_, request)) => {
+                Next::Done(Reading::Accounts(request.clone(), page))
+            }
+            (Err(ReportError::NoMemory(_)), _) if world.swarm.shape.lacks_memory > 0 => Next::Begin,
+            (step, Machine::Report(_, request)) => return Err(format!("{request:?} ends with {step:?}")),
+            (step, _) => return Err(format!("a page of accounts ends with {step:?}")),
+        })
+    }
+}
+
+/// The job that the healed cluster has not answered yet.
+pub(super) fn unrest(world: &World<'_>) -> Option<String> {
+    let Bookkeeper { job, last_jobs, .. } = &world.newest.bookkeeper;
+    let kind = READINGS.get(*last_jobs).filter(|_| world.swarm.books.is_some())?;
+    let open = job.iter().flat_map(|job| &job.calls).find(|(.., answer)| answer.is_none());
+    Some(format!("the bookkeeper waits for its {kind}, at {open:?}"))
+}
+
+/// Its turn.
+pub(super) fn on_turn(world: &mut World<'_>) {
+    let (now, is_healed) = (world.now, world.healed);
+    let Some(mean) = world.swarm.books.filter(|_| !is_healed || unrest(world).is_some()) else { return };
+    let mut rng = world.newest.bookkeeper.rng.fork();
+    let pause = exponential(&mut rng, if is_healed { HEALED_TURN } else { mean }).min(STEP_PATIENCE);
+    world.at(now + 1 + pause, Event::Books);
+    if !is_healed && rng.chance(3) {
+        trespass::send(world, &mut rng);
+    }
+    let goes_on = |job: &Job| job.is_last || !is_healed && now < job.invoked + JOB_PATIENCE;
+    let known = world.newest.bookkeeper.job.take().filter(goes_on);
+    let Some(job) = known.or_else(|| draw_job(world, &mut rng)) else { return };
+    let is_stuck = job.calls.is_empty() || now > job.begun + STEP_PATIENCE;
+    let job = if is_stuck { advance(world, &mut rng, job, None) } else { Some(job) };
+    world.newest.bookkeeper.job = job.map(|job| ask(world, &mut rng, job));
+}
+
+fn draw_job(world: &mut World<'_>, rng: &mut Rng) -> Option<Job> {
+    let (is_last, user) = (world.healed, pick(rng, &[OWNER, OWNER, OWNER, TENANT]));
+    let kind = match is_last {
+        true => world.newest.bookkeeper.last_jobs,
+        false if rng.chance(15) => pick(rng, &[0, 0, 0, 1, 2, 2, 2, 3]),
+        false => return None,
+    };
+    let machine = Machine::draw(world, rng, kind, user).map_err(|text| world.fail("cut", Class::Safety, text)).ok()?;
+    let (calls, asked, replicas) = Default::default();
+    Some(Job { user, invoked: world.now, is_last, machine, calls, asked, begun: world.now, replicas })
+}
+
+/// Takes the next step of a job; returns it unless it has ended.
+fn advance(world: &mut World<'_>, rng: &mut Rng, mut job: Job, answers: Option<Vec<Response>>) -> Option<Job> {
+    let calls = match job.step(world, rng, answers) {
+        Ok(Next::Ask(calls)) => calls,
+        Ok(Next::Begin) => Vec::new(),
+        Ok(Next::Done(reading)) => {
+            count(world, &reading);
+            world.newest.bookkeeper.last_jobs += usize::from(job.is_last);
+            world.history.books.push(BooksRecord { invoked: job.invoked, rights: rights(job.user), reading });
+            return None;
+        }
+        Err(text) => {
+            world.fail("cut", Class::Safety, text);
+            return None;
+        }
+    };
+    let steps = &mut world.newest.bookkeeper.steps;
+    *steps = STEPS.min(*steps + usize::from(job.is_last));
+    job.calls = calls.into_iter().map(|(group, call)| (group, call, None)).collect();
+    (job.asked, job.begun) = (BTreeMap::new(), world.now);
+    Some(job)
+}
+
+/// Counts an answer, unless it is empty, and what is special about it.
+fn count(world: &mut World<'_>, reading: &Reading) {
+    let (kind, is_empty, special) = match reading {
+        Reading::Report(_, sums) => (0, sums.lines.is_empty(), sums.is_complete.then_some("complete report")),
+        Reading::Accounts(_, page) => (1, page.accounts.is_empty(), None),
+        Reading::Transactions { pages, .. } => {
+            let is_short = pages.iter().any(|page| page.rows.is_empty() && page.has_next);
+            (2, pages.iter().all(|page| page.rows.is_empty()), is_short.then_some("empty page before the end"))
+        }
+        Reading::Events(_, events) => (3, events.is_empty(), None),
+    };
+    if is_empty {
+        return;
+    }
+    let is_restored = world.newest.restorer.is_some();
+    if !is_restored && world.coverage.count(Kind::Books, READINGS[kind]) == 0 {
+        world.count(Kind::BooksSeeds, READINGS[kind]);
+    }
+    let names = [Some(READINGS[kind]), special, is_restored.then_some("read after a restore")];
+    names.into_iter().flatten().for_each(|name| world.count(Kind::Books, name));
+}
+
+/// Sends a request as one of its users; returns the correlation id.
+fn send(world: &mut World<'_>, user: u32, node: NodeId, request: &Request) -> u64 {
+    world.newest.bookkeeper.asked += 1;
+    let correlation = world.newest.bookkeeper.asked;
+    world.ask(world.swarm.client_count + user, node, correlation, request);
+    correlation
+}
+
+/// Sends the calls that have no answer yet. Mostly it keeps to a replica for as long as that answers.
+fn ask(world: &mut World<'_>, rng: &mut Rng, mut job: Job) -> Job {
+    for (index, (group, call, _)) in job.calls.iter().enumerate().filter(|(_, (.., answer))| answer.is_none()) {
+        let known = match call {
+            Call::Cut(_) => world.leaders.get(group).copied(),
+            _ => job.replicas.remove(group),
+        };
+        let mut nodes = world.census.voters(*group);
+        nodes.extend(world.census.members(*group).iter().flat_map(|members| members.read_only.iter().copied()));
+        let known = known.filter(|_| rng.chance(90));
+        if let Some(node) = known.or_else(|| (!nodes.is_empty()).then(|| pick(rng, &nodes))) {
+            job.asked.insert(send(world, job.user, node, &Request { group: *group, call: call.clone() }), index);
+        }
+    }
+    job
+}
+
+/// A response has arrived. After `Moved` the job begins again; after any other refusal, the next turn repeats the call.
+pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u64), response: &Response) {
+    trespass::on_response(world, correlation, response);
+    let Bookkeeper { job: current, rng, .. } = &mut world.newest.bookkeeper;
+    let Some(job) = current else { return };
+    let Some(index) = job.asked.remove(&correlation) else { return };
+    let (group, call, answer) = &mut job.calls[index];
+    match response {
+        Response::Refused(refused) if matches!(refused.why, Why::Denied | Why::Malformed) => {
+            let text = format!("{call:?} of {:?} is refused: {:?}", rights(job.user), refused.why);
+            return world.fail("grants", Class::Safety, text);
+        }
+        Response::Refused(refused) if refused.why == Why::Moved => {
+            job.asked.clear();
+            return job.calls.clear();
+        }
+        Response::Refused(_) => return,
+        _ => *answer = Some(response.clone()),
+    }
+    if !matches!(call, Call::Cut(_)) {
+        job.replicas.insert(*group, from);
+    }
+    let Some(mut job) = current.take_if(|job| job.calls.iter().all(|(.., answer)| answer.is_some())) else { return };
+    let (mut rng, answers) = (rng.fork(), job.calls.drain(..).filter_map(|(.., answer)| answer).collect());
+    let Some(job) = advance(world, &mut rng, job, Some(answers)) else { return };
+    // Marks are asked for until they have moved, so they wait for a turn.
+    let is_mark = matches!(job.calls.first(), Some((_, Call::Changes(ChangesCall::Mark(_)), _)));
+    let is_due = !is_mark && (job.is_last || rng.chance(90));
+    world.newest.bookkeeper.job = Some(if is_due { ask(world, &mut rng, job) } else { job });
+}
