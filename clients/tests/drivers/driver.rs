@@ -2,10 +2,15 @@
 
 #![expect(clippy::unwrap_used, reason = "a test driver")]
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::fmt::Debug;
+use std::str::FromStr;
 use std::time::Duration;
 
-use drachma_client::books::{Action, Amounts, Books, Cancellation, Error, Hold, Leg, Paging, Payment, Period, Receipt};
+use drachma_client::books::{
+    AccountType, Action, Amounts, Books, By, Cancellation, Chart, ChartLine, Date, Dated, Error, Figures, Happened,
+    Hold, LedgerRef, Leg, Line, Outcomes, Paging, Payment, Period, Receipt, ReportRequest, Selector, TransactionFilter,
+};
 use drachma_client::{Client, Options, Outcome};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -55,6 +60,22 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }
 
+fn parsed<T: FromStr<Err: Debug>>(value: &Value) -> Option<T> {
+    value.as_str().map(|it| it.parse().unwrap())
+}
+
+fn date(value: &Value) -> Option<Date> {
+    value.as_str().map(|it| Date(drachma_formats::date::parse(it).unwrap()))
+}
+
+fn selector(value: &Value) -> Selector {
+    Selector { pattern: parsed(&value["match"]), code: value["code"].as_u64().map(|code| code as u16) }
+}
+
+fn euro() -> LedgerRef {
+    "EUR".parse().unwrap()
+}
+
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
@@ -77,6 +98,11 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
                 Cancellation::AlreadyCommitted => json!({"outcome": "already_committed"}),
             });
         }
+        "list" => return list(books, &line["query"]).await,
+        "events" => return events(books, line).await,
+        "chart" => return chart(books, &line["lines"]).await,
+        "report" => return report(books, &line["query"]).await,
+        "accounts" => return accounts(books, selector(&line["query"])).await,
         _ => return statement(books, name.as_str()).await,
     };
     let leg = |it: &Value| {
@@ -94,13 +120,14 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         hold: body.get("hold").map(|hold| if hold["expires"] == false { Hold::Forever } else { seconds(hold) }),
         reference: body["reference"].as_str().map(str::to_owned),
         metadata: serde_json::from_value(body["metadata"].clone()).unwrap_or_default(),
+        effective_at: date(&body["effective_at"]),
         ..action.into()
     };
     Ok(shown(&books.pay(&name, &payment, deadline).await?))
 }
 
 async fn statement(books: &Books, account: &str) -> Result<Value, Error> {
-    let (ledger, account) = ("EUR".parse().unwrap(), account.parse().unwrap());
+    let (ledger, account) = (euro(), account.parse().unwrap());
     let (mut amounts, mut paging) = (Vec::new(), Paging { cursor: None, limit: 2 });
     loop {
         let page = books.statement(&ledger, &account, Period::default(), &paging, None).await?.page;
@@ -112,11 +139,129 @@ async fn statement(books: &Books, account: &str) -> Result<Value, Error> {
     }
 }
 
-fn shown(receipt: &Receipt) -> Value {
-    let (outcome, code) = match receipt.outcome {
+async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
+    let filter = TransactionFilter {
+        ledger: parsed(&query["ledger"]),
+        account: parsed(&query["account"]),
+        outcome: query["outcome"].as_str().map(|it| if it == "any" { Outcomes::Any } else { Outcomes::Rejected }),
+        text: parsed(&query["text"]),
+        reference: parsed(&query["reference"]),
+        metadata: serde_json::from_value(query["metadata"].clone()).unwrap_or_default(),
+        since: date(&query["since"]),
+        until: date(&query["until"]),
+        effective: query["dates"] == "effective",
+        min_amount: parsed(query.get("amount").unwrap_or(&query["min_amount"])),
+        max_amount: parsed(query.get("amount").unwrap_or(&query["max_amount"])),
+    };
+    let (mut rows, mut paging) = (Vec::new(), Paging { cursor: None, limit: 2 });
+    loop {
+        let page = books.transactions(&filter, &paging, None).await?.page;
+        for it in page.rows {
+            let (outcome, code) = outcome(&it);
+            rows.push(format!("{} {}{}", it.name, code.as_deref().unwrap_or(outcome), amounts(&it.transfers)));
+        }
+        paging.cursor = page.next;
+        if paging.cursor.is_none() {
+            return Ok(json!({"outcome": "read", "rows": rows}));
+        }
+    }
+}
+
+async fn accounts(books: &Books, Selector { pattern, code }: Selector) -> Result<Value, Error> {
+    let (mut rows, mut paging) = (Vec::new(), Paging { cursor: None, limit: 2 });
+    loop {
+        let page = books.accounts_by_name(&euro(), pattern.as_ref(), code, &paging, None).await?;
+        rows.extend(page.rows.iter().map(|it| format!("{} {}", it.name, it.balance)));
+        paging.cursor = page.next;
+        if paging.cursor.is_none() {
+            return Ok(json!({"outcome": "read", "rows": rows}));
+        }
+    }
+}
+
+async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
+    let (account, pattern) = (parsed(&line["query"]["account"]), parsed(&line["query"]["balances"]));
+    let filter = books.change_filter(&euro(), account.as_ref(), None).await?;
+    let kinds = Vec::from_iter(items(&line["query"]["types"]).filter_map(parsed));
+    let mut stream = books.events(parsed(&line["from"]).unwrap(), filter, None).await.unwrap().only(&kinds);
+    let mut events = Vec::new();
+    while (events.len() as u64) < line["count"].as_u64().unwrap() {
+        events.extend(stream.next(None).await.unwrap().unwrap().events);
+    }
+    let accounts = match pattern {
+        Some(pattern) => books.balances(&events, &pattern, None).await?,
+        None => Vec::new(),
+    };
+    let balances = BTreeSet::from_iter(accounts.iter().map(|it| format!("{} {}", it.name, it.balance)));
+    let content = |what: &Happened| match what {
+        Happened::Named(it) => format!("{} {}{}", it.name, cell(it.reference.as_ref()), amounts(&it.transfers)),
+        Happened::Expired { transfer, title: Some(it), .. } => {
+            format!("{} {} {}", it.name, cell(it.reference.as_ref()), transfer.amount)
+        }
+        Happened::Created { name, .. } => format!("{name} -"),
+        other => format!("{other:?}"),
+    };
+    let rows = Vec::from_iter(events.iter().map(|it| format!("{} {}", it.kind().name(), content(&it.what))));
+    Ok(json!({"outcome": "read", "rows": rows, "balances": balances, "cursor": stream.cursor().to_string()}))
+}
+
+async fn chart(books: &Books, lines: &Value) -> Result<Value, Error> {
+    let line = |it: &Value| {
+        let kind = AccountType::ALL.iter().find(|(kind, _)| it["type"] == kind.name()).unwrap().0;
+        ChartLine { label: text(&it["label"]).to_owned(), kind, selector: selector(it) }
+    };
+    if lines.is_array() {
+        let Ok(chart) = Chart::new(items(lines).map(line).collect()) else { return Ok(json!({"outcome": "refused"})) };
+        books.set_chart(&euro(), &chart, None).await?;
+    }
+    let row = |ChartLine { label, kind, selector }: &ChartLine| {
+        format!("{label} {} {} {}", kind.name(), cell(selector.pattern.as_ref()), cell(selector.code))
+    };
+    let chart = books.chart(&euro(), None).await?.unwrap();
+    Ok(json!({"outcome": "read", "rows": Vec::from_iter(chart.lines().iter().map(row))}))
+}
+
+async fn report(books: &Books, query: &Value) -> Result<Value, Error> {
+    let request = ReportRequest {
+        by: match query["by"].as_str() {
+            Some("code") => By::Code,
+            Some("name") => By::Name(query["depth"].as_u64().map_or(u8::MAX, |depth| depth as u8)),
+            _ => By::Chart,
+        },
+        pattern: parsed(&query["match"]),
+        line: parsed(&query["line"]),
+        since: date(&query["since"]),
+        until: date(&query["until"]),
+        dates: if query["dates"] == "effective" { Dated::Effective } else { Dated::Posted },
+        balances: query["balances"] != false,
+    };
+    let report = books.report(&euro(), &request, None).await?;
+    let rows = Vec::from_iter(report.lines.iter().map(|line| {
+        let Figures { opening, debits, credits, change, closing } = line.figures;
+        format!("{} {} {debits} {credits} {change} {}", line.label, cell(opening), cell(closing))
+    }));
+    let earnings = report.earnings.map(|it| it.change.to_string());
+    Ok(json!({"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.complete}))
+}
+
+fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+}
+
+/// Each with a blank before it.
+fn amounts(transfers: &[Line]) -> String {
+    Vec::from_iter(transfers.iter().map(|line| format!(" {}", line.amount))).concat()
+}
+
+fn outcome(receipt: &Receipt) -> (&'static str, Option<String>) {
+    match receipt.outcome {
         Outcome::Committed => ("committed", None),
         Outcome::Rejected(reason) => ("rejected", Some(reason.to_string())),
-    };
+    }
+}
+
+fn shown(receipt: &Receipt) -> Value {
+    let (outcome, code) = outcome(receipt);
     let amounts: Vec<String> = receipt.transfers.iter().map(|line| line.amount.to_string()).collect();
     let account = receipt.culprit.account.as_ref().map(ToString::to_string);
     json!({"outcome": outcome, "code": code, "replayed": receipt.replayed, "amounts": amounts, "account": account})
