@@ -66,6 +66,17 @@ type AccountRequest struct {
 	Rule    Rule  `json:"rule,omitzero"`
 }
 
+// The type of a line. Assets and expenses are debits less credits; all other amounts are credits less debits.
+type AccountType string
+
+const (
+	AccountTypeAsset     AccountType = "asset"
+	AccountTypeLiability AccountType = "liability"
+	AccountTypeEquity    AccountType = "equity"
+	AccountTypeIncome    AccountType = "income"
+	AccountTypeExpense   AccountType = "expense"
+)
+
 // The writes that the responding nodes have answered.
 type Activity struct {
 	// The periods, the oldest first.
@@ -283,6 +294,23 @@ const (
 	ChangeTypeKeyDeleted     ChangeType = "key_deleted"
 	ChangeTypeRejected       ChangeType = "rejected"
 )
+
+// A chart of accounts. An account belongs to the first line that selects it, and otherwise is `unassigned`.
+type Chart struct {
+	// The lines. One whose accounts all belong to an earlier one is refused.
+	Lines []ChartLine `json:"lines"`
+}
+
+// A line of a chart. It needs `match` or `code`; with both, an account must have both.
+type ChartLine struct {
+	// Selects the accounts with this code.
+	Code *int `json:"code,omitzero"`
+	// Its title in reports: 1 to 100 bytes, unique in the chart, and not `unassigned`.
+	Label string `json:"label"`
+	// Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments.
+	Match string      `json:"match,omitzero"`
+	Type  AccountType `json:"type"`
+}
 
 // A change of groups, members or shards, as `drachma events` lists it.
 type ClusterEvent struct {
@@ -505,12 +533,112 @@ type Entry struct {
 	Code int `json:"code"`
 	// The date for which it counts, if the request gave one.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// The metadata of its transaction.
+	Metadata map[string]string `json:"metadata,omitzero"`
 	// The other account.
 	Other string `json:"other"`
 	// Your own text to search by.
 	Reference string `json:"reference,omitzero"`
 	// Its transaction, if that has a name that the user may see.
 	Transaction string `json:"transaction,omitzero"`
+}
+
+// Something that has happened in the books. It is also the body of a webhook.
+type Event struct {
+	// When it happened.
+	At time.Time `json:"at"`
+	// The `from` that continues after it. If further events of its transaction follow, it is the place before that
+	// transaction.
+	Cursor string    `json:"cursor"`
+	Data   EventData `json:"data"`
+	// The same in every response and delivery, and if the transaction is sent again after a restore. Use it to drop
+	// repeats.
+	ID   string    `json:"id"`
+	Type EventType `json:"type"`
+}
+
+// The content of an event. Its `type` decides which members it has. A transaction whose record the user may see
+// has all members that it has in lists.
+type EventData struct {
+	// The account that caused the rejection.
+	Account string `json:"account,omitzero"`
+	// Of a new account: your own account type.
+	AccountCode int `json:"account_code,omitzero"`
+	// When it was decided.
+	At time.Time `json:"at,omitzero"`
+	// The hold that it captures.
+	Captures string `json:"captures,omitzero"`
+	// Of an account: whether it refuses transfers.
+	Closed bool `json:"closed,omitzero"`
+	// Why it was rejected.
+	Code string `json:"code,omitzero"`
+	// The accounts in its `create`.
+	Created []CreatedAccount `json:"created,omitzero"`
+	// The date for which it counts, if the request gave one.
+	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// Always true: the outcome never changes.
+	Final bool       `json:"final,omitzero"`
+	Hold  *HoldTerms `json:"hold,omitzero"`
+	// The name of the transaction. Of `hold.expired`: the name of the hold.
+	ID string `json:"id,omitzero"`
+	// Of an account: its ledger.
+	Ledger string `json:"ledger,omitzero"`
+	// Your own data.
+	Metadata map[string]string `json:"metadata,omitzero"`
+	// Of an account: its name.
+	Name    string  `json:"name,omitzero"`
+	Outcome Outcome `json:"outcome,omitzero"`
+	// The part of the request that caused the rejection, as a JSON pointer.
+	Pointer string `json:"pointer,omitzero"`
+	// Instead of `id`, if there is no name that the user may see: `ID@FIRST`, as in the change stream.
+	RawID string `json:"raw_id,omitzero"`
+	// Your own text to search by.
+	Reference string `json:"reference,omitzero"`
+	// The hold that it releases.
+	Releases string `json:"releases,omitzero"`
+	// The transaction that it reverses.
+	Reverses string `json:"reverses,omitzero"`
+	Rule     Rule   `json:"rule,omitzero"`
+	// The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is
+	// released.
+	Transfers []Transfer `json:"transfers,omitzero"`
+}
+
+// A part of the stream of events.
+type EventPage struct {
+	// With `balances`: the accounts of these events that match it, as they are now. That includes later events.
+	Accounts []Account `json:"accounts,omitzero"`
+	// The `from` for the next request. It advances even if the filter selects nothing.
+	Cursor string `json:"cursor"`
+	// The events of whole transactions, oldest first. There may be none although more follow.
+	Data []Event `json:"data"`
+	// Whether the stream is known to continue after `cursor`. If not, the reader has caught up.
+	HasMore bool `json:"has_more"`
+}
+
+// What has happened. Later versions may add types.
+type EventType string
+
+const (
+	EventTypeTransactionCommitted EventType = "transaction.committed"
+	EventTypeTransactionRejected  EventType = "transaction.rejected"
+	EventTypeHoldExpired          EventType = "hold.expired"
+	EventTypeAccountCreated       EventType = "account.created"
+	EventTypeAccountUpdated       EventType = "account.updated"
+)
+
+// The amounts of a total.
+type Figures struct {
+	// By how much they have changed the balance.
+	Change string `json:"change"`
+	// The balance at the end of the period; absent with `balances=false`.
+	Closing string `json:"closing,omitzero"`
+	// The credits of the period.
+	Credits string `json:"credits"`
+	// The debits of the period.
+	Debits string `json:"debits"`
+	// The balance at the start of the period; absent with `balances=false`.
+	Opening string `json:"opening,omitzero"`
 }
 
 // The state of this server.
@@ -698,6 +826,15 @@ const (
 	OutcomeRejected  Outcome = "rejected"
 )
 
+// The outcomes to list; `committed` by default. `rejected` includes cancelled names.
+type OutcomeFilter string
+
+const (
+	OutcomeFilterCommitted OutcomeFilter = "committed"
+	OutcomeFilterRejected  OutcomeFilter = "rejected"
+	OutcomeFilterAny       OutcomeFilter = "any"
+)
+
 // An error, by RFC 9457.
 type Problem struct {
 	// The account that caused a rejection.
@@ -759,6 +896,50 @@ type ReadsResponse struct {
 	Keys []KeyValue `json:"keys"`
 	// The ranges.
 	Scans []ScanPage `json:"scans"`
+}
+
+// The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
+type Report struct {
+	// Whether no transfer can join the period. Never by effective dates. A new chart still regroups it.
+	Complete bool `json:"complete"`
+	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
+	Ledger string `json:"ledger"`
+	// By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers.
+	Lines  []ReportLine `json:"lines"`
+	Totals ReportTotals `json:"totals"`
+}
+
+// A line of a report. Without a `type`, its amounts are credits less debits.
+type ReportLine struct {
+	// By how much they have changed the balance.
+	Change string `json:"change"`
+	// The balance at the end of the period; absent with `balances=false`.
+	Closing string `json:"closing,omitzero"`
+	// The code of its accounts.
+	Code *int `json:"code,omitzero"`
+	// The credits of the period.
+	Credits string `json:"credits"`
+	// The debits of the period.
+	Debits string `json:"debits"`
+	// The label in the chart, or `unassigned`; the code; or the name as far as `depth`, or `unnamed accounts`.
+	Label string `json:"label"`
+	// Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments.
+	Match string `json:"match,omitzero"`
+	// The balance at the start of the period; absent with `balances=false`.
+	Opening string      `json:"opening,omitzero"`
+	Type    AccountType `json:"type,omitzero"`
+}
+
+// The totals of a report. Only a report by chart has those of the types, and `earnings`: income less expenses.
+// `all` has all lines, so its balances are zero for a whole ledger.
+type ReportTotals struct {
+	All       Figures  `json:"all"`
+	Asset     *Figures `json:"asset,omitzero"`
+	Earnings  *Figures `json:"earnings,omitzero"`
+	Equity    *Figures `json:"equity,omitzero"`
+	Expense   *Figures `json:"expense,omitzero"`
+	Income    *Figures `json:"income,omitzero"`
+	Liability *Figures `json:"liability,omitzero"`
 }
 
 // The limit on an account's balance.
@@ -860,6 +1041,9 @@ type TransactionPage struct {
 	Data []Transaction `json:"data"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
+	// With `next`: everything that was decided after this time has been searched. Not in a search by `reference`
+	// alone.
+	SearchedTo time.Time `json:"searched_to,omitzero"`
 }
 
 // A transaction. All of it takes effect, or none.

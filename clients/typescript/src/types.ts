@@ -62,6 +62,9 @@ export interface AccountRequest {
   rule?: Rule;
 }
 
+/** The type of a line. Assets and expenses are debits less credits; all other amounts are credits less debits. */
+export type AccountType = "asset" | "liability" | "equity" | "income" | "expense";
+
 /** The writes that the responding nodes have answered. */
 export interface Activity {
   /** The periods, the oldest first. */
@@ -287,6 +290,23 @@ export interface ChangeTransaction {
  */
 export type ChangeType = "ledger_defined" | "account_created" | "account_closed" | "account_opened" | "transfer_posted" | "hold_begun" | "hold_posted" | "hold_voided" | "hold_expired" | "key_set" | "key_deleted" | "rejected";
 
+/** A chart of accounts. An account belongs to the first line that selects it, and otherwise is `unassigned`. */
+export interface Chart {
+  /** The lines. One whose accounts all belong to an earlier one is refused. */
+  lines: ChartLine[];
+}
+
+/** A line of a chart. It needs `match` or `code`; with both, an account must have both. */
+export interface ChartLine {
+  /** Selects the accounts with this code. */
+  code?: number;
+  /** Its title in reports: 1 to 100 bytes, unique in the chart, and not `unassigned`. */
+  label: string;
+  /** Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments. */
+  match?: string;
+  type: AccountType;
+}
+
 /** A change of groups, members or shards, as `drachma events` lists it. */
 export interface ClusterEvent {
   /** The user who submitted it, or `placer`. */
@@ -502,12 +522,112 @@ export interface Entry {
   code: number;
   /** The date for which it counts, if the request gave one. */
   effective_at?: string;
+  /** The metadata of its transaction. */
+  metadata?: Record<string, string>;
   /** The other account. */
   other: string;
   /** Your own text to search by. */
   reference?: string;
   /** Its transaction, if that has a name that the user may see. */
   transaction?: string;
+}
+
+/** Something that has happened in the books. It is also the body of a webhook. */
+export interface Event {
+  /** When it happened. */
+  at: string;
+  /**
+   * The `from` that continues after it. If further events of its transaction follow, it is the place before that
+   * transaction.
+   */
+  cursor: string;
+  data: EventData;
+  /**
+   * The same in every response and delivery, and if the transaction is sent again after a restore. Use it to drop
+   * repeats.
+   */
+  id: string;
+  type: EventType;
+}
+
+/**
+ * The content of an event. Its `type` decides which members it has. A transaction whose record the user may see
+ * has all members that it has in lists.
+ */
+export interface EventData {
+  /** The account that caused the rejection. */
+  account?: string;
+  /** Of a new account: your own account type. */
+  account_code?: number;
+  /** When it was decided. */
+  at?: string;
+  /** The hold that it captures. */
+  captures?: string;
+  /** Of an account: whether it refuses transfers. */
+  closed?: boolean;
+  /** Why it was rejected. */
+  code?: string;
+  /** The accounts in its `create`. */
+  created?: CreatedAccount[];
+  /** The date for which it counts, if the request gave one. */
+  effective_at?: string;
+  /** Always true: the outcome never changes. */
+  final?: boolean;
+  hold?: HoldTerms;
+  /** The name of the transaction. Of `hold.expired`: the name of the hold. */
+  id?: string;
+  /** Of an account: its ledger. */
+  ledger?: string;
+  /** Your own data. */
+  metadata?: Record<string, string>;
+  /** Of an account: its name. */
+  name?: string;
+  outcome?: Outcome;
+  /** The part of the request that caused the rejection, as a JSON pointer. */
+  pointer?: string;
+  /** Instead of `id`, if there is no name that the user may see: `ID@FIRST`, as in the change stream. */
+  raw_id?: string;
+  /** Your own text to search by. */
+  reference?: string;
+  /** The hold that it releases. */
+  releases?: string;
+  /** The transaction that it reverses. */
+  reverses?: string;
+  rule?: Rule;
+  /**
+   * The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is
+   * released.
+   */
+  transfers?: Transfer[];
+}
+
+/** A part of the stream of events. */
+export interface EventPage {
+  /** With `balances`: the accounts of these events that match it, as they are now. That includes later events. */
+  accounts?: Account[];
+  /** The `from` for the next request. It advances even if the filter selects nothing. */
+  cursor: string;
+  /** The events of whole transactions, oldest first. There may be none although more follow. */
+  data: Event[];
+  /** Whether the stream is known to continue after `cursor`. If not, the reader has caught up. */
+  has_more: boolean;
+}
+
+/** What has happened. Later versions may add types. */
+export type EventType = "transaction.committed" | "transaction.rejected" | "hold.expired" | "account.created" | "account.updated";
+
+/** The amounts of a total. */
+export interface Figures {
+  /** By how much they have changed the balance. */
+  change: string;
+  /** The balance at the end of the period; absent with `balances=false`. */
+  closing?: string;
+  /** The credits of the period. */
+  credits: string;
+  /** The debits of the period. */
+  debits: string;
+  /** The balance at the start of the period; absent with `balances=false`. */
+  opening?: string;
 }
 
 /** The state of this server. */
@@ -683,6 +803,9 @@ export interface NewTransfer {
 /** The final outcome of a transaction. */
 export type Outcome = "committed" | "rejected";
 
+/** The outcomes to list; `committed` by default. `rejected` includes cancelled names. */
+export type OutcomeFilter = "committed" | "rejected" | "any";
+
 /** An error, by RFC 9457. */
 export interface Problem {
   /** The account that caused a rejection. */
@@ -739,6 +862,52 @@ export interface ReadsResponse {
   keys: KeyValue[];
   /** The ranges. */
   scans: ScanPage[];
+}
+
+/** The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits. */
+export interface Report {
+  /** Whether no transfer can join the period. Never by effective dates. A new chart still regroups it. */
+  complete: boolean;
+  /** The name of a ledger, or its number. Responses have the number only for a ledger that was never defined. */
+  ledger: string;
+  /** By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers. */
+  lines: ReportLine[];
+  totals: ReportTotals;
+}
+
+/** A line of a report. Without a `type`, its amounts are credits less debits. */
+export interface ReportLine {
+  /** By how much they have changed the balance. */
+  change: string;
+  /** The balance at the end of the period; absent with `balances=false`. */
+  closing?: string;
+  /** The code of its accounts. */
+  code?: number;
+  /** The credits of the period. */
+  credits: string;
+  /** The debits of the period. */
+  debits: string;
+  /** The label in the chart, or `unassigned`; the code; or the name as far as `depth`, or `unnamed accounts`. */
+  label: string;
+  /** Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments. */
+  match?: string;
+  /** The balance at the start of the period; absent with `balances=false`. */
+  opening?: string;
+  type?: AccountType;
+}
+
+/**
+ * The totals of a report. Only a report by chart has those of the types, and `earnings`: income less expenses.
+ * `all` has all lines, so its balances are zero for a whole ledger.
+ */
+export interface ReportTotals {
+  all: Figures;
+  asset?: Figures;
+  earnings?: Figures;
+  equity?: Figures;
+  expense?: Figures;
+  income?: Figures;
+  liability?: Figures;
 }
 
 /**
@@ -841,6 +1010,11 @@ export interface TransactionPage {
   data: Transaction[];
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
+  /**
+   * With `next`: everything that was decided after this time has been searched. Not in a search by `reference`
+   * alone.
+   */
+  searched_to?: string;
 }
 
 /** A transaction. All of it takes effect, or none. */

@@ -46,6 +46,9 @@ class AccountRequest(TypedDict):
     rule: NotRequired[Rule]
 
 
+AccountType = Literal["asset", "liability", "equity", "income", "expense"]
+
+
 class AmountsRequest(TypedDict):
     amounts: NotRequired[list[str]]
     conditions: NotRequired[list[Condition]]
@@ -142,6 +145,17 @@ class ChangeTransaction(TypedDict):
 ChangeType = Literal["ledger_defined", "account_created", "account_closed", "account_opened", "transfer_posted", "hold_begun", "hold_posted", "hold_voided", "hold_expired", "key_set", "key_deleted", "rejected"]
 
 
+class Chart(TypedDict):
+    lines: list[ChartLine]
+
+
+class ChartLine(TypedDict):
+    code: NotRequired[int]
+    label: str
+    match: NotRequired[str]
+    type: AccountType
+
+
 class CodeSums(TypedDict):
     accounts: int
     balance: str
@@ -178,9 +192,61 @@ class Entry(TypedDict):
     balance: str
     code: int
     effective_at: NotRequired[str]
+    metadata: NotRequired[dict[str, str]]
     other: str
     reference: NotRequired[str]
     transaction: NotRequired[str]
+
+
+class Event(TypedDict):
+    at: str
+    cursor: str
+    data: EventData
+    id: str
+    type: EventType
+
+
+class EventData(TypedDict):
+    account: NotRequired[str]
+    account_code: NotRequired[int]
+    at: NotRequired[str]
+    captures: NotRequired[str]
+    closed: NotRequired[bool]
+    code: NotRequired[str]
+    created: NotRequired[list[CreatedAccount]]
+    effective_at: NotRequired[str]
+    final: NotRequired[bool]
+    hold: NotRequired[HoldTerms]
+    id: NotRequired[str]
+    ledger: NotRequired[str]
+    metadata: NotRequired[dict[str, str]]
+    name: NotRequired[str]
+    outcome: NotRequired[Outcome]
+    pointer: NotRequired[str]
+    raw_id: NotRequired[str]
+    reference: NotRequired[str]
+    releases: NotRequired[str]
+    reverses: NotRequired[str]
+    rule: NotRequired[Rule]
+    transfers: NotRequired[list[Transfer]]
+
+
+class EventPage(TypedDict):
+    accounts: NotRequired[list[Account]]
+    cursor: str
+    data: list[Event]
+    has_more: bool
+
+
+EventType = Literal["transaction.committed", "transaction.rejected", "hold.expired", "account.created", "account.updated"]
+
+
+class Figures(TypedDict):
+    change: str
+    closing: NotRequired[str]
+    credits: str
+    debits: str
+    opening: NotRequired[str]
 
 
 class Health(TypedDict):
@@ -270,6 +336,9 @@ NewTransfer = TypedDict("NewTransfer", {
 Outcome = Literal["committed", "rejected"]
 
 
+OutcomeFilter = Literal["committed", "rejected", "any"]
+
+
 class Problem(TypedDict):
     account: NotRequired[str]
     at: NotRequired[str]
@@ -299,6 +368,35 @@ class ReadsResponse(TypedDict):
     accounts: list[Account]
     keys: list[KeyValue]
     scans: list[ScanPage]
+
+
+class Report(TypedDict):
+    complete: bool
+    ledger: str
+    lines: list[ReportLine]
+    totals: ReportTotals
+
+
+class ReportLine(TypedDict):
+    change: str
+    closing: NotRequired[str]
+    code: NotRequired[int]
+    credits: str
+    debits: str
+    label: str
+    match: NotRequired[str]
+    opening: NotRequired[str]
+    type: NotRequired[AccountType]
+
+
+class ReportTotals(TypedDict):
+    all: Figures
+    asset: NotRequired[Figures]
+    earnings: NotRequired[Figures]
+    equity: NotRequired[Figures]
+    expense: NotRequired[Figures]
+    income: NotRequired[Figures]
+    liability: NotRequired[Figures]
 
 
 Rule = Literal["no_overdraft", "no_credit_balance", "always_zero", "none"]
@@ -351,6 +449,7 @@ class Transaction(TypedDict):
 class TransactionPage(TypedDict):
     data: list[Transaction]
     next: str | None
+    searched_to: NotRequired[str]
 
 
 class TransactionRequest(TypedDict):
