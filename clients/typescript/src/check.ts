@@ -26,6 +26,16 @@ export function withAmounts(request: api.AmountsRequest): api.AmountsRequest {
   refuse("a capture or a reversal needs `amounts`, or `full: true` for everything");
 }
 
+/** The pairs of a filter. Leaving out one without a value would select more than the caller has asked for. */
+export function pairs(name: string, filter: Record<string, string>): [string, string][] {
+  if (filter === null) refuse(`\`${name}\` cannot be null`);
+  const entries = Object.entries(filter);
+  for (const text of entries.flat()) {
+    if (typeof unchanged(name, text) !== "string") refuse(`the values of \`${name}\` must be strings`);
+  }
+  return entries;
+}
+
 /** Returns a value of a body or a query, unless it would arrive as another one. Fits `JSON.stringify`. */
 export function unchanged(name: string, value: unknown): unknown {
   if (typeof value === "number" && !Number.isSafeInteger(value)) {

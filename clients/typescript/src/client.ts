@@ -1,7 +1,7 @@
 // The client: one method for each request of the HTTP API.
 
-import { ChangeStream, type ChangesOptions } from "./changes.js";
-import { checkForms, unchanged, withAmounts } from "./check.js";
+import { type ChangeStream, type ChangesOptions, type EventStream, type EventsOptions, Stream } from "./changes.js";
+import { checkForms, pairs, unchanged, withAmounts } from "./check.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
 import { checkKey } from "./keys.js";
 import { List } from "./list.js";
@@ -31,19 +31,69 @@ export interface ListOptions extends CallOptions {
   limit?: number;
 }
 
-/** The period and order of a statement. Default: all entries, oldest first. */
-export interface StatementOptions extends ListOptions {
+/** A period. Default: all time. */
+export interface Period {
   /** The start, inclusive. */
   since?: Date | string;
   /** The end, exclusive. */
   until?: Date | string;
   /** Which date of a transfer has to be in the period: that of posting, or `effective_at` where it has one. */
   dates?: "posted" | "effective";
+}
+
+/** The period and order of a statement. Default: all entries, oldest first. */
+export interface StatementOptions extends ListOptions, Period {
   /** `desc` lists the newest entry first. */
   order?: "asc" | "desc";
 }
 
-type Query = Record<string, string | number | Date | undefined>;
+/** Selects the transactions that match all of these. Default: all committed ones. */
+export interface TransactionsOptions extends ListOptions, Period {
+  /** The name or number of a ledger. */
+  ledger?: string | number;
+  /** An account on either side of a transfer, or one that the transaction creates. Needs `ledger`. */
+  account?: string;
+  /** `rejected` includes cancelled keys. Default: `committed`. */
+  outcome?: api.OutcomeFilter;
+  /** A whole key, reference or value of metadata, in any case. A key also finds its captures, releases and reversals. */
+  text?: string;
+  /** Exactly this reference. */
+  reference?: string;
+  /** Up to 8 pairs that the metadata must have. */
+  metadata?: Record<string, string>;
+  /** The amount of some transfer. Needs `ledger`. */
+  amount?: string;
+  /** Instead of `amount`: its lower bound, inclusive. */
+  minAmount?: string;
+  /** Instead of `amount`: its upper bound, inclusive. */
+  maxAmount?: string;
+}
+
+/** Selects and sorts accounts. Default: all, in no particular order. */
+export interface AccountsOptions extends ListOptions {
+  /** Only those with this code. */
+  code?: number;
+  /** Sorts by name, and leaves out accounts without one. */
+  order?: "name";
+  /** Only the names that match this pattern with at most one `*`, such as `customer:*`. They are sorted. */
+  match?: string;
+}
+
+/** The lines and period of a report. Default: all postings, by the ledger's chart. */
+export interface ReportOptions extends CallOptions, Period {
+  /** What a line is: a line of the chart, an account code, or an account name. Default: `chart`, or with `depth`, `name`. */
+  by?: "chart" | "code" | "name";
+  /** Joins the names that share their first `depth` segments, which colons separate. */
+  depth?: number;
+  /** Only the accounts whose name matches this pattern with at most one `*`, such as `customer:*`. */
+  match?: string;
+  /** Only the accounts of the chart's line with this label, or `unassigned`. They get the line's sign. */
+  line?: string;
+  /** `false` leaves out `opening` and `closing`, which is much faster for a period long ago. */
+  balances?: boolean;
+}
+
+type Query = Record<string, string | number | boolean | Date | Record<string, string> | undefined>;
 
 /**
  * A client of a Drachma cluster. One serves a whole process.
@@ -137,7 +187,16 @@ export class Drachma {
     return this.#get(path`/transactions/${key}`, {}, options);
   }
 
-  /** The transactions with a reference. */
+  /** Named transactions, newest first. A `page()` that is not the last says in `searched_to` how far it got. */
+  transactions(options: TransactionsOptions = {}): List<api.TransactionPage> {
+    // Without an outcome, a reference alone would be a `search`.
+    const { ledger, account, outcome = "committed", text, reference, metadata, since, until, dates } = options;
+    const amounts = { amount: options.amount, min_amount: options.minAmount, max_amount: options.maxAmount };
+    const filter = { ledger, account, outcome, text, reference, metadata, since, until, dates, ...amounts };
+    return this.#list("/transactions", filter, options);
+  }
+
+  /** The transactions with a reference that have posted or reserved money, in no particular order. */
   search(reference: string, options?: ListOptions): List<api.TransactionPage> {
     return this.#list("/transactions", { reference }, options);
   }
@@ -160,6 +219,35 @@ export class Drachma {
   /** A ledger's debits, credits and balance by account code, at one moment. It reads every account. */
   async trialBalance(ledger: string, options?: CallOptions): Promise<api.TrialBalance> {
     return this.#get(path`/ledgers/${ledger}/trial-balance`, {}, options);
+  }
+
+  /**
+   * A ledger's chart of accounts.
+   *
+   * @throws `RefusedError` with the code `no_such_chart` if it has none.
+   */
+  async chart(ledger: string, options?: CallOptions): Promise<api.Chart> {
+    return this.#get(path`/ledgers/${ledger}/chart`, {}, options);
+  }
+
+  /** Replaces a ledger's chart, also for the reports of past periods. An account belongs to the first line that it matches. */
+  async setChart(ledger: string, chart: api.Chart, options?: CallOptions): Promise<api.Chart> {
+    return this.#send({ method: "PUT", path: path`/ledgers/${ledger}/chart`, body: chart, writes: true }, options);
+  }
+
+  /**
+   * A ledger's balances, debits and credits in up to 10,000 lines, at one moment.
+   *
+   * For a long history, raise `timeoutMs`: one attempt gets all of it, up to 15 minutes. Beyond 5 minutes you also need
+   * your own `fetch`, because that of Node.js gives up then.
+   */
+  async report(ledger: string, options: ReportOptions = {}): Promise<api.Report> {
+    return this.#send(report(ledger, options), options);
+  }
+
+  /** The lines of a `report` as a CSV file with a header row. */
+  async reportCsv(ledger: string, options: ReportOptions = {}): Promise<string> {
+    return this.#send(report(ledger, options, "csv"), options);
   }
 
   /** Creates an account, by default without overdraft. Repeating it with the same content is harmless. */
@@ -187,9 +275,10 @@ export class Drachma {
     return this.#send({ method: "PATCH", path: account(ledger, name), body: { closed: false }, writes: true }, options);
   }
 
-  /** A ledger's accounts, or those with one `code`, in no particular order. */
-  accounts(ledger: string, options?: ListOptions & { code?: number }): List<api.AccountPage> {
-    return this.#list(path`/ledgers/${ledger}/accounts`, { code: options?.code }, options);
+  /** A ledger's accounts. */
+  accounts(ledger: string, options: AccountsOptions = {}): List<api.AccountPage> {
+    const { code, order, match } = options;
+    return this.#list(path`/ledgers/${ledger}/accounts`, { code, order, match }, options);
   }
 
   /** An account's entries. Each `page()` also has the period's opening and closing balance. */
@@ -234,11 +323,19 @@ export class Drachma {
    */
   changes(options: ChangesOptions = {}): ChangeStream {
     const { ledger, account, code, keys, limit } = options;
-    const page = async (from?: string) => {
-      const path = "/changes" + query({ from, ledger, account, code, keys, limit });
-      return this.#send<api.ChangePage>({ method: "GET", path, polls: true }, options);
-    };
-    return new ChangeStream(page, options.from);
+    const page = this.#poll<api.ChangePage>("/changes", { ledger, account, code, keys, limit }, options);
+    return new Stream(page, (it) => it.transactions, options.from);
+  }
+
+  /** The same stream as events, with names, decimal amounts and metadata. It waits and throws like `changes`. */
+  events(options: EventsOptions = {}): EventStream {
+    const { ledger, account, code, types, balances, limit } = options;
+    const page = this.#poll<api.EventPage>(
+      "/events",
+      { ledger, account, code, type: types?.join(), balances, limit },
+      options,
+    );
+    return new Stream(page, (it) => it.data, options.from);
   }
 
   /** The token's user and rights, and the cluster's id. */
@@ -273,6 +370,10 @@ export class Drachma {
     return this.#send({ method: "GET", path: path + query(filter) }, options);
   }
 
+  #poll<Page>(path: string, filter: Query, options: CallOptions): (from?: string) => Promise<Page> {
+    return async (from) => this.#send({ method: "GET", path: path + query({ from, ...filter }), polls: true }, options);
+  }
+
   #list<Page extends { data: unknown[]; next: string | null }>(
     path: string,
     filter: Query,
@@ -303,11 +404,20 @@ function account(ledger: string, name: string): string {
   return path`/ledgers/${ledger}/accounts/${name}`;
 }
 
+function report(ledger: string, options: ReportOptions, format?: "csv"): Request {
+  const { by, depth, match, line, since, until, dates, balances } = options;
+  const parameters = query({ by, depth, match, line, since, until, dates, balances, format });
+  return { method: "GET", path: path`/ledgers/${ledger}/report` + parameters, isLong: true, csv: format === "csv" };
+}
+
 function query(values: Query): string {
   const parameters = new URLSearchParams();
   for (const [name, value] of Object.entries(values)) {
     unchanged(name, value);
-    if (value !== undefined) parameters.set(name, value instanceof Date ? value.toISOString() : String(value));
+    if (value instanceof Date) parameters.set(name, value.toISOString());
+    else if (typeof value === "object")
+      for (const [key, text] of pairs(name, value)) parameters.set(`${name}[${key}]`, text);
+    else if (value !== undefined) parameters.set(name, String(value));
   }
   return `?${parameters}`.replace(/^\?$/, "");
 }

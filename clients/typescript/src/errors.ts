@@ -53,7 +53,7 @@ export class KeysTrimmedError extends DrachmaError {
   readonly outcome = "refused";
 }
 
-/** From `changes`: the cluster was restored or set back to before the cursor. Undo the later changes, or restart. */
+/** From `changes` and `events`: the cluster was restored or set back to before the cursor. Undo the later changes, or restart. */
 export class CursorDivergedError extends DrachmaError {
   override readonly name = "CursorDivergedError";
   readonly outcome = "refused";

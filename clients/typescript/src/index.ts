@@ -1,6 +1,6 @@
 // The public interface of the package.
 
-export type { ChangeStream, ChangesOptions } from "./changes.js";
+export type { ChangeStream, ChangesOptions, EventStream, EventsOptions, Stream } from "./changes.js";
 export * from "./client.js";
 export {
   AlreadyCommittedError,

@@ -18,8 +18,8 @@ export interface Options {
   /** The time limit of a call's first attempt, in milliseconds. It doubles after an attempt that was too slow. Default: 6,000. */
   attemptTimeoutMs?: number;
   /**
-   * The most attempts in progress at once; further calls wait. Retries for a group that is down and the change
-   * stream may each have a quarter as many in addition. Default: 128.
+   * The most attempts in progress at once; further calls wait. Retries for a group that is down may have a
+   * quarter as many in addition, and so may streams and reports together. Default: 128.
    */
   concurrency?: number;
   /** Replaces the global `fetch`, for example to trace requests. It must not retry. */
@@ -44,6 +44,8 @@ export interface Request {
   writes?: boolean;
   /** Whether the node holds it until there is something new. */
   polls?: boolean;
+  /** Whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time. */
+  isLong?: boolean;
   csv?: boolean;
 }
 
@@ -57,6 +59,7 @@ export interface Answer<Body> {
 /** A node that takes this long to report `unavailable` has waited for a group. */
 const WAITED_MS = 500;
 const LONGEST_WAIT_SECONDS = 30;
+const LONGEST_REPORT_SECONDS = 900;
 /** A longer timer would fire at once. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
 /** Errors of Node.js that prove that no byte of the request was sent. */
@@ -136,7 +139,7 @@ export class Call {
     let problem: Problem | undefined, cause: unknown;
     let last = "The call ended before it was its turn.";
     for (;;) {
-      const pool = request.polls ? slots.changes : this.waitsForGroup ? slots.retries : slots.first;
+      const pool = request.polls || request.isLong ? slots.changes : this.waitsForGroup ? slots.retries : slots.first;
       if (!(await this.#enter(pool))) break;
       this.#chooseEndpoint();
       this.#isHurried = !this.#isRetry && pool.isCrowded;
@@ -171,6 +174,10 @@ export class Call {
       }
       const why = problem ? `${problem.code}: ${problem.detail}` : describe(cause);
       last = `Last attempt, at ${endpoints[this.#endpoint]}: ${why}`;
+      // Another attempt would fail after the same work, and hide the node's advice.
+      const isTooLong =
+        request.isLong && problem?.code === "unavailable" && tookMs > this.#deadline - performance.now();
+      if (isTooLong || problem?.code === "report_failed") break;
       if (tookMs > this.#attemptMs / 2) this.#attemptMs *= 2;
       if (!(await this.pause(askedMs))) break;
     }
@@ -216,7 +223,8 @@ export class Call {
 
   async #attempt<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
     // If the response to the first write were lost, its retry could reach another cluster, and pay there too (hazard H27).
-    if (request.writes && this.#transport.cluster === undefined) {
+    // And a node that hangs must not get all the time of a long request.
+    if (request.isLong || (request.writes && this.#transport.cluster === undefined)) {
       const health = await this.#exchange<Body>({ method: "GET", path: "/health" }, undefined);
       if (health.problem) return health;
     }
@@ -235,11 +243,13 @@ export class Call {
   /** Sends a request once. Throws unless a node of the cluster responds completely. */
   async #exchange<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
     const { endpoints, authorization, cluster, fetch } = this.#transport;
-    const limitMs = Math.min(this.#attemptMs, this.#deadline - performance.now());
-    const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), LONGEST_WAIT_SECONDS);
+    const attemptMs = request.isLong ? (LONGEST_REPORT_SECONDS + 1) * 1000 : this.#attemptMs;
+    const limitMs = Math.min(attemptMs, this.#deadline - performance.now());
+    const longest = request.isLong ? LONGEST_REPORT_SECONDS : this.#isHurried ? 1 : LONGEST_WAIT_SECONDS;
+    const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), longest);
     const headers: Record<string, string> = {
       Authorization: authorization,
-      Prefer: `wait=${this.#isHurried ? 1 : wait}, handling=strict`,
+      Prefer: `wait=${wait}, handling=strict`,
     };
     if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
     if (request.key !== undefined) headers["Idempotency-Key"] = request.key;

@@ -51,7 +51,7 @@ async function fake(t: TestContext, responses: Response[], options: Partial<Opti
   const seen: { request: IncomingMessage; body: string }[] = [];
   const server = createServer(async (request, response) => {
     const body = await text(request).catch(() => undefined);
-    if (body === undefined) return;
+    if (body === undefined || request.url!.startsWith("/hung")) return;
     const latest = () => responses[Math.min(seen.length, responses.length) - 1]!;
     const isHealth = request.url!.endsWith("/health");
     // After a 421, `fetch` itself sends the request once more.
@@ -70,7 +70,11 @@ async function fake(t: TestContext, responses: Response[], options: Partial<Opti
   t.after(() => server.close().closeAllConnections());
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const endpoints = [aIsClosed ? "http://127.0.0.1:2" : `${url}/a`, `${url}/b/v1/`];
-  return { drachma: new Drachma({ endpoints, token: "drm_secret\n", attemptTimeoutMs: 30_000, ...options }), seen };
+  return {
+    drachma: new Drachma({ endpoints, token: "drm_secret\n", attemptTimeoutMs: 30_000, ...options }),
+    seen,
+    url,
+  };
 }
 
 for (const scenario of rules.scenarios) {
@@ -195,6 +199,9 @@ test("nothing missing means everything, and no value arrives as another", async 
     () => drachma.pay("k", { writes: [{ key: "\ud83d", delete: true }] }),
     () => drachma.pay("k", { ...payment, metadata: new Map([["a", "b"]]) as never }),
     () => drachma.search("\ud83d").page(),
+    () => drachma.transactions({ metadata: new Map([["a", "b"]]) as never }).page(),
+    () => drachma.transactions({ metadata: { "\ud83d": "" } }).page(),
+    () => drachma.transactions({ metadata: { customer: undefined as never } }).page(),
     () => drachma.account("EUR", "a", { at: new Date(NaN) }),
   ]) {
     await assert.rejects(call, RefusedError, String(call));
@@ -275,11 +282,38 @@ test("the pages of a CSV statement make one file", async (t) => {
   assert.equal(await drachma.statementCsv("EUR", "a"), "at\r\n1\r\n2\r\n");
 });
 
+test("a report passes a node that hangs, and gets all of its time in one attempt, outside the slots of payments", async (t) => {
+  const { url, seen } = await fake(t, [{ body: "label\r\n", delayMs: 600 }, ...named("silence", "committed")]);
+  const endpoints = [`${url}/hung`, `${url}/b`];
+  const drachma = new Drachma({ endpoints, token: "t", attemptTimeoutMs: 200, concurrency: 1 });
+  assert.equal(await drachma.reportCsv("EUR", { balances: false, timeoutMs: 3_600_000 }), "label\r\n");
+  const { url: path, headers } = seen[0]!.request;
+  assert.deepEqual(
+    [path, headers.prefer],
+    ["/b/v1/ledgers/EUR/report?balances=false&format=csv", "wait=900, handling=strict"],
+  );
+
+  const abort = new AbortController();
+  const endless = assert.rejects(drachma.report("EUR", { timeoutMs: 3_600_000, signal: abort.signal }), NotFinalError);
+  while (seen.length === 1) await sleep(1);
+  await drachma.pay("k", payment).finally(() => abort.abort());
+  await endless;
+});
+
+test("a report that has failed, or has taken most of its time, is not begun again", async (t) => {
+  const failed = { status: 503, body: { code: "report_failed", outcome: "unknown" } };
+  const { drachma, seen } = await fake(t, [failed, { ...named("unavailable")[0], delayMs: 900 }, { body: {} }]);
+  await assert.rejects(drachma.report("EUR"), { name: "NotFinalError", code: "report_failed" });
+  await assert.rejects(drachma.report("EUR", { timeoutMs: 1700 }), NotFinalError);
+  assert.ok(seen.length <= 2);
+});
+
 test("every request of the OpenAPI document has a method", async (t) => {
   const { drachma: d, seen } = await fake(t, [{ body: { id: "x", outcome: "committed", data: [], next: null } }]);
   const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x"), d.changes()];
   await Promise.all([
     ...lists.map((list) => list.page()),
+    ...[d.events().page(), d.chart("x"), d.setChart("x", { lines: [] }), d.report("x")],
     ...[d.capture, d.reverse].map((method) => method.call(d, "x", { of: "x", full: true })),
     d.release("x", { of: "x" }),
     ...[d.pay("x", {}), d.cancel("x"), d.transaction("x"), d.batch([{ id: "x" }]), d.read({}), d.whoami(), d.cluster()],
