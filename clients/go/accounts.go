@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"net/url"
-	"strconv"
 	"time"
 )
 
@@ -70,7 +69,22 @@ func (c *Client) Accounts(ledger string) List[Account, AccountPage] {
 // AccountsWithCode lists a ledger's accounts that have one code, in no particular order.
 func (c *Client) AccountsWithCode(ledger string, code int) List[Account, AccountPage] {
 	list := c.Accounts(ledger)
-	list.query = with(nil, "code", strconv.Itoa(code))
+	list.query = withCode(nil, &code)
+	return list
+}
+
+// AccountFilter selects accounts. Its zero value selects all.
+type AccountFilter struct {
+	// Match is a pattern for the name with at most one *, such as "customer:*".
+	Match string
+	// Code selects the accounts with this code.
+	Code *int
+}
+
+// AccountsByName lists a ledger's accounts that have a name, sorted by it.
+func (c *Client) AccountsByName(ledger string, filter AccountFilter) List[Account, AccountPage] {
+	list := c.Accounts(ledger)
+	list.query = withCode(with(url.Values{"order": {"name"}}, "match", filter.Match), filter.Code)
 	return list
 }
 
@@ -87,15 +101,7 @@ type Period struct {
 }
 
 func (p Period) query() url.Values {
-	query := url.Values{}
-	for name, date := range map[string]time.Time{"since": p.Since, "until": p.Until} {
-		if !date.IsZero() {
-			query.Set(name, date.UTC().Format(time.RFC3339Nano))
-		}
-	}
-	if p.Effective {
-		query.Set("dates", "effective")
-	}
+	query := dated(p.Since, p.Until, p.Effective)
 	if p.NewestFirst {
 		query.Set("order", "desc")
 	}

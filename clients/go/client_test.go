@@ -98,7 +98,9 @@ func fake(t *testing.T, config Config, responses []response) (*Client, func() []
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		given := response{Body: []byte("{}")}
-		if err == nil && !strings.HasSuffix(r.URL.Path, "/health") {
+		if strings.HasPrefix(r.URL.Path, "/hung") {
+			given.Fault = "silence"
+		} else if err == nil && !strings.HasSuffix(r.URL.Path, "/health") {
 			mutex.Lock()
 			seen = append(seen, received{r, string(body)})
 			given = responses[min(len(seen), len(responses))-1]
@@ -379,6 +381,38 @@ func TestTheChangeStreamFollowsItsCursorOverEmptyPagesAndFailures(t *testing.T) 
 	equal(t, errors.Is(err, ErrCursorDiverged), true)
 }
 
+func TestAReportPassesANodeThatHangsAndGetsAllOfItsTimeInOneAttemptOutsideTheSlotsOfPayments(t *testing.T) {
+	responses := append([]response{{Body: []byte("label\r\n"), Fault: "late"}}, named("committed")...)
+	c, seen := fake(t, Config{Timeout: time.Hour, Concurrency: 1}, responses)
+	c.endpoints[0], c.attemptTimeout = strings.Replace(c.endpoints[0], "/a/", "/hung/", 1), waited/3
+	report := make(chan []byte, 1)
+	go func() {
+		file, _ := c.ReportCSV(t.Context(), "EUR", ReportOptions{NoBalances: true})
+		report <- file
+	}()
+	for len(seen()) == 0 {
+		time.Sleep(time.Millisecond)
+	}
+	c.slots.mutex.Lock()
+	equal(t, c.slots.first.taken, 0)
+	c.slots.mutex.Unlock()
+	equal(t, string(<-report), "label\r\n")
+	equal(t, seen()[0].URL.String(), "/b/v1/ledgers/EUR/report?balances=false&format=csv")
+	equal(t, seen()[0].Header.Get("Prefer"), "wait=900, handling=strict")
+}
+
+func TestAReportThatHasFailedOrHasTakenMostOfItsTimeIsNotBegunAgain(t *testing.T) {
+	failed, late := response{Status: 503, Body: []byte(`{"code":"report_failed","outcome":"unknown"}`)}, rules.Responses["unavailable"]
+	late.Fault = "late"
+	c, _ := fake(t, Config{}, append([]response{failed, late}, bodies("{}")...))
+	_, err := c.Report(t.Context(), "EUR", ReportOptions{})
+	equal(t, result(nil, err)+" "+Code(err), "unknown report_failed")
+	ctx, end := context.WithTimeout(t.Context(), 2*waited)
+	defer end()
+	_, err = c.Report(ctx, "EUR", ReportOptions{})
+	equal(t, result(nil, err), "unknown")
+}
+
 func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c, seen := fake(t, Config{}, bodies(`{"id":"x","outcome":"committed"}`))
 	ctx := t.Context()
@@ -402,6 +436,10 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c.Holds("x", "x").Page(ctx, "")
 	c.Read(ctx, ReadsRequest{})
 	c.Changes(ChangeFilter{}).Page(ctx, "")
+	c.Events(EventFilter{}).Page(ctx, "")
+	c.Chart(ctx, "x")
+	c.SetChart(ctx, "x", Chart{})
+	c.Report(ctx, "x", ReportOptions{})
 	c.Whoami(ctx)
 	c.Cluster(ctx, time.Minute)
 	var sent, documented []string

@@ -23,7 +23,7 @@ var (
 	// ErrKeysTrimmed comes from a [ChangeStream]: the changes of keys after the cursor are no longer kept. Scan the
 	// keys again, or continue without them.
 	ErrKeysTrimmed = errors.New("keys trimmed")
-	// ErrCursorDiverged comes from a [ChangeStream]: the cluster was restored or set back to before the cursor. Undo the
+	// ErrCursorDiverged comes from a [Stream]: the cluster was restored or set back to before the cursor. Undo the
 	// later changes, or read from the start.
 	ErrCursorDiverged = errors.New("cursor diverged")
 )

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/url"
 	"strconv"
+	"time"
 )
 
 // List is a list of rows of type R, which is fetched in pages of type P.
@@ -49,6 +50,28 @@ func (l List[R, P]) All(ctx context.Context) iter.Seq2[R, error] {
 			}
 		}
 	}
+}
+
+// dated returns the query for a period. A zero time leaves that end open.
+func dated(since, until time.Time, effective bool) url.Values {
+	query := url.Values{}
+	for name, date := range map[string]time.Time{"since": since, "until": until} {
+		if !date.IsZero() {
+			query.Set(name, date.UTC().Format(time.RFC3339Nano))
+		}
+	}
+	if effective {
+		query.Set("dates", "effective")
+	}
+	return query
+}
+
+// withCode returns a query with the parameter code, unless that is nil.
+func withCode(query url.Values, code *int) url.Values {
+	if code == nil {
+		return query
+	}
+	return with(query, "code", strconv.Itoa(*code))
 }
 
 // with returns a query with one more parameter, unless its value is "".

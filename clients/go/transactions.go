@@ -1,9 +1,11 @@
 package drachma
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/url"
+	"time"
 )
 
 // Receipt is a committed transaction.
@@ -131,8 +133,53 @@ func (c *Client) Transaction(ctx context.Context, key string) (*Transaction, err
 	return fetch[Transaction](ctx, c, request{method: "GET", path: path("/transactions/%s", key)})
 }
 
-// Search lists the transactions with a reference.
+// TransactionFilter selects the transactions that match all its fields. Its zero value selects all committed ones.
+type TransactionFilter struct {
+	// Ledger is the name or number of a ledger.
+	Ledger string
+	// Account is on either side of a transfer, or created by the transaction. It needs Ledger.
+	Account string
+	// Outcome is "committed" (the default), "rejected", which includes cancelled keys, or "any".
+	Outcome OutcomeFilter
+	// Text is a whole key, reference or value of metadata, in any case. A key also finds its captures, releases and
+	// reversals.
+	Text string
+	// Reference selects exactly this reference.
+	Reference string
+	// Metadata has up to 8 pairs that the transaction's must have.
+	Metadata map[string]string
+	// Since is the start of the period, inclusive, and Until its end, exclusive.
+	Since, Until time.Time
+	// Effective selects by EffectiveAt where a transaction has one, instead of by the date of posting.
+	Effective bool
+	// Amount is that of some transfer; MinAmount and MaxAmount are its inclusive bounds instead. They need Ledger.
+	Amount, MinAmount, MaxAmount string
+}
+
+// Transactions lists named transactions, newest first. A [List.Page] that is not the last says in SearchedTo how far it
+// got.
+func (c *Client) Transactions(filter TransactionFilter) List[Transaction, TransactionPage] {
+	query := dated(filter.Since, filter.Until, filter.Effective)
+	for name, value := range map[string]string{
+		"ledger": filter.Ledger, "account": filter.Account, "text": filter.Text, "reference": filter.Reference,
+		"amount": filter.Amount, "min_amount": filter.MinAmount, "max_amount": filter.MaxAmount,
+		// Without an outcome, a reference alone would be a Search.
+		"outcome": string(cmp.Or(filter.Outcome, OutcomeFilterCommitted)),
+	} {
+		query = with(query, name, value)
+	}
+	for key, value := range filter.Metadata {
+		query.Set("metadata["+key+"]", value)
+	}
+	return c.transactions(query)
+}
+
+// Search lists the transactions with a reference that have posted or reserved money, in no particular order.
 func (c *Client) Search(reference string) List[Transaction, TransactionPage] {
+	return c.transactions(url.Values{"reference": {reference}})
+}
+
+func (c *Client) transactions(query url.Values) List[Transaction, TransactionPage] {
 	split := func(page *TransactionPage) ([]Transaction, string) { return page.Data, page.Next }
-	return List[Transaction, TransactionPage]{c, path("/transactions"), url.Values{"reference": {reference}}, split}
+	return List[Transaction, TransactionPage]{c, path("/transactions"), query, split}
 }

@@ -20,8 +20,9 @@ import (
 
 const (
 	// waited is the time after which a node that reports "unavailable" has waited for a group.
-	waited             = 500 * time.Millisecond
-	longestWaitSeconds = 30
+	waited               = 500 * time.Millisecond
+	longestWaitSeconds   = 30
+	longestReportSeconds = 900
 	// longestResponse is far above any page.
 	longestResponse = 256 << 20
 )
@@ -56,6 +57,8 @@ type request struct {
 	writes bool
 	// polls says whether the node holds it until there is something new.
 	polls bool
+	// isLong says whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time.
+	isLong bool
 }
 
 // answer is a node's response.
@@ -115,7 +118,7 @@ func send[T any](c *call, r request) (*T, http.Header, error) {
 	}
 	var got answer
 	for c.enter(r) {
-		result := new(T)
+		result, began := new(T), time.Now()
 		var isFinal bool
 		if got, isFinal, err = c.inSlot(r, body, result); isFinal {
 			if got.problem != nil {
@@ -123,18 +126,25 @@ func send[T any](c *call, r request) (*T, http.Header, error) {
 			}
 			return result, got.header, nil
 		}
-		if !c.pause(got.retryAfter()) {
+		if c.isHopeless(r, got.problem, time.Since(began)) || !c.pause(got.retryAfter()) {
 			break
 		}
 	}
 	return nil, nil, c.giveUp(r, got.problem, err)
 }
 
+// isHopeless says that another attempt would fail after the same work, and hide the node's advice.
+func (c *call) isHopeless(r request, problem *Problem, took time.Duration) bool {
+	deadline, _ := c.ctx.Deadline()
+	isTooLong := r.isLong && took > time.Until(deadline)
+	return problem != nil && (problem.Code == "report_failed" || problem.Code == "unavailable" && isTooLong)
+}
+
 // enter takes a slot, and then chooses the endpoint. It returns false if the call ends first.
 func (c *call) enter(r request) bool {
 	slots := c.client.slots
 	switch {
-	case r.polls:
+	case r.polls || r.isLong:
 		c.pool = &slots.changes
 	case c.waitsForGroup:
 		c.pool = &slots.retries
@@ -210,7 +220,7 @@ func (c *call) giveUp(r request, problem *Problem, err error) *Error {
 	}
 	if c.ctx.Err() != nil {
 		e.causes = append(e.causes, c.ctx.Err())
-	} else {
+	} else if e.Code != "report_failed" {
 		e.causes = append(e.causes, context.DeadlineExceeded)
 	}
 	return e
@@ -237,7 +247,8 @@ func (c *call) pause(asked time.Duration) bool {
 // try makes one attempt.
 func (c *call) try(r request, body []byte, result any) (answer, error) {
 	// If the response to the first write were lost, its retry could reach another cluster, and pay there too (hazard H27).
-	if r.writes && c.client.cluster.Load() == nil {
+	// And a node that hangs must not get all the time of a long request.
+	if r.isLong || r.writes && c.client.cluster.Load() == nil {
 		if got, err := c.exchange(request{method: "GET", path: path("/health")}, nil, &Health{}); err != nil || got.problem != nil {
 			return got, err
 		}
@@ -253,7 +264,13 @@ func (c *call) try(r request, body []byte, result any) (answer, error) {
 
 // exchange sends a request once. It fails unless a node of the cluster responds completely.
 func (c *call) exchange(r request, body []byte, result any) (answer, error) {
-	ctx, end := context.WithTimeout(c.ctx, c.attempt)
+	limit, longest := c.attempt, longestWaitSeconds
+	if r.isLong {
+		limit, longest = (longestReportSeconds+1)*time.Second, longestReportSeconds
+	} else if c.isHurried {
+		longest = 1
+	}
+	ctx, end := context.WithTimeout(c.ctx, limit)
 	defer end()
 	address := c.client.endpoints[c.endpoint] + r.path.text
 	if len(r.query) > 0 {
@@ -268,10 +285,7 @@ func (c *call) exchange(r request, body []byte, result any) (answer, error) {
 		out.GetBody = nil
 	}
 	deadline, _ := ctx.Deadline()
-	wait := min(max(time.Until(deadline).Round(time.Second)/time.Second-1, 1), longestWaitSeconds)
-	if c.isHurried {
-		wait = 1
-	}
+	wait := min(max(int(time.Until(deadline).Round(time.Second).Seconds())-1, 1), longest)
 	out.Header.Set("Authorization", "Bearer "+c.client.token())
 	out.Header.Set("Prefer", fmt.Sprintf("wait=%d, handling=strict", wait))
 	if cluster := c.client.cluster.Load(); cluster != nil {

@@ -1,0 +1,65 @@
+package drachma
+
+import (
+	"context"
+	"strconv"
+	"time"
+)
+
+// Chart returns a ledger's chart of accounts. If it has none, the error has the code "no_such_chart".
+func (c *Client) Chart(ctx context.Context, ledger string) (*Chart, error) {
+	return fetch[Chart](ctx, c, request{method: "GET", path: path("/ledgers/%s/chart", ledger)})
+}
+
+// SetChart replaces a ledger's chart, also for the reports of past periods. An account belongs to the first line that it
+// matches.
+func (c *Client) SetChart(ctx context.Context, ledger string, chart Chart) (*Chart, error) {
+	return fetch[Chart](ctx, c, request{method: "PUT", path: path("/ledgers/%s/chart", ledger), body: chart, writes: true})
+}
+
+// ReportOptions are the lines and period of a report. The zero value has all postings, by the ledger's chart.
+type ReportOptions struct {
+	// By says what a line is: "chart", "code" or "name". The default is "chart", or with Depth, "name".
+	By string
+	// Depth joins the names that share so many of their first segments, which colons separate.
+	Depth int
+	// Match selects the accounts whose name matches this pattern with at most one *, such as "customer:*".
+	Match string
+	// Line selects the accounts of the chart's line with this label, or "unassigned". They get the line's sign.
+	Line string
+	// Since is the start of the period, inclusive, and Until its end, exclusive.
+	Since, Until time.Time
+	// Effective counts a transfer at its EffectiveAt if it has one, instead of at the date of posting.
+	Effective bool
+	// NoBalances leaves out Opening and Closing, which is much faster for a period long ago.
+	NoBalances bool
+}
+
+func (o ReportOptions) request(ledger, format string) request {
+	query := dated(o.Since, o.Until, o.Effective)
+	for name, value := range map[string]string{"by": o.By, "match": o.Match, "line": o.Line, "format": format} {
+		query = with(query, name, value)
+	}
+	if o.Depth != 0 {
+		query.Set("depth", strconv.Itoa(o.Depth))
+	}
+	if o.NoBalances {
+		query.Set("balances", "false")
+	}
+	return request{method: "GET", path: path("/ledgers/%s/report", ledger), query: query, isLong: true}
+}
+
+// Report returns a ledger's balances, debits and credits in up to 10,000 lines, at one moment. For a long history, give
+// ctx a late deadline: one attempt gets all the time until then, up to 15 minutes.
+func (c *Client) Report(ctx context.Context, ledger string, options ReportOptions) (*Report, error) {
+	return fetch[Report](ctx, c, options.request(ledger, ""))
+}
+
+// ReportCSV returns the lines of a [Client.Report] as a CSV file with a header row.
+func (c *Client) ReportCSV(ctx context.Context, ledger string, options ReportOptions) ([]byte, error) {
+	file, err := fetch[[]byte](ctx, c, options.request(ledger, "csv"))
+	if err != nil {
+		return nil, err
+	}
+	return *file, nil
+}
