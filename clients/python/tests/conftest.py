@@ -111,7 +111,9 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         given: Json = {"status": 200, "body": {}}
-        if not self.path.endswith("/health"):
+        if self.path.startswith("/hung"):
+            given = {"fault": "silence"}
+        elif not self.path.endswith("/health"):
             seen = Seen(self.path, dict(self.headers), json.loads(content or "null"), self.client_address[1])
             self.server.seen.append(seen)
             given = self.server.respond(seen)

@@ -17,6 +17,7 @@ import drachma
 from conftest import ROOT, Fake
 from drachma.books import BlockingBooks, Books, Hold, Leg, Payment, PaymentRejected, Refused, with_home
 from drachma.changes import AsyncChangeStream, ChangeStream
+from drachma.events import AsyncEventStream, EventStream
 
 HOMES = json.loads((ROOT / "clients/tests/homes.json").read_text())
 
@@ -51,6 +52,11 @@ def paying(amount: Any) -> Callable[[Any], object]:
         lambda books: books.pay("k", metadata={"a": object()}),
         lambda books: books.pay("k", timeout=0),
         lambda books: books.read(keys="ab"),
+        lambda books: books.transaction_page(metadata={"customer": None}),
+        lambda books: books.transaction_page(text="\udce4"),
+        lambda books: books.transaction_page(ledger="EUR", min_amount=1.5),
+        lambda books: books.report("EUR", until=datetime(2026, 1, 1)),
+        lambda books: books.set_chart("EUR", [("Cash", "asset")]),
     ],
 )
 def test_a_mistake_is_refused_and_nothing_is_sent(call: Callable[[Any], object], fake: Fake) -> None:
@@ -111,8 +117,13 @@ def test_homes() -> None:
 
 
 def test_both_clients_have_the_same_calls() -> None:
-    for pair in [(drachma.Client, drachma.AsyncClient), (BlockingBooks, Books), (ChangeStream, AsyncChangeStream)]:
-        one, other = ({name for name in vars(kind) if name[0] != "_"} for kind in pair)
+    for pair in [
+        (drachma.Client, drachma.AsyncClient),
+        (BlockingBooks, Books),
+        (ChangeStream, AsyncChangeStream),
+        (EventStream, AsyncEventStream),
+    ]:
+        one, other = ({name for name in dir(kind) if name[0] != "_"} for kind in pair)
         assert one == other
 
 

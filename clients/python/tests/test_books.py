@@ -129,8 +129,11 @@ async def test_lists(books: Books) -> None:
     await books.pay("inv-2", legs("payer b 5.00"), hold=Hold(expires=False), reference="inv-88")
     await books.capture("inv-3", "inv-2", [Decimal("4.00")])
     old = datetime(2020, 1, 1, tzinfo=timezone.utc)
-    until = (await books.pay("old", legs("payer a 10.00"), effective_at=old)).at
+    until = (await books.pay("old", legs("payer a 10.00"), effective_at=old, metadata={"from": "csv"})).at
     assert sorted([one.name async for one in books.search("inv-88")]) == ["inv-1", "inv-2", "inv-3"]
+
+    page = await books.transaction_page(ledger="CHF", account="payer", since=since, limit=1)
+    assert ([it.name for it in page.receipts], page.searched_to is not None) == (["old"], True)
 
     first = await books.statement("CHF", "payer", since=since, until=until, limit=2)
     rest = await books.statement("CHF", "payer", since=since, until=until, cursor=first.next)
@@ -139,6 +142,7 @@ async def test_lists(books: Books) -> None:
     assert shown(first.opening, first.closing, rest.closing, rest.next) == "100.00 93.00 93.00 None"
     imported = await books.statement("CHF", "payer", until=since, effective=True, newest=True)
     assert (imported.entries[0].effective_at, imported.closing, imported.complete) == (old, Decimal(90), False)
+    assert [it.metadata for it in imported.entries] == [{"from": "csv"}, {}]
     assert (await books.account("CHF", "payer", at=until)).balance == 93
 
     assert [one.name async for one in books.accounts("CHF", code=7)] == ["bank"]
@@ -184,7 +188,10 @@ def test_the_blocking_client_iterates(node: Node) -> None:
         create, stream = [Create("SEK", f"a{one}", "none") for one in range(100)], client.changes(ledger="SEK")
         client.books.pay("many", create=create)
         client.books.pay("large", [Leg("SEK", "a0", "z", Decimal("1" * 35 + ".01"))], create=[Create("SEK", "z")])
-        assert len({it.name for it in client.books.accounts("SEK")}) == 101
+        names = sorted({it.name for it in client.books.accounts("SEK")})
+        assert (len(names), [it.name for it in client.books.accounts("SEK", by_name=True)]) == (101, names)
+        event = next(it for it in client.events(ledger="SEK").events() if it.transaction == "large")
+        assert event.receipt == client.books.get("large").receipt
         posted = next(it for it in stream.transactions() if it.name == "large").changes[-1]
         assert (posted.credit, posted.amount) == (client.books.number(752, "z"), int("1" * 35 + "01"))
         assert str(client.books.account("SEK", "z").balance) == "1" * 35 + ".01"
@@ -211,4 +218,5 @@ async def test_members_of_an_enum_are_their_values_and_a_generator_is_a_batch(bo
     assert isinstance(receipt, Receipt)
     with pytest.raises(AlreadyCommitted):
         await books.cancel(Name.PAYMENT)
+    assert [it.name async for it in books.transactions(ledger="CHF", account=Name.ACCOUNT)] == ["enum-1"]
     assert with_home(Name.PAYMENT, 756, Name.ACCOUNT) == "enum-1@756:enum-fees"

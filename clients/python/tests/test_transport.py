@@ -17,7 +17,7 @@ import pytest
 
 import drachma
 from conftest import ROOT, Fake, Json, Seen
-from drachma.books import Conflict, Leg, Payment, PaymentRejected, Receipt, Refused
+from drachma.books import Conflict, Leg, Payment, PaymentRejected, Receipt, Refused, Report
 from drachma.changes import Change, CursorDiverged, KeysTrimmed, StreamRefused
 
 RULES = json.loads((ROOT / "clients/tests/retries.json").read_text())
@@ -141,6 +141,36 @@ async def test_long_polls_leave_room_for_payments(fake: Fake, connect: Connect) 
         assert not any(poll.done() for poll in polls)
         news.set()
         await asyncio.gather(*polls)
+
+
+async def test_a_report_passes_a_node_that_hangs_and_gets_all_its_time_in_one_attempt_outside_the_slots_of_payments(
+    fake: Fake, connect: Connect
+) -> None:
+    done, body = threading.Event(), {"lines": [], "totals": {"of_a_later_version": 1}, "complete": True}
+    fake.respond = lambda seen: committed(seen) if seen.body else {"status": 200 * done.wait(60), "body": body}
+    async with connect([fake.urls[0].replace("/a", "/hung"), fake.urls[1]], concurrency=1, attempt_timeout=0.2) as it:
+        report = it.start(it.client.books.report, "EUR", timeout=3600)
+        await arrival(fake, 1)
+        await it.pay()
+        asyncio.get_running_loop().call_later(0.6, done.set)
+        assert await report == Report((), {}, True)
+    asked = [(seen.path, seen.headers["Prefer"]) for seen in fake.seen if not seen.body]
+    assert asked == [("/b/v1/ledgers/EUR/report", "wait=900, handling=strict")]
+
+
+def test_a_report_that_has_failed_or_has_taken_most_of_its_time_is_not_begun_again(fake: Fake) -> None:
+    def late(_: Seen) -> Json:
+        time.sleep(0.5)
+        return RESPONSES["unavailable"]
+
+    fake.give({"status": 503, "body": {"code": "report_failed", "outcome": "unknown"}})
+    with drachma.Client(fake.urls, "t") as client:
+        with pytest.raises(drachma.NotFinal, match="report_failed"):
+            client.books.report("EUR")
+        fake.respond = late
+        with pytest.raises(drachma.NotFinal):
+            client.books.report("EUR", timeout=1)
+    assert len(fake.seen) <= 2
 
 
 async def test_cancelled_tasks_give_their_slots_back(fake: Fake) -> None:

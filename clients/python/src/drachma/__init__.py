@@ -3,8 +3,8 @@
     with drachma.Client("http://127.0.0.1:7100", token) as client:
         client.books.pay("order-1", [Leg("EUR", "alice", "bob", "2.50")])
 
-`AsyncClient` has the same calls for asyncio. `drachma.books` has the types of payments, and `drachma.changes` those of
-the change stream.
+`AsyncClient` has the same calls for asyncio. `drachma.books` has the types of payments and reports, `drachma.events`
+those of events, and `drachma.changes` those of the change stream.
 """
 
 from ._client import AsyncClient, Client

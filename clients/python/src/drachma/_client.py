@@ -10,6 +10,8 @@ from ._io import AsyncIo, BlockingIo, run
 from ._transport import Options, Request, Timeout, Transport
 from .books import BlockingBooks, Books
 from .changes import AsyncChangeStream, ChangeStream, Selection
+from .events import AsyncEventStream, EventStream
+from .events import Selection as EventSelection
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -32,8 +34,8 @@ class Client:
         - `tls`: a file with the CA certificates to trust, or an `ssl.SSLContext`. Default: those of the system.
         - `timeout`: the seconds for a call with all its attempts, unless the call has its own. Default: 30.
         - `attempt_timeout`: the seconds for a call's first attempt. It doubles after a slow one. Default: 6.
-        - `concurrency`: the most attempts in flight; further calls wait. Retries for a group that is down and
-          change streams each get a quarter as many on top. Default: 32.
+        - `concurrency`: the most attempts in flight; further calls wait. Retries for a group that is down get a
+          quarter as many on top, and so do streams and reports together. Default: 32.
         """
         self._transport = Transport(BlockingIo(), endpoints, token, options)
         self.books = BlockingBooks(Books(self._transport))
@@ -41,6 +43,10 @@ class Client:
     def changes(self, **selection: Unpack[Selection]) -> ChangeStream:
         """The stream of the changes that the user may read, or of a `drachma.changes.Selection` of them."""
         return ChangeStream(AsyncChangeStream(self._transport, **selection))
+
+    def events(self, **selection: Unpack[EventSelection]) -> EventStream:
+        """The same stream as events, with names and decimal amounts. It takes a `drachma.events.Selection`."""
+        return EventStream(AsyncEventStream(self._transport, **selection))
 
     def whoami(self, timeout: Timeout = None) -> api.Whoami:
         """The token's user and rights, and the cluster's id."""
@@ -68,6 +74,10 @@ class AsyncClient:
     def changes(self, **selection: Unpack[Selection]) -> AsyncChangeStream:
         """The stream of the changes that the user may read, or of a `drachma.changes.Selection` of them."""
         return AsyncChangeStream(self._transport, **selection)
+
+    def events(self, **selection: Unpack[EventSelection]) -> AsyncEventStream:
+        """The same stream as events, with names and decimal amounts. It takes a `drachma.events.Selection`."""
+        return AsyncEventStream(self._transport, **selection)
 
     async def whoami(self, timeout: Timeout = None) -> api.Whoami:
         """The token's user and rights, and the cluster's id."""

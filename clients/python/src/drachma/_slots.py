@@ -45,7 +45,7 @@ class Pool:
 
 
 class Slots:
-    """The slots of a client. Retries and long polls have their own, so that they cannot crowd out new calls."""
+    """The slots of a client. Retries have their own, and so have polls with reports: none crowd out new calls."""
 
     def __init__(self, io: Io, concurrency: int) -> None:
         self.first = Pool(concurrency)

@@ -28,8 +28,8 @@ R = TypeVar("R")
 # In seconds. `None` stands for the default.
 Timeout = float | timedelta | None
 
-# The longest `Prefer: wait` that nodes accept.
-LONGEST_WAIT = 30
+# The longest `Prefer: wait` that nodes accept, in general and for a report.
+LONGEST_WAIT, LONGEST_REPORT = 30, 900
 # Longer waits overflow on some systems.
 LONGEST_TIMEOUT = 4e6
 # Refusals that are true whatever an earlier attempt did.
@@ -64,10 +64,16 @@ class Request(Generic[R]):
     # The name of a payment.
     key: str | None = None
     error: Callable[[api.Problem, bool], DrachmaError] = lambda problem, _: refusal(problem)
+    # Whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time.
+    is_long: bool = False
 
     @property
     def writes(self) -> bool:
         return self.method != "GET" and self.path != "/reads"
+
+    @property
+    def is_slow(self) -> bool:
+        return self.is_long or self.path in ("/changes", "/events")
 
 
 @dataclass
@@ -215,7 +221,7 @@ class Call:
         target, content = _encode(request)
         last = _Failure("it waited for earlier calls, which are slow or fail")
         while True:
-            pool = slots.polls if request.path == "/changes" else slots.retries if self.waits_for_group else slots.first
+            pool = slots.polls if request.is_slow else slots.retries if self.waits_for_group else slots.first
             # Under overload, the oldest call would otherwise be sent just as its time is up.
             if not await slots.take(pool, self._deadline - 0.1 * (self._deadline - time.monotonic())):
                 break
@@ -224,6 +230,7 @@ class Call:
                 if not self._is_retry:
                     raise Refused("client_closed", "this client was closed; create a new one")
                 break
+            began = time.monotonic()
             result = await self._attempt_in(pool, request, target, content)
             if isinstance(result, _Answer):
                 return result.value
@@ -231,7 +238,10 @@ class Call:
                 raise self.doubted(result)
             last = result
             last.text = f"{transport.endpoints[self._endpoint]}: {last.text}"
-            if not await self.pause(last.retry_after):
+            # Another attempt would fail after the same work, and hide the node's advice.
+            is_too_long = request.is_long and time.monotonic() - began > self._deadline - time.monotonic()
+            is_hopeless = last.code == "report_failed" or (last.code == "unavailable" and is_too_long)
+            if is_hopeless or not await self.pause(last.retry_after):
                 break
         raise _not_final(last, request.key) from last.cause
 
@@ -293,7 +303,8 @@ class Call:
         self, request: Request[R], target: str, content: bytes | None, wait: int
     ) -> _Answer[R] | DrachmaError | _Failure:
         # If the response to the first write were lost, its retry could reach another cluster, and pay there too.
-        if request.writes and self._transport.cluster is None:
+        # And a node that hangs must not get all the time of a long request.
+        if request.is_long or (request.writes and self._transport.cluster is None):
             health = await self._exchange(Request("GET", "/health", lambda *_: None), "/health", None, wait)
             if not isinstance(health, _Answer):
                 return health
@@ -307,7 +318,8 @@ class Call:
         self, request: Request[R], target: str, content: bytes | None, wait: int
     ) -> _Answer[R] | DrachmaError | _Failure:
         transport = self._transport
-        limit = max(min(self._limit, self._deadline - time.monotonic()), 0.001)
+        limit, wait = (LONGEST_REPORT + 1, LONGEST_REPORT) if request.is_long else (self._limit, wait)
+        limit = max(min(limit, self._deadline - time.monotonic()), 0.001)
         prefer = f"wait={min(max(int(limit) - 1, 1), wait)}, handling=strict"
         headers = {"Authorization": transport.authorization, "Prefer": prefer}
         if transport.cluster is not None:
@@ -360,7 +372,9 @@ def encode(body: object) -> bytes:
 
 def _encode(request: Request[R]) -> tuple[str, bytes | None]:
     try:
-        query = urlencode({name: value for name, value in request.query.items() if value is not None})
+        # `str` would show a member of a `(str, Enum)` as `Class.MEMBER`, which selects nothing.
+        given = ((name, it.encode() if isinstance(it, str) else it) for name, it in request.query.items())
+        query = urlencode({name: value for name, value in given if value is not None})
         return request.path + (query and f"?{query}"), None if request.body is None else encode(request.body)
     except (TypeError, ValueError) as error:
         raise Refused("invalid_request", str(error)) from None

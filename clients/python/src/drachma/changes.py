@@ -11,7 +11,7 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, fields
-from typing import Any, TypedDict
+from typing import Any, Generic, Protocol, TypedDict, TypeVar
 
 from . import api
 from ._errors import DrachmaError, Refused, refusal
@@ -120,27 +120,46 @@ class CursorDiverged(StreamRefused):
     """The cluster was restored or set back to before the cursor. Undo the later changes, or read from the start."""
 
 
-class AsyncChangeStream:
-    """The result of `AsyncClient.changes`. It keeps no cursor, and the cluster keeps nothing for it."""
+class _HasCursor(Protocol):
+    @property
+    def cursor(self) -> str: ...
 
-    def __init__(self, transport: Transport, timeout: Timeout = None, **query: object) -> None:
+
+P = TypeVar("P", bound=_HasCursor)
+
+
+class Paged(Generic[P]):
+    """What the streams of changes and of events share."""
+
+    def __init__(
+        self, transport: Transport, path: str, parse: Callable[[Any], P], timeout: Timeout = None, **query: object
+    ) -> None:
         """Sends nothing."""
-        self._transport, self._timeout, self._query = transport, timeout, query
+        self._transport, self._path, self._parse, self._timeout, self._query = transport, path, parse, timeout, query
 
-    async def page(self, cursor: str = "start") -> Page:
+    async def page(self, cursor: str = "start") -> P:
         """The page after a cursor, `"start"` or `"now"`. If there is nothing new, it waits a few seconds for it.
 
         Raises `StreamRefused` or `drachma.Denied`, and `drachma.NotFinal` if no node has answered in time.
         """
-        request = Request("GET", "/changes", _page, self._query | {"from": cursor}, error=_error)
+        query = self._query | {"from": cursor}
+        request = Request("GET", self._path, lambda body, _: self._parse(body), query, error=_error)
         return await self._transport.send(request, self._timeout)
 
-    async def pages(self, cursor: str = "start") -> AsyncIterator[Page]:
+    async def pages(self, cursor: str = "start") -> AsyncIterator[P]:
         """All pages after a cursor, without end. Empty ones advance the cursor, too. Raises like `page`."""
         while True:
             page = await self.page(cursor)
             yield page
             cursor = page.cursor
+
+
+class AsyncChangeStream(Paged[Page]):
+    """The result of `AsyncClient.changes`. It keeps no cursor, and the cluster keeps nothing for it."""
+
+    def __init__(self, transport: Transport, **selection: Any) -> None:
+        """Sends nothing."""
+        super().__init__(transport, "/changes", _page, **selection)
 
     async def transactions(self, cursor: str = "start") -> AsyncIterator[Transaction]:
         """All transactions after a cursor, without end. Raises like `page`."""
@@ -179,7 +198,7 @@ def _transaction(body: api.ChangeTransaction) -> Transaction:
     )
 
 
-def _page(body: api.ChangePage, _: bool) -> Page:
+def _page(body: api.ChangePage) -> Page:
     return Page(tuple(map(_transaction, body["transactions"])), body["cursor"], body["has_more"])
 
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from .. import api
 from .._errors import DrachmaError, NotFinal, Reason
@@ -18,17 +18,21 @@ from ._requests import account_path, checked_name, ledger_path
 from ._types import (
     Account,
     Amount,
+    ChartLine,
     Data,
     Details,
     Extras,
+    Filter,
     Ledger,
     Leg,
     OpenHold,
     Payment,
     Receipt,
+    Report,
     Scan,
     Snapshot,
     Statement,
+    TransactionPage,
     TrialBalance,
 )
 
@@ -158,6 +162,26 @@ class Books:
         """
         return await self._send("GET", f"/transactions/{checked_name(name)}", responses.details, timeout)
 
+    def transactions(self, *, timeout: Timeout = None, **selection: Unpack[Filter]) -> AsyncIterator[Receipt]:
+        """Named transactions, newest first. They match all of:
+
+        - `ledger`; `account`, on either side of a transfer or created by the transaction, which needs `ledger`.
+        - `outcome`: `committed` (the default), `rejected`, which includes cancelled names, or `any`.
+        - `text`: a whole name, reference or value of metadata, in any case. A name also finds its captures, releases
+          and reversals.
+        - `reference`; `metadata`, with up to 8 pairs: exactly these.
+        - `since` to before `until`; with `effective`, by effective dates.
+        - `amount`, or `min_amount` and `max_amount`, inclusive: that of some transfer. They need `ledger`.
+        """
+        return self._list("/transactions", responses.receipt, timeout, **requests.transactions(selection))
+
+    async def transaction_page(
+        self, *, cursor: str | None = None, limit: int = 100, timeout: Timeout = None, **selection: Unpack[Filter]
+    ) -> TransactionPage:
+        """One request's worth of `transactions`. For the next page, pass the same arguments, and `next` as `cursor`."""
+        query = requests.transactions(selection) | {"cursor": cursor, "limit": limit}
+        return await self._send("GET", "/transactions", responses.transaction_page, timeout, None, **query)
+
     def search(self, reference: str, timeout: Timeout = None) -> AsyncIterator[Receipt]:
         """The transactions with a reference that have posted or held money, each once, in no order.
 
@@ -183,6 +207,47 @@ class Books:
     async def trial_balance(self, ledger: str | int, timeout: Timeout = None) -> TrialBalance:
         """The posted debits and credits of a ledger by account code, at one moment. Reads all its accounts."""
         return await self._send("GET", f"{ledger_path(ledger)}/trial-balance", responses.trial_balance, timeout)
+
+    # Reports
+
+    async def chart(self, ledger: str | int, timeout: Timeout = None) -> list[ChartLine]:
+        """A ledger's chart of accounts. Raises `Refused` with `no_such_chart` if it has none."""
+        return await self._send("GET", f"{ledger_path(ledger)}/chart", responses.chart, timeout)
+
+    async def set_chart(self, ledger: str, lines: Sequence[ChartLine], timeout: Timeout = None) -> list[ChartLine]:
+        """Replaces a ledger's chart, also for the reports of past periods. Needs a manager.
+
+        An account belongs to the first of up to 200 lines that it matches.
+        """
+        return await self._send("PUT", f"{ledger_path(ledger)}/chart", responses.chart, timeout, requests.chart(lines))
+
+    async def report(
+        self,
+        ledger: str | int,
+        *,
+        by: Literal["chart", "code", "name"] | None = None,
+        depth: int | None = None,
+        match: str | None = None,
+        line: str | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        effective: bool = False,
+        balances: bool = True,
+        timeout: Timeout = None,
+    ) -> Report:
+        """A ledger's sums from `since` to before `until`, in up to 10,000 lines; with `effective`, by effective dates.
+
+        - `by` says what a line is. The default is `chart`, or with `depth`, `name`.
+        - `depth` joins the names that share so many of their first segments, which colons separate.
+        - `match` selects accounts by a pattern with at most one `*`, such as `customer:*`.
+        - `line` selects those of the chart's line with this label, or `unassigned`. They get the line's sign.
+        - `balances=False` leaves out `opening` and `closing`, which is much faster for a period long ago.
+
+        For a long history, raise `timeout`: one attempt gets all of it, up to 15 minutes.
+        """
+        query = {"by": by, "depth": depth, "match": match, "line": line, "balances": None if balances else "false"}
+        path, period = f"{ledger_path(ledger)}/report", requests.period(since, until, effective)
+        return await self._transport.send(Request("GET", path, responses.report, query | period, is_long=True), timeout)
 
     # Accounts
 
@@ -217,10 +282,20 @@ class Books:
         return await self._send("PATCH", account_path(ledger, name), responses.account, timeout, body)
 
     def accounts(
-        self, ledger: str | int, *, code: int | None = None, timeout: Timeout = None
+        self,
+        ledger: str | int,
+        *,
+        code: int | None = None,
+        by_name: bool = False,
+        match: str | None = None,
+        timeout: Timeout = None,
     ) -> AsyncIterator[Account]:
-        """The accounts of a ledger, or those with a code, in no order. Raises like `search`."""
-        return self._list(f"{ledger_path(ledger)}/accounts", responses.account, timeout, code=code)
+        """The accounts of a ledger, or those with a code, in no order. Raises like `search`.
+
+        `by_name` sorts them, and leaves out those without a name. So does `match`, a pattern such as `customer:*`.
+        """
+        path, order = f"{ledger_path(ledger)}/accounts", "name" if by_name else None
+        return self._list(path, responses.account, timeout, code=code, order=order, match=match)
 
     def holds(self, ledger: str | int, name: str, timeout: Timeout = None) -> AsyncIterator[OpenHold]:
         """The open holds from and for an account, oldest first."""
@@ -243,9 +318,8 @@ class Books:
 
         `effective` selects by effective dates. For the next page, pass the same arguments, and `next` as `cursor`.
         """
-        path, period = f"{account_path(ledger, name)}/entries", {"since": since, "until": until}
-        query: dict[str, object] = {field: requests.date(moment, field) for field, moment in period.items()}
-        query |= {"dates": "effective" if effective else None, "order": "desc" if newest else None}
+        path = f"{account_path(ledger, name)}/entries"
+        query = requests.period(since, until, effective) | {"order": "desc" if newest else None}
 
         async def page(cursor: str | None, limit: int) -> Statement:
             request = Request("GET", path, responses.statement, query | {"cursor": cursor, "limit": limit})
@@ -299,11 +373,16 @@ class BlockingBooks(Blocking):
     batch = blocking(Books.batch)
     cancel = blocking(Books.cancel)
     get = blocking(Books.get)
+    transactions = iterating(Books.transactions)
+    transaction_page = blocking(Books.transaction_page)
     search = iterating(Books.search)
     define = blocking(Books.define)
     ledger = blocking(Books.ledger)
     ledgers = blocking(Books.ledgers)
     trial_balance = blocking(Books.trial_balance)
+    chart = blocking(Books.chart)
+    set_chart = blocking(Books.set_chart)
+    report = blocking(Books.report)
     create = blocking(Books.create)
     account = blocking(Books.account)
     number = blocking(Books.number)

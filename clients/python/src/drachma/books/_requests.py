@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timezone
 from decimal import Decimal
 
@@ -15,9 +15,11 @@ from ._types import (
     Amount,
     Append,
     Bound,
+    ChartLine,
     Data,
     Delete,
     Extras,
+    Filter,
     HasCommitted,
     Hold,
     Is,
@@ -91,6 +93,16 @@ def date(moment: datetime | None, field: str) -> str | None:
     if not isinstance(moment, datetime) or moment.utcoffset() is None:
         raise _invalid("expected a datetime with a time zone", moment, field)
     return moment.astimezone(timezone.utc).isoformat()
+
+
+def period(since: datetime | None, until: datetime | None, effective: bool) -> dict[str, object]:
+    """The query for a period."""
+    return {"since": date(since, "since"), "until": date(until, "until"), "dates": "effective" if effective else None}
+
+
+def _check_keywords(given: Mapping[str, object], kind: type) -> None:
+    if unknown := given.keys() - kind.__annotations__.keys():
+        raise TypeError(f"unknown argument {min(unknown)}; expected any of {', '.join(kind.__annotations__)}")
 
 
 def _amount(amount: Amount | None, field: str) -> str:
@@ -186,8 +198,7 @@ def with_amounts(body: api.AmountsRequest, amounts: Sequence[Amount] | None, ful
 def payment(transfers: Sequence[Leg], extras: Extras) -> api.AmountsRequest:
     """The body of a payment or release."""
     # A misspelt `hold` or `conditions` must not pay without them.
-    if unknown := extras.keys() - Extras.__annotations__.keys():
-        raise TypeError(f"unknown argument {min(unknown)}; expected any of {', '.join(Extras.__annotations__)}")
+    _check_keywords(extras, Extras)
     body: api.AmountsRequest = {}
     if transfers:
         body["transfers"] = [_transfer(it, f"/transfers/{index}") for index, it in enumerate(transfers)]
@@ -220,6 +231,39 @@ def batch_item(index: int, it: Payment) -> dict[str, object]:
         detail = f"The batch was refused because of {it.name!s:.255}: {error}"
         raise Refused(error.code, detail, f"/transactions/{index}{error.field or ''}") from None
     return item
+
+
+def transactions(it: Filter) -> dict[str, object]:
+    """The query of a list of transactions."""
+    # A misspelt `account` must not list everybody's payments.
+    _check_keywords(it, Filter)
+    query = {name: it.get(name) for name in ("ledger", "account", "text", "reference")}
+    # Without an outcome, a reference alone would be a search.
+    query["outcome"] = it.get("outcome") or "committed"
+    query |= period(it.get("since"), it.get("until"), it.get("effective", False))
+    amounts = {"amount": it.get("amount"), "min_amount": it.get("min_amount"), "max_amount": it.get("max_amount")}
+    query |= {name: _amount(amount, name) for name, amount in amounts.items() if amount is not None}
+    for key, value in (it.get("metadata") or {}).items():
+        if not isinstance(key, str) or not isinstance(value, str):
+            raise _invalid("the keys and values of metadata are str", (key, value), "metadata")
+        query[f"metadata[{_plain(key)}]"] = value
+    return query
+
+
+def chart(lines: Sequence[ChartLine]) -> api.Chart:
+    """The body of a chart."""
+
+    def line(index: int, it: ChartLine) -> api.ChartLine:
+        if not isinstance(it, ChartLine):
+            raise _invalid("a line is a ChartLine", it, f"/lines/{index}")
+        body: api.ChartLine = {"label": it.label, "type": it.type}
+        if it.match is not None:
+            body["match"] = it.match
+        if it.code is not None:
+            body["code"] = it.code
+        return body
+
+    return {"lines": [line(index, it) for index, it in enumerate(lines)]}
 
 
 def reads(accounts: Sequence[tuple[str, str]], keys: Sequence[Data], scans: Sequence[Scan]) -> api.ReadsRequest:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from datetime import datetime
 from decimal import Decimal
+from typing import cast
 
 from .. import api
 from .._errors import DrachmaError, Reason, Unavailable, Unknown, describe, field_of, refusal
 from ._types import (
     Account,
     AlreadyCommitted,
+    ChartLine,
     Conflict,
     Details,
     Entry,
+    Figures,
     Hold,
     HoldState,
     Ledger,
@@ -22,9 +25,12 @@ from ._types import (
     PendingState,
     Range,
     Receipt,
+    Report,
+    ReportLine,
     Snapshot,
     Statement,
     Sums,
+    TransactionPage,
     TrialBalance,
     Verdict,
 )
@@ -37,13 +43,13 @@ _STATES: dict[api.HoldState, PendingState] = {
 }
 
 
-def _date(text: str) -> datetime:
+def date(text: str) -> datetime:
     # Python 3.10 does not know the Z.
     return datetime.fromisoformat(text.replace("Z", "+00:00"))
 
 
 def _date_or_none(text: str | None) -> datetime | None:
-    return None if text is None else _date(text)
+    return None if text is None else date(text)
 
 
 def _amount_or_none(text: str | None) -> Decimal | None:
@@ -62,20 +68,21 @@ def account(it: api.Account) -> Account:
     )
 
 
+def line(it: api.Transfer) -> Line:
+    return Line(it["ledger"], it["from"], it["to"], Decimal(it["amount"]), it["code"], it["effect"])
+
+
 def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:
     earlier = {"capture": it.get("captures"), "release": it.get("releases"), "reversal": it.get("reverses")}
     kind = next((kind for kind, of in earlier.items() if of), "payment")
     return Receipt(
         name=it["id"],
         outcome=Verdict.COMMITTED if it["outcome"] == "committed" else Reason(it.get("code")),
-        at=_date(it["at"]),
+        at=date(it["at"]),
         replayed=replayed,
         kind=kind,
         of=earlier.get(kind),
-        transfers=tuple(
-            Line(leg["ledger"], leg["from"], leg["to"], Decimal(leg["amount"]), leg["code"], leg["effect"])
-            for leg in it["transfers"]
-        ),
+        transfers=tuple(map(line, it["transfers"])),
         created=tuple((new["ledger"], new["name"]) for new in it.get("created", ())),
         hold=Hold(it["hold"].get("seconds"), expires="seconds" in it["hold"]) if "hold" in it else None,
         reference=it.get("reference"),
@@ -84,6 +91,10 @@ def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:
         field=field_of(it),
         account=it.get("account"),
     )
+
+
+def transaction_page(page: api.TransactionPage) -> TransactionPage:
+    return TransactionPage(tuple(map(receipt, page["data"])), page["next"], _date_or_none(page.get("searched_to")))
 
 
 def details(it: api.Transaction) -> Details:
@@ -106,7 +117,7 @@ def failed(name: str, kind: str, of: str | None, problem: api.Problem, replayed:
     """The error of a payment."""
     match problem["outcome"]:
         case "rejected":
-            head = name, Reason(problem["code"]), _date(problem["at"]), replayed, kind, of
+            head = name, Reason(problem["code"]), date(problem["at"]), replayed, kind, of
             cause = field_of(problem), problem.get("account")
             return PaymentRejected(problem, Receipt(*head, (), (), None, None, {}, None, *cause))
         case "conflict":
@@ -137,16 +148,17 @@ def not_cancelled(problem: api.Problem, _: bool) -> DrachmaError:
 
 
 def open_hold(ledger: str, it: api.Hold) -> OpenHold:
-    line = Line(ledger, it["from"], it["to"], Decimal(it["amount"]), it["code"], "held")
+    held = Line(ledger, it["from"], it["to"], Decimal(it["amount"]), it["code"], "held")
     expires_at = _date_or_none(it.get("expires_at"))
-    return OpenHold(it.get("transaction"), line, _date(it["at"]), expires_at, it.get("reference"))
+    return OpenHold(it.get("transaction"), held, date(it["at"]), expires_at, it.get("reference"))
 
 
 def statement(page: api.Statement, _: bool) -> Statement:
     def entry(it: api.Entry) -> Entry:
-        dates = _date(it["at"]), _date_or_none(it.get("effective_at"))
+        dates = date(it["at"]), _date_or_none(it.get("effective_at"))
         amounts = Decimal(it["amount"]), Decimal(it["balance"])
-        return Entry(*dates, it.get("transaction"), it["other"], *amounts, it["code"], it.get("reference"))
+        texts = it.get("reference"), it.get("metadata", {})
+        return Entry(*dates, it.get("transaction"), it["other"], *amounts, it["code"], *texts)
 
     entries = tuple(map(entry, page["data"]))
     return Statement(Decimal(page["opening"]), Decimal(page["closing"]), page["complete"], entries, page["next"])
@@ -157,6 +169,23 @@ def trial_balance(body: api.TrialBalance) -> TrialBalance:
         return Sums(it["accounts"], Decimal(it["debits"]), Decimal(it["credits"]), Decimal(it["balance"]))
 
     return TrialBalance({it["code"]: sums(it) for it in body["codes"]}, sums(body))
+
+
+def chart(body: api.Chart) -> list[ChartLine]:
+    return [ChartLine(it["label"], it["type"], match=it.get("match"), code=it.get("code")) for it in body["lines"]]
+
+
+def report(body: api.Report, _: bool) -> Report:
+    def figures(it: api.Figures | api.ReportLine) -> tuple[Decimal | None, Decimal, Decimal, Decimal, Decimal | None]:
+        period = Decimal(it["debits"]), Decimal(it["credits"]), Decimal(it["change"])
+        return _amount_or_none(it.get("opening")), *period, _amount_or_none(it.get("closing"))
+
+    lines = (
+        ReportLine(*figures(it), it["label"], it.get("type"), it.get("match"), it.get("code")) for it in body["lines"]
+    )
+    totals = cast(dict[str, api.Figures], body["totals"])
+    known = (name for name in api.ReportTotals.__annotations__ if name in totals)
+    return Report(tuple(lines), {name: Figures(*figures(totals[name])) for name in known}, body["complete"])
 
 
 def snapshot(body: api.ReadsResponse, _: bool) -> Snapshot:

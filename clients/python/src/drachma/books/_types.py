@@ -159,6 +159,23 @@ class Extras(TypedDict, total=False):
     effective_at: datetime | None
 
 
+class Filter(TypedDict, total=False):
+    """Selects transactions: see `Books.transactions`."""
+
+    ledger: str | int | None
+    account: str | None
+    outcome: api.OutcomeFilter | None
+    text: str | None
+    reference: str | None
+    metadata: Mapping[str, str] | None
+    since: datetime | None
+    until: datetime | None
+    effective: bool
+    amount: Amount | None
+    min_amount: Amount | None
+    max_amount: Amount | None
+
+
 class Payment:
     """A payment of a batch, with the arguments of `Books.pay`."""
 
@@ -245,6 +262,18 @@ class Receipt:
 
 
 @dataclass(frozen=True)
+class TransactionPage:
+    """A page of transactions. It may be empty: only a `next` of `None` ends the list.
+
+    Before the end, everything that was decided after `searched_to` has been searched.
+    """
+
+    receipts: tuple[Receipt, ...]
+    next: str | None
+    searched_to: datetime | None
+
+
+@dataclass(frozen=True)
 class HoldState:
     """The state of a hold, when it expires, and the name of its capture or release."""
 
@@ -289,6 +318,7 @@ class Entry:
     balance: Decimal
     code: int
     reference: str | None
+    metadata: Mapping[str, str]
 
 
 @dataclass(frozen=True)
@@ -318,6 +348,53 @@ class TrialBalance:
 
     codes: Mapping[int, Sums]
     total: Sums
+
+
+@dataclass(frozen=True)
+class ChartLine:
+    """A line of a chart of accounts. Its accounts `match` a pattern with at most one `*`, have a `code`, or both."""
+
+    label: str
+    type: api.AccountType
+    _: KW_ONLY
+    match: str | None = None
+    code: int | None = None
+
+
+@dataclass(frozen=True)
+class Figures:
+    """The sums of a period. `opening` and `closing` are `None` in a report without balances.
+
+    They and `change` are debits less credits for assets and expenses, and credits less debits for all else.
+    """
+
+    opening: Decimal | None
+    debits: Decimal
+    credits: Decimal
+    change: Decimal
+    closing: Decimal | None
+
+
+@dataclass(frozen=True)
+class ReportLine(Figures):
+    """A line of a report. Its label is that of the chart's line, an account code, or the start of some names."""
+
+    label: str
+    type: api.AccountType | None
+    match: str | None
+    code: int | None
+
+
+@dataclass(frozen=True)
+class Report:
+    """A ledger's sums at one moment. It is `complete` if no posting can join its period.
+
+    `totals` has `all`, and by chart also each type and `earnings`, which are income less expenses.
+    """
+
+    lines: tuple[ReportLine, ...]
+    totals: Mapping[str, Figures]
+    complete: bool
 
 
 @dataclass(frozen=True)
