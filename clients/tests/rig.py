@@ -135,11 +135,18 @@ class Cluster:
         self.proxy.close()
 
     def request(
-        self, method: str, path: str, body: object = None, key: str = "", user: str = "owner", node: int = 0
+        self,
+        method: str,
+        path: str,
+        body: object = None,
+        key: str = "",
+        user: str = "owner",
+        node: int = 0,
+        wait: bool = True,
     ) -> tuple[int, Any]:
         """The status and body of an HTTP request that passes no proxy, and uses none of the clients under test."""
         headers = {"Authorization": f"Bearer {self.tokens[user]}", "Content-Type": "application/json"}
-        headers |= {"Prefer": "wait=30"} | ({"Idempotency-Key": key} if key else {})
+        headers |= ({"Prefer": "wait=30"} if wait else {}) | ({"Idempotency-Key": key} if key else {})
         deadline = time.monotonic() + TIMEOUT
         while True:
             connection = HTTPConnection(NODE, self.http_ports[node], TIMEOUT)

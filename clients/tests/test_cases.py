@@ -24,6 +24,7 @@ else:
 CASES = tomllib.loads(Path(__file__).with_name("cases.toml").read_text())["case"]
 CLIENTS = ["ts", "go", "rs", "python", "python-blocking"]
 ACCOUNTS = ["alice", "bob", "fees"]
+BODY = ["amounts", "full", "hold", "reference", "metadata", "effective_at"]
 # How long a client tries in a step that cannot succeed.
 HOPELESS_MS = 300
 
@@ -49,9 +50,14 @@ class Run:
 
     def __init__(self, cluster: Cluster, drivers: Drivers, client: str, prefix: str) -> None:
         self.cluster, self.drivers, self.client, self.prefix = cluster, drivers, client, prefix
+        self.cursor = ""
 
     def key(self, word: str) -> str:
         return self.prefix + word.replace("@", f"@978:{self.prefix}")
+
+    def shortened(self, row: str) -> str:
+        """A row without the prefix of names. A name that is cut off after the prefix becomes `$`."""
+        return row.replace("@978:", "@").replace(self.prefix, "").replace(self.prefix[:-1], "$")
 
     def legs(self, legs: list[str]) -> list[Json]:
         return [
@@ -81,13 +87,17 @@ class Run:
         assert select.select([driver.stdout], [], [], TIMEOUT)[0], f"the {client} driver does not respond"
         result = json.loads(driver.stdout.readline())
         print(client, call, result)
+        result |= {it: list(map(self.shortened, result[it] or [])) for it in ["rows", "balances"] if it in result}
         return result | {"account": (result.get("account") or "").removeprefix(self.prefix)}
 
     def step(self, step: Json, client: str) -> None:
         name, *keys = step["call"].split()
-        body = {it: step[it] for it in ["amounts", "full", "hold", "reference", "metadata"] if it in step}
+        keys, given = keys or ["none"], json.loads(json.dumps(step).replace("$", self.prefix))
+        body = {it: given[it] for it in BODY if it in step}
         body |= {"transfers": self.legs(step["legs"])} if "legs" in step else {}
         call = {"call": name, "key": self.key(keys[0]), "of": self.key(keys[-1]), "body": body}
+        call |= {"query": given.get("query", {}), "lines": given.get("lines")}
+        call |= {"from": self.cursor, "count": len(step["expect"].get("rows", []))} if name == "events" else {}
         user = step.get("user", "owner").replace("poster", f"poster-{client}")
         loss = self.loss(step, client, user, call["key"]) if "lose" in step else None
         if loss:
@@ -104,6 +114,7 @@ class Run:
         finally:
             self.cluster.proxy.end_loss()
         assert not loss or loss.drops > 0, f"{client}: nothing was lost in {step}"
+        self.cursor = result.get("cursor", self.cursor)
         assert {member: result.get(member) for member in step["expect"]} == step["expect"], f"{client}: {step}"
 
     def loss(self, step: Json, client: str, user: str, key: str) -> Loss:
@@ -129,6 +140,8 @@ def test_case(case: Json, client: str, cluster: Cluster, drivers: Drivers) -> No
     # Random keys may begin with a sign.
     number = CASES.index(case)
     run = Run(cluster, drivers, client, f"{['', '-', '_'][number % 3]}{client}{number}:")
+    if any(step["call"] == "events" for step in case["steps"]):
+        run.cursor = cluster.request("GET", "/events?from=now", wait=False)[1]["cursor"]
     run.create_accounts()
     for step in case["steps"]:
         for caller in drivers if step.get("by") == "all" else [client]:

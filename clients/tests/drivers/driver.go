@@ -2,13 +2,16 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"drachma"
@@ -20,6 +23,20 @@ type line struct {
 	Copies               int
 	TimeoutMs            time.Duration `json:"timeout_ms"`
 	Body                 drachma.AmountsRequest
+	Lines                []drachma.ChartLine
+	From                 string
+	Count                int
+	Query                struct {
+		Ledger, Account, Outcome, Text, Reference, Dates, Amount, By, Match, Line string
+		MinAmount                                                                 string `json:"min_amount"`
+		MaxAmount                                                                 string `json:"max_amount"`
+		Metadata                                                                  map[string]string
+		Since, Until                                                              time.Time
+		Depth                                                                     int
+		Code                                                                      *int
+		Types                                                                     []drachma.EventType
+		Balances                                                                  any
+	}
 }
 
 type result = map[string]any
@@ -43,11 +60,104 @@ func shown(receipt *drachma.Receipt, err error) (result, error) {
 	return result{"outcome": receipt.Outcome, "replayed": receipt.Replayed, "amounts": amounts}, nil
 }
 
+// row joins cells, and the amounts of transfers.
+func row(transfers []drachma.Transfer, cells ...string) string {
+	for index, cell := range cells {
+		cells[index] = cmp.Or(cell, "-")
+	}
+	for _, transfer := range transfers {
+		cells = append(cells, transfer.Amount)
+	}
+	return strings.Join(cells, " ")
+}
+
+func listed[R, P any](ctx context.Context, list drachma.List[R, P], show func(R) string) (result, error) {
+	var rows []string
+	for it, err := range list.Limit(2).All(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		rows = append(rows, show(it))
+	}
+	return result{"outcome": "read", "rows": rows}, nil
+}
+
+func events(ctx context.Context, client *drachma.Client, l line) (result, error) {
+	var rows, balances []string
+	pattern, _ := l.Query.Balances.(string)
+	filter := drachma.EventFilter{Ledger: l.Query.Ledger, Account: l.Query.Account, Types: l.Query.Types, Balances: pattern}
+	for page, err := range client.Events(filter).Limit(2).Pages(ctx, l.From) {
+		if err != nil {
+			return nil, err
+		}
+		for _, it := range page.Data {
+			rows = append(rows, row(it.Data.Transfers, string(it.Type), cmp.Or(it.Data.ID, it.Data.Name), it.Data.Reference))
+		}
+		for _, it := range page.Accounts {
+			balances = append(balances, row(nil, it.Name, it.Balance))
+		}
+		if len(rows) >= l.Count {
+			return result{"outcome": "read", "rows": rows, "balances": slices.Compact(balances), "cursor": page.Cursor}, nil
+		}
+	}
+	panic("the stream has ended")
+}
+
+func chart(chart *drachma.Chart, err error) (result, error) {
+	if err != nil {
+		return nil, err
+	}
+	var rows []string
+	for _, it := range chart.Lines {
+		code := ""
+		if it.Code != nil {
+			code = strconv.Itoa(*it.Code)
+		}
+		rows = append(rows, row(nil, it.Label, string(it.Type), it.Match, code))
+	}
+	return result{"outcome": "read", "rows": rows}, nil
+}
+
+func report(report *drachma.Report, err error) (result, error) {
+	if err != nil {
+		return nil, err
+	}
+	var rows []string
+	for _, it := range report.Lines {
+		rows = append(rows, row(nil, it.Label, it.Opening, it.Debits, it.Credits, it.Change, it.Closing))
+	}
+	earnings := cmp.Or(report.Totals.Earnings, &drachma.Figures{}).Change
+	return result{"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.Complete}, nil
+}
+
 func call(client *drachma.Client, l line) (result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), l.TimeoutMs*time.Millisecond)
 	defer cancel()
-	payment := drachma.TransactionRequest{Transfers: l.Body.Transfers, Hold: l.Body.Hold, Reference: l.Body.Reference, Metadata: l.Body.Metadata}
-	switch l.Call {
+	payment := drachma.TransactionRequest{Transfers: l.Body.Transfers, Hold: l.Body.Hold, Reference: l.Body.Reference, Metadata: l.Body.Metadata, EffectiveAt: l.Body.EffectiveAt}
+	switch q := l.Query; l.Call {
+	case "list":
+		list := client.Transactions(drachma.TransactionFilter{
+			Ledger: q.Ledger, Account: q.Account, Outcome: drachma.OutcomeFilter(q.Outcome), Text: q.Text, Reference: q.Reference, Metadata: q.Metadata,
+			Since: q.Since, Until: q.Until, Effective: q.Dates == "effective", Amount: q.Amount, MinAmount: q.MinAmount, MaxAmount: q.MaxAmount,
+		})
+		return listed(ctx, list, func(it drachma.Transaction) string {
+			return row(it.Transfers, it.ID, cmp.Or(it.Code, string(it.Outcome)))
+		})
+	case "accounts":
+		list := client.AccountsByName("EUR", drachma.AccountFilter{Match: q.Match, Code: q.Code})
+		return listed(ctx, list, func(it drachma.Account) string { return row(nil, it.Name, it.Balance) })
+	case "events":
+		return events(ctx, client, l)
+	case "chart":
+		if l.Lines != nil {
+			return chart(client.SetChart(ctx, "EUR", drachma.Chart{Lines: l.Lines}))
+		}
+		return chart(client.Chart(ctx, "EUR"))
+	case "report":
+		return report(client.Report(ctx, "EUR", drachma.ReportOptions{
+			By: q.By, Depth: q.Depth, Match: q.Match, Line: q.Line,
+			Since: q.Since, Until: q.Until, Effective: q.Dates == "effective", NoBalances: q.Balances == false,
+		}))
 	case "pay":
 		return shown(client.Pay(ctx, l.Key, payment))
 	case "capture":

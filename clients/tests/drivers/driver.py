@@ -4,11 +4,13 @@ import asyncio
 import json
 import sys
 from collections import Counter
+from collections.abc import Iterable
+from datetime import datetime
 from functools import partial
 from typing import Any
 
 import drachma
-from drachma.books import AlreadyCommitted, Conflict, Hold, Leg, PaymentRejected, Receipt, Refused
+from drachma.books import AlreadyCommitted, ChartLine, Conflict, Hold, Leg, Line, PaymentRejected, Receipt, Refused
 
 Json = dict[str, Any]
 Client = drachma.Client | drachma.AsyncClient
@@ -47,10 +49,61 @@ async def changes(stream: Any, cursor: str, last: str) -> Json:
                 return {"transactions": transactions}
 
 
+def row(*cells: object, transfers: Iterable[Line] = ()) -> str:
+    return " ".join("-" if cell is None else str(cell) for cell in (*cells, *(it.amount for it in transfers)))
+
+
+def arguments(members: Json) -> Json:
+    """The members of a query or a body as keyword arguments."""
+    result = dict(members)
+    for name in members.keys() & {"since", "until", "effective_at"}:
+        result[name] = datetime.fromisoformat(members[name].replace("Z", "+00:00"))
+    if "dates" in result:
+        result["effective"] = result.pop("dates") == "effective"
+    return result
+
+
+async def everything(rows: Any) -> list[Any]:
+    return await asyncio.to_thread(list, rows) if IS_BLOCKING else [it async for it in rows]
+
+
+async def events(stream: Any, cursor: str, count: int) -> Json:
+    rows, balances = [], set()
+    while len(rows) < count:
+        page = await stream.page(cursor)
+        cursor = page.cursor
+        for it in page.events:
+            rows.append(row(it.type, it.transaction or it.data["name"], it.reference, transfers=it.transfers))
+        balances |= {row(it.name, it.balance) for it in page.accounts}
+    return {"outcome": "read", "rows": rows, "balances": sorted(balances), "cursor": cursor}
+
+
 async def call(client: Client, line: Json) -> Json:
     books = awaitable(client.books)
-    key, body, timeout = line["key"], dict(line.get("body", {})), line["timeout_ms"] / 1000
+    key, body, timeout = line["key"], arguments(line.get("body", {})), line["timeout_ms"] / 1000
+    query = arguments(line.get("query", {})) | {"timeout": timeout}
     match line["call"]:
+        case "list":
+            pages = [await books.transaction_page(limit=2, **query)]
+            while pages[-1].next:
+                pages.append(await books.transaction_page(limit=2, cursor=pages[-1].next, **query))
+            found = [it for page in pages for it in page.receipts]
+            assert found == await everything(client.books.transactions(**query))
+            return {"outcome": "read", "rows": [row(it.name, it.outcome, transfers=it.transfers) for it in found]}
+        case "accounts":
+            found = await everything(client.books.accounts("EUR", **query))
+            return {"outcome": "read", "rows": [row(it.name, it.balance) for it in found]}
+        case "events":
+            return await events(awaitable(client.events(limit=2, **query)), line["from"], line["count"])
+        case "chart":
+            lines = [ChartLine(**it) for it in line["lines"] or []]
+            chart = await (books.set_chart("EUR", lines) if lines else books.chart("EUR"))
+            return {"outcome": "read", "rows": [row(it.label, it.type, it.match, it.code) for it in chart]}
+        case "report":
+            report = await books.report("EUR", **query)
+            rows = [row(it.label, it.opening, it.debits, it.credits, it.change, it.closing) for it in report.lines]
+            earnings = str(report.totals["earnings"].change) if "earnings" in report.totals else None
+            return {"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.complete}
         case "changes":
             stream = client.changes(ledger="STREAM", keys="stream/", limit=2, timeout=timeout)
             return await changes(awaitable(stream), line["of"], key)

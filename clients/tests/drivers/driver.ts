@@ -1,23 +1,60 @@
 // Makes the calls of the tests in clients/tests with the TypeScript client.
 
 import { createInterface } from "node:readline";
-import { AlreadyCommittedError, type AmountsRequest, Drachma, DrachmaError, type Transaction } from "drachma";
+import {
+  AlreadyCommittedError,
+  type AmountsRequest,
+  type ChartLine,
+  Drachma,
+  DrachmaError,
+  type Transaction,
+} from "drachma";
 
 interface Line {
   urls: string[];
   token: string;
   timeout_ms: number;
-  call: "pay" | "capture" | "release" | "reverse" | "cancel" | "get" | "statement" | "changes";
+  call:
+    | "pay"
+    | "capture"
+    | "release"
+    | "reverse"
+    | "cancel"
+    | "get"
+    | "statement"
+    | "changes"
+    | "list"
+    | "events"
+    | "chart"
+    | "report"
+    | "accounts";
   key: string;
   of: string;
   body: AmountsRequest;
+  query: { min_amount?: string; max_amount?: string };
+  lines: ChartLine[] | null;
+  from: string;
+  count: number;
 }
 
 const clients = new Map<string, Drachma>();
 const amounts = (rows: { amount: string }[]) => rows.map((row) => row.amount);
 const shown = (transaction: Transaction) => ({ ...transaction, amounts: amounts(transaction.transfers) });
+const row = (...cells: unknown[]) => cells.map((cell) => cell ?? "-").join(" ");
 
-async function call({ urls, token, timeout_ms, call, key, of, body }: Line): Promise<object> {
+async function call({
+  urls,
+  token,
+  timeout_ms,
+  call,
+  key,
+  of,
+  body,
+  query,
+  lines,
+  from,
+  count,
+}: Line): Promise<object> {
   const drachma = clients.get(token) ?? new Drachma({ endpoints: urls, token });
   clients.set(token, drachma);
   const options = { timeoutMs: timeout_ms };
@@ -38,6 +75,34 @@ async function call({ urls, token, timeout_ms, call, key, of, body }: Line): Pro
         if (it.name === key) break;
       }
       return { transactions };
+    }
+    case "list": {
+      const bounds = { minAmount: query.min_amount, maxAmount: query.max_amount };
+      const found = await drachma.transactions({ ...query, ...bounds, limit: 2 }).toArray();
+      return { outcome: "read", rows: found.map((it) => row(it.id, it.code ?? it.outcome, ...amounts(it.transfers))) };
+    }
+    case "events": {
+      const [rows, balances] = [[] as string[], new Set<string>()];
+      for await (const { data, accounts, cursor } of drachma.events({ ...query, from, limit: 2, ...options }).pages()) {
+        for (const { type, data: it } of data)
+          rows.push(row(type, it.id ?? it.name, it.reference, ...amounts(it.transfers ?? [])));
+        for (const it of accounts ?? []) balances.add(row(it.name, it.balance));
+        if (rows.length >= count) return { outcome: "read", rows, balances: [...balances], cursor };
+      }
+      throw new Error("the stream has ended");
+    }
+    case "chart": {
+      const chart = await (lines ? drachma.setChart("EUR", { lines }) : drachma.chart("EUR"));
+      return { outcome: "read", rows: chart.lines.map((it) => row(it.label, it.type, it.match, it.code)) };
+    }
+    case "report": {
+      const { lines, totals, complete } = await drachma.report("EUR", { ...query, ...options });
+      const rows = lines.map((it) => row(it.label, it.opening, it.debits, it.credits, it.change, it.closing));
+      return { outcome: "read", rows, earnings: totals.earnings?.change, complete };
+    }
+    case "accounts": {
+      const accounts = await drachma.accounts("EUR", { ...query, limit: 3 }).toArray();
+      return { outcome: "read", rows: accounts.map((it) => row(it.name, it.balance)) };
     }
     default:
       return shown(await drachma[call](key, { of, ...body }, options));
