@@ -11,4 +11,5 @@ mod hanging;
 mod levels;
 mod moves;
 mod outages;
+mod reports;
 mod transactions;

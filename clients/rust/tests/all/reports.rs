@@ -1,0 +1,56 @@
+//! Tests which replicas a report asks.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::fake::{Fake, Reply, group, refused};
+use drachma_client::books::By;
+use drachma_client::{Cursor, Dated, Grouping, LineKey, ReportError, ReportFailure, SumsRequest, Timestamp, Turnover};
+use drachma_types::ids::{GroupId, NodeId, ReplicaId, ShardId, Term};
+use drachma_types::message::client::{Call, GroupNodes, Response, Why};
+use drachma_types::message::cut::{CutAnswer, GroupNow};
+use drachma_types::message::report::{LinesPage, PageLine, ReportAnswer, ReportCall, ReportPass};
+use drachma_types::placement::map::Ownership;
+use drachma_types::wire::codec::Nothing;
+
+#[tokio::test]
+async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with_memory() {
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&asked);
+    let fake = Fake::start(&[&[1, 2, 3, 4]], &[], move |question| {
+        let page = match &question.request.call {
+            Call::Report(ReportCall::Page(page)) => page,
+            _ if question.node != 1 => return refused(Why::NotLeader, Some(1)),
+            _ => {
+                let shard =
+                    Ownership { shard: ShardId(0), term: Term(1), owner: GroupId(1), guests: Default::default() };
+                let now = GroupNow { last: Timestamp(5), shards: vec![shard], bookmark: Cursor::new(&[0]).unwrap() };
+                return Reply::Answer(Response::Cut(CutAnswer::Now(now)));
+            }
+        };
+        log.lock().unwrap().push(question.node);
+        let answer = match (question.node, page.ledger, &page.pass) {
+            (4, 1, _) if page.from == 2 => return Reply::HangUp,
+            (3 | 4, 1, ReportPass::Accounts(_)) => {
+                let all = Turnover { debits: 1.into(), credits: 1.into() };
+                let lines = vec![PageLine { key: LineKey::Code(1), all, during: Turnover::default() }];
+                ReportAnswer::Lines(LinesPage { lines, next: (page.from < 3).then_some(page.from + 1), posted: 0 })
+            }
+            (3 | 4, 1, _) => ReportAnswer::Lines(LinesPage { lines: Vec::new(), next: None, posted: 0 }),
+            _ => ReportAnswer::NoMemory(Nothing {}),
+        };
+        Reply::Answer(Response::Report(answer))
+    })
+    .await;
+    let client = fake.client().await;
+    let members = GroupNodes { read_only: vec![NodeId(4)], version: ReplicaId(9), ..group(1, &[1, 2, 3]) };
+    fake.map.lock().unwrap().groups = vec![members];
+    client.refresh_map(Duration::from_secs(10)).await;
+    let grouping = Grouping { by: By::Code, pattern: None, chart: Vec::new(), only: None };
+    let request = SumsRequest { ledger: 1, grouping, since: None, until: None, dated: Dated::Posted, balances: true };
+    let summed = client.report(&request, None).await.unwrap();
+    assert_eq!((summed.cut, summed.lines[&LineKey::Code(1)].during.debits.low), (Timestamp(6), 4));
+    assert_eq!(asked.lock().unwrap()[0], 4);
+    let failure = client.report(&SumsRequest { ledger: 2, ..request }, None).await;
+    assert_eq!(failure, Err(ReportFailure::Report(ReportError::NoMemory(GroupId(1)))));
+}
