@@ -58,7 +58,7 @@ fn a_report_has_the_signs_of_its_chart(rig: &Rig, api: &Api) {
         assert_obeys(&target, &reply);
         reply
     };
-    assert_eq!(api.get(CHART).json, chart());
+    assert_eq!(api.get("/v1/ledgers/978/chart").json, chart());
     let closing = |label: &str, closing: &str| json!({"label": label, "closing": closing});
     report("dates=effective").has(json!({
         "ledger": "EUR",

@@ -55,13 +55,20 @@ pub(crate) async fn set_chart(With(call, Named { ledger }): With<Named>) -> Answ
     call.ok(&Chart::from(&chart))
 }
 
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Selected {
+    ledger: LedgerId,
+}
+
 /// Get a chart of accounts
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Named),
+    get, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Selected),
     responses((status = 200, description = "The chart.", body = Chart)),
 ))]
-pub(crate) async fn get_chart(With(call, Named { ledger }): With<Named>) -> Answer {
-    let chart = call.books().await?.chart(&ledger.0.into(), Some(call.time_left())).await?;
+pub(crate) async fn get_chart(With(call, Selected { ledger }): With<Selected>) -> Answer {
+    let chart = call.books().await?.chart(&ledger.0, Some(call.time_left())).await?;
     call.ok(&Chart::from(&chart.ok_or_else(|| kinds::NO_SUCH_CHART.problem())?))
 }
 
