@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::ids::{NodeId, Origin, Slot};
+use crate::ids::{Ballot, NodeId, Origin, Slot};
 use crate::message::PaxosMessage;
 use crate::message::client::{Response, Why};
 use crate::message::command::Entry;
@@ -208,11 +208,33 @@ pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
     planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
 }
 
+/// Another replica has `length` chosen entries, of which the last is by the leader with the ballot `theirs`. Marks the own entries as
+/// chosen as far as they must be the same. Returns the last leader of the own entries up to there.
+pub(super) fn choose_like(replica: &mut Replica, length: Slot, theirs: Ballot) -> Ballot {
+    let (acceptor, skipped) = (&mut replica.acceptor, replica.snapshots.skipped());
+    let (chosen, accepted) = (acceptor.log().chosen(), acceptor.accepted());
+    let common = length.min(acceptor.log().length());
+    // The leader's first entry may be before the start of this log.
+    let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
+    let earlier = earlier.max(replica.executor.ledger.view().leader());
+    let leader = acceptor.log().leader_before(common.max(chosen)).max(earlier);
+    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A snapshot
+    // hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
+    if accepted == theirs || accepted > theirs && leader == theirs {
+        acceptor.choose(common);
+    }
+    leader
+}
+
 impl Replica {
     /// Handles another replica's request for chosen entries.
     pub(super) fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
         if fetch.mark.is_some_and(|mark| !continues(self, mark)) {
             return; // They would replace what only the requester has. Its promises tell the leader.
+        }
+        if let Some(mark) = fetch.mark.filter(|_| is_filling(fetch) && fetch.from >= self.acceptor.log().chosen()) {
+            // The last copy may be an entry that only the damaged replicas know to be chosen (hazard D30).
+            choose_like(self, mark.length, mark.leadership.ballot);
         }
         let (start, has_no_state) = (self.snapshots.start(), lacks_state(self) || self.common.is_witness());
         let (ledger, cx) = (&self.executor.ledger, &mut self.common.with(effects));

@@ -11,13 +11,14 @@
 //! that they are chosen, and it cannot lead until it does. So the witness keeps the [`LogStart`] that identifies them, and
 //! passes it on instead of the entries.
 
-use crate::ids::{Ballot, NodeId, Slot};
+use crate::ids::{NodeId, Slot};
 use crate::role::{Effects, Event};
 use crate::wal::lineage::LogStart;
 
 use super::Replica;
 use super::acceptor::Acceptor;
 use super::holes::Holes;
+use super::learner::choose_like;
 use super::snapshots::OwnSnapshots;
 
 /// Minimum number of entries deleted at once, so that a quiet group does not write a record for each.
@@ -58,19 +59,10 @@ pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart,
     if other.start > other.applied || other.applied > LONGEST_LOG {
         return effects.note(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
     }
-    let (acceptor, skipped) = (&mut replica.acceptor, replica.snapshots.skipped());
-    let (chosen, accepted) = (acceptor.log().chosen(), acceptor.accepted());
-    let common = other.applied.min(acceptor.log().length());
-    // The leader's first entry may be before the start of this log.
-    let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
-    let earlier = earlier.max(replica.executor.ledger.view().leader());
-    let leader = acceptor.log().leader_before(common.max(chosen)).max(earlier);
-    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A snapshot
-    // hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
-    if accepted == other.leader || accepted > other.leader && leader == other.leader {
-        acceptor.choose(common);
-    }
-    let is_left_out = common < other.applied || accepted < other.leader || leader > other.leader;
+    let leader = choose_like(replica, other.applied, other.leader);
+    let acceptor = &mut replica.acceptor;
+    let is_left_out =
+        acceptor.log().length() < other.applied || acceptor.accepted() < other.leader || leader > other.leader;
     if replica.common.is_witness() && is_left_out && acceptor.log().chosen() < other.start {
         effects.note(
             Event::Snapshot,
