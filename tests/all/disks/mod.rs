@@ -151,7 +151,11 @@ impl Trial<'_> {
         // The elections and these payments make the files differ from their older versions.
         (0..10).try_for_each(|_| self.books.pay(2))?;
         match state {
-            State::Stopped | State::Late => self.rig.cluster.stop(&NODES).unwrap(),
+            State::Stopped | State::Late => {
+                // Nodes that stop together hand over, and the third might miss entries that the other two then lose.
+                self.rig.cluster.stop(&NODES[..1]).unwrap();
+                self.rig.cluster.stop(&NODES[1..]).unwrap();
+            }
             State::Crashed => {
                 self.await_summaries()?;
                 self.rig.cluster.kill_all(&NODES).unwrap();
