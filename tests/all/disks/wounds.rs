@@ -183,8 +183,10 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     let range = changed[0].min(bad.len())..(changed[changed.len() - 1] + 1).min(bad.len());
     file.write_all_at(&bad[range.clone()], range.start as u64).unwrap();
     file.set_len(bad.len() as u64).unwrap();
+    // A swap also fills the padding between a file's two promises, which is never read or written.
+    let first = changed.iter().find(|at| byte(&good, **at) != 0).unwrap_or(&changed[0]);
     // With the checksum before it: a flipped bit in a promise's counter may equal the next write.
-    let from = changed[0].saturating_sub(64) as u64;
+    let from = first.saturating_sub(64) as u64;
     let bytes = sample(&file, from);
     wound(Sign::Bytes(file, from, bytes))
 }
