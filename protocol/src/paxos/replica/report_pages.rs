@@ -1,7 +1,7 @@
 //! Queues the [calls of reports](crate::message::report), and answers them between two entries, whether this node leads or not. All
 //! that it keeps for readers is the names of their ledgers' accounts, as long as the node has memory to spare.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ReplicaConfig;
 use super::common::Context;
@@ -34,6 +34,9 @@ pub(super) struct Reports {
     // By ledger, with the time of their last use.
     names: BTreeMap<u32, (Names, Time)>,
     low_until: Time,
+    // The ledgers whose names were dropped since memory became low. A reader gives up only when all replicas refuse, so they must not
+    // take turns in loading again.
+    dropped: BTreeSet<u32>,
 }
 
 impl Reports {
@@ -42,8 +45,11 @@ impl Reports {
         let (config, now) = (&cx.common.config, cx.common.now);
         let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, now) else { return };
         let mut foreign = 0;
+        self.trim(config, now);
         let answer = if !by.has_in_ledger(UserRole::Reader, call.ledger()) {
             Err(Why::Denied)
+        } else if call.needs_names() && self.dropped.contains(&call.ledger()) {
+            Ok(ReportAnswer::NoMemory(Nothing {}))
         } else if ledger.is_busy() {
             Err(Why::Lagging) // The disk may take long.
         } else {
@@ -78,11 +84,15 @@ impl Reports {
 
     /// Drops the largest tables while memory is low, long before the node would refuse writes (hazard R34).
     fn trim(&mut self, config: &ReplicaConfig, now: Time) {
+        if now >= self.low_until {
+            self.dropped.clear();
+        }
         while now < self.low_until
             && self.names.values().map(|(names, _)| names.bytes()).sum::<usize>() > config.parts * SPARE_BYTES_PER_PART
         {
             let largest = self.names.iter().max_by_key(|(_, (names, _))| names.bytes()).map(|(ledger, _)| *ledger);
             self.names.retain(|ledger, _| Some(*ledger) != largest);
+            self.dropped.extend(largest);
         }
     }
 }
@@ -166,7 +176,8 @@ mod tests {
         served.on_memory(true, Time(0));
         assert!(served.0.names.is_empty());
         served.on_memory(false, Time(1_000));
-        assert_eq!(served.ask(&[1], Time(1_000)), [NO_MEMORY]);
+        served.2.config.parts = 1;
+        assert_eq!(served.ask(&[1], Time(1_000)), [NO_MEMORY], "it does not begin to load them again");
         assert_eq!(served.ask(&[2], Time(2_000)), [LOADED], "few names always fit");
         let mut now = Time(0) + LOW_MEMORY_LASTS;
         for ledger in (3..).take(LEDGERS_LIMIT - 1).chain([1]) {
