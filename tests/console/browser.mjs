@@ -127,8 +127,9 @@ export class Browser {
     await until(`${pattern} in ${selector}`, () => this.run(click, selector, pattern.source));
   }
 
-  /** Changes the field with this name, as a user does. */
-  fill(name, value) {
+  /** Changes the field with this name, as a user does, once there is one. */
+  async fill(name, value) {
+    await this.sees(`main [name=${name}]`);
     return this.run((it, text) => Object.assign(document.querySelector(`main [name=${it}]`), { value: text }).dispatchEvent(new Event('change')), name, value);
   }
 

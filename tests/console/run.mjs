@@ -177,6 +177,8 @@ const checks = {
 
   async 'a statement has pages, a period and a CSV file'() {
     await search('EUR/bank');
+    // The previous account has the same tabs.
+    await browser.sees('h1', /^bank/);
     await browser.click('.tabs a', /Statement/);
     await browser.sees('.pager', /Rows 1 to 25\./);
     await browser.tabTo(/^CSV$/);
