@@ -42,8 +42,12 @@ pub(super) fn writes_snapshot(directory: &Path) -> bool {
     entries.any(|entry| entry.path().extension().is_some_and(|it| it == "unfinished"))
 }
 
+fn snapshot_of(directory: &Path, folder: &str, slot: u64) -> PathBuf {
+    directory.join(format!("{folder}/g1-{slot}.snapshot"))
+}
+
 fn snapshot(directory: &Path, folder: &str) -> PathBuf {
-    directory.join(format!("{folder}/g1-{}.snapshot", snapshot_slot(directory).unwrap()))
+    snapshot_of(directory, folder, snapshot_slot(directory).unwrap())
 }
 
 pub(super) fn snapshot_bytes(directory: &Path) -> Vec<u8> {
@@ -109,8 +113,9 @@ pub(super) struct Wound {
 
 /// How to recognise it.
 enum Sign {
-    /// The file is missing, and g1 has no snapshot after this slot.
-    Missing(Option<u64>),
+    /// The file is missing, and g1 has no snapshot after this slot, and no other of this slot. The snapshot stays open, so that
+    /// no other gets its inode.
+    Missing(u64, fs::File),
     /// The file has these bytes at this offset, or none can be read there. It stays open, so that no other gets its inode.
     Bytes(fs::File, u64, Option<Vec<u8>>),
 }
@@ -124,7 +129,11 @@ fn sample(file: &fs::File, offset: u64) -> Option<Vec<u8>> {
 impl Wound {
     pub(super) fn is_open(&self) -> bool {
         match &self.sign {
-            Sign::Missing(slot) => !self.path.exists() && snapshot_slot(&self.directory) <= *slot,
+            Sign::Missing(slot, old) => {
+                let present = snapshot_of(&self.directory, "snapshots", *slot).metadata();
+                let is_replaced = present.is_ok_and(|it| it.ino() != old.metadata().unwrap().ino());
+                !self.path.exists() && snapshot_slot(&self.directory) <= Some(*slot) && !is_replaced
+            }
             Sign::Bytes(file, offset, bytes) => {
                 let inode = file.metadata().unwrap().ino();
                 let is_live = |path: &PathBuf| !path.starts_with(self.directory.join("aside"));
@@ -166,10 +175,11 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
         }
         Kind::Older => bad = older,
         Kind::Missing => {
-            let (inode, slot) = (file.metadata().unwrap().ino(), snapshot_slot(directory));
+            let (inode, slot) = (file.metadata().unwrap().ino(), snapshot_slot(directory).unwrap());
+            let snapshot = fs::File::open(snapshot_of(directory, "snapshots", slot)).unwrap();
             let links = files(directory).into_iter().filter(|it| it.metadata().is_ok_and(|it| it.ino() == inode));
             links.for_each(|link| fs::remove_file(link).unwrap());
-            return wound(Sign::Missing(slot));
+            return wound(Sign::Missing(slot, snapshot));
         }
         Kind::Unreadable => {
             disk.unwrap().spoil(&file, at as u64);
