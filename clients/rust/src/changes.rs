@@ -207,6 +207,13 @@ impl Changes {
         self
     }
 
+    /// Returns the outcomes of all commits that the user may read, also of those in which the filter selects no row.
+    #[must_use]
+    pub fn with_all_commits(mut self) -> Changes {
+        self.reading.reader.keep_commits();
+        self
+    }
+
     /// Continues where changes of keys are missing, and reports that in [`Window::trimmed`].
     #[must_use]
     pub fn across_gaps(self) -> Changes {

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use drachma_client::books::EventBatch;
 use drachma_client::{
     AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, Client, Timestamp, TxnId, Window,
 };
@@ -61,6 +62,8 @@ struct Polls {
 
 struct Poll {
     filter: ChangeFilter,
+    /// The filter by which the stream must be read for it. That of events is wider than `filter`.
+    source: ChangeFilter,
     place: Place,
     wake: oneshot::Sender<(Place, Wake)>,
 }
@@ -95,11 +98,12 @@ impl Tail {
         timeout_at(until, self.reading.acquire_many(bytes.min(READING) as u32)).await.ok()?.ok()
     }
 
-    /// Waits for a change that the filter may select. Nothing that it selects lies between the two places.
+    /// Waits for a change that the filter may select. Nothing that it selects lies between the two places. See
+    /// [`Poll::source`] for the second filter.
     pub(crate) async fn wait(
         self: &Arc<Tail>,
         client: &Client,
-        filter: ChangeFilter,
+        (filter, source): (&ChangeFilter, &ChangeFilter),
         place: Place,
         until: Instant,
     ) -> (Place, Wake) {
@@ -107,7 +111,7 @@ impl Tail {
         let waiting = {
             let mut polls = self.polls();
             let number = polls.last + 1;
-            polls.waiting.insert(number, Poll { filter, place, wake });
+            polls.waiting.insert(number, Poll { filter: filter.clone(), source: source.clone(), place, wake });
             (polls.last, polls.has_grown) = (number, true);
             if !std::mem::replace(&mut polls.is_followed, true) {
                 tokio::spawn(Arc::clone(self).follow(client.clone()));
@@ -127,7 +131,7 @@ impl Tail {
         loop {
             let Some((from, filter)) = self.polls().begin() else { return };
             let result = match client.changes(from, filter.clone(), Some(STALL)).await {
-                Ok(changes) => self.read(changes.window_bytes(WINDOW_BYTES), &filter).await,
+                Ok(changes) => self.read(changes.window_bytes(WINDOW_BYTES).with_all_commits(), &filter).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = result {
@@ -148,7 +152,7 @@ impl Tail {
             let Some(window) = changes.next(Some(STALL)).await? else { return Ok(()) };
             let (mut polls, after) = (self.polls(), changes.cursor());
             let is_served =
-                |poll: &Poll| rank(&poll.place.cursor) >= rank(&before) && union(filter, &poll.filter) == *filter;
+                |poll: &Poll| rank(&poll.place.cursor) >= rank(&before) && union(filter, &poll.source) == *filter;
             let must_widen = std::mem::take(&mut polls.has_grown) && !polls.waiting.values().all(is_served);
             if after != before || !window.rows.is_empty() || must_widen || told_at.elapsed() >= PAUSE {
                 polls.tell(&window, after, is_served);
@@ -166,12 +170,13 @@ impl Polls {
     fn begin(&mut self) -> Option<(ChangeCursor, ChangeFilter)> {
         self.is_followed = !self.waiting.is_empty();
         let from = self.waiting.values().map(|poll| poll.place.cursor).min_by_key(rank)?;
-        Some((from, self.waiting.values().map(|poll| poll.filter.clone()).reduce(|one, other| union(&one, &other))?))
+        Some((from, self.waiting.values().map(|poll| poll.source.clone()).reduce(|one, other| union(&one, &other))?))
     }
 
     /// Wakes the polls that a window may concern, and moves the others to its end. Only those count for which it was read.
     fn tell(&mut self, window: &Window, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
-        let (news, now) = (News::of(&window.rows), Instant::now());
+        let is_filtered = self.waiting.values().any(|poll| !poll.filter.has_whole_ledger());
+        let (news, now) = (News::of(&window.rows, is_filtered), Instant::now());
         let is_woken = |_: &u64, poll: &mut Poll| {
             if !is_served(poll) {
                 return false;
@@ -229,8 +234,9 @@ struct News<'a> {
 }
 
 impl<'a> News<'a> {
-    /// Must find every topic by which [`ChangeFilter::selects`] selects a row.
-    fn of(rows: &'a [Change]) -> News<'a> {
+    /// Must find every topic by which [`ChangeFilter::selects`] selects a row, or an [`EventBatch`] a record. Records are only
+    /// decoded if a poll `is_filtered`.
+    fn of(rows: &'a [Change], is_filtered: bool) -> News<'a> {
         let mut news = News::default();
         for row in rows {
             let at = (row.at.timestamp, Some(row.txn));
@@ -243,12 +249,19 @@ impl<'a> News<'a> {
                 Changed::Transition(transition) if let Transition::Created((new, _)) = &**transition => {
                     note(Topic::Code(new.code))
                 }
-                Changed::Outcome(decided) if decided.outcome != Outcome::Committed => {
-                    note(Topic::Account(decided.id.first));
+                Changed::Outcome(decided) if is_filtered => {
+                    if decided.outcome != Outcome::Committed {
+                        note(Topic::Account(decided.id.first));
+                    }
                     if let Some(record) = decided.decoded() {
                         let subjects = record.operations.iter().flat_map(|(_, it)| it.subjects()).flatten();
                         subjects.filter_map(|it| it.account()).map(Topic::Account).for_each(&mut note);
                         record.ledgers.iter().copied().map(Topic::Ledger).for_each(&mut note);
+                        for (_, [from, to], code) in EventBatch::subjects(record) {
+                            [Topic::Account(from), Topic::Account(to), Topic::Code(code)]
+                                .into_iter()
+                                .for_each(&mut note);
+                        }
                     }
                 }
                 _ => {}

@@ -9,7 +9,8 @@ use std::str::FromStr;
 
 use drachma_types::ids::{AccountId, TxnId};
 use drachma_types::model::{
-    Change, Changed, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Switch, Transfer, Transition,
+    Change, ChangeFilter, Changed, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Record, Switch, Transfer,
+    Transition,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Timestamp};
@@ -271,6 +272,7 @@ impl Draft {
 /// The events of consecutive transactions of the change stream.
 pub struct EventBatch {
     grant: Grant,
+    filter: ChangeFilter,
     kinds: Vec<EventKind>,
     drafts: Vec<(EventId, ChangeCursor, Date, Draft)>,
 }
@@ -279,13 +281,30 @@ impl EventBatch {
     /// An empty batch for the reader with these rights. Nodes have removed what it may not read; the rights only decide about
     /// records without a ledger (hazard R29).
     pub fn new(grant: Grant) -> EventBatch {
-        EventBatch { grant, kinds: Vec::new(), drafts: Vec::new() }
+        EventBatch { grant, filter: ChangeFilter::LEDGER, kinds: Vec::new(), drafts: Vec::new() }
     }
 
     /// Takes only events of these types from now on; all if there are none.
     #[must_use]
     pub fn only(self, kinds: &[EventKind]) -> EventBatch {
         EventBatch { kinds: kinds.to_vec(), ..self }
+    }
+
+    /// Takes only the events that a filter selects from now on. The rows must be read by [`EventBatch::source`].
+    pub fn select(&mut self, filter: &ChangeFilter) {
+        self.filter.clone_from(filter);
+    }
+
+    /// The filter by which to read the stream for the events of a filter; the reader must also keep all commits. Nodes do not look
+    /// into notes, so by account or code they would miss a doomed payment.
+    pub fn source(filter: &ChangeFilter) -> ChangeFilter {
+        ChangeFilter { account: None, code: None, keys: None, ..filter.clone() }
+    }
+
+    /// The ledger, the accounts and the code of each transfer and creation in the event of a record. A filter that matches one selects it.
+    pub fn subjects(record: Record) -> Vec<(u32, [AccountId; 2], u16)> {
+        let stored = Stored::from(record);
+        stored.subjects().collect()
     }
 
     /// Where to read for the events after a cursor. The opening accounts are no events, and there may be millions.
@@ -306,7 +325,8 @@ impl EventBatch {
     /// Adds the events in the rows of one transaction, if it has any. `before` is a cursor after all earlier selected transactions.
     pub fn push(&mut self, before: ChangeCursor, rows: &[Change]) {
         let Some(first) = rows.first().filter(|first| first.at.timestamp > Timestamp(0)) else { return };
-        let drafts = transitions(rows).into_iter().chain(self.transaction(first.txn, rows));
+        let selected = Vec::from_iter(rows.iter().map(|row| &row.what).filter(|row| self.filter.selects(row)));
+        let drafts = transitions(&selected).into_iter().chain(self.transaction(first.txn, rows, &selected));
         let drafts = drafts.filter(|draft| self.kinds.is_empty() || self.kinds.contains(&draft.kind()));
         let count = self.drafts.len();
         self.drafts.extend(drafts.map(|draft| (draft.id(first.txn), before, first.at.date, draft)));
@@ -316,14 +336,17 @@ impl EventBatch {
     }
 
     /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves one, too.
-    fn transaction(&self, txn: TxnId, rows: &[Change]) -> Option<Draft> {
+    fn transaction(&self, txn: TxnId, rows: &[Change], selected: &[&Changed]) -> Option<Draft> {
         let record = rows.iter().find_map(|row| match &row.what {
             Changed::Outcome(decided) if decided.id == txn => decided.decoded(),
             _ => None,
         });
         match record.filter(|record| record.is_listed_for(&self.grant)) {
-            Some(record) => Some(Draft::Named(Box::new(record.into()))),
-            None => Some(moves(rows)).filter(|moves| !moves.is_empty()).map(|moves| Draft::Raw(txn, moves)),
+            Some(record) => {
+                let stored = Stored::from(record);
+                (!selected.is_empty() || stored.matches(&self.filter)).then(|| Draft::Named(Box::new(stored)))
+            }
+            None => Some(moves(selected)).filter(|moves| !moves.is_empty()).map(|moves| Draft::Raw(txn, moves)),
         }
     }
 
@@ -365,10 +388,10 @@ impl EventBatch {
 }
 
 /// The events of a transaction besides its own: new accounts, changed ones, and expiries.
-fn transitions(rows: &[Change]) -> Vec<Draft> {
+fn transitions(rows: &[&Changed]) -> Vec<Draft> {
     let (mut created, mut switched, mut expired) = (Vec::new(), BTreeMap::new(), Vec::new());
     for row in rows {
-        let Changed::Transition(transition) = &row.what else { continue };
+        let Changed::Transition(transition) = row else { continue };
         match &**transition {
             Transition::Created((new, _)) if new.id.is_definition() => {}
             Transition::Created((new, label)) => {
@@ -386,12 +409,12 @@ fn transitions(rows: &[Change]) -> Vec<Draft> {
 }
 
 /// What a transaction has done with money, by its rows alone.
-fn moves(rows: &[Change]) -> Vec<(Effect, Transfer)> {
+fn moves(rows: &[&Changed]) -> Vec<(Effect, Transfer)> {
     let content = |it: &Transfer| (it.debit, it.credit, it.amount);
     // A capture is also a posting, which comes after it, and must not count twice.
     let (mut moves, mut captures) = (Vec::new(), BTreeMap::<_, Vec<usize>>::new());
     for row in rows {
-        match &row.what {
+        match row {
             Changed::Transition(transition) => {
                 let Transition::Hold(hold) = &**transition else { continue };
                 match hold.state {

@@ -2,7 +2,8 @@
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    Blame, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply, Transaction,
+    Blame, ChangeFilter, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply,
+    Transaction,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::from_slice;
@@ -91,6 +92,25 @@ impl Stored {
             .operations
             .iter()
             .filter_map(|(_, it)| if let Operation::Create(new) = it { Some(new) } else { None })
+    }
+
+    /// The ledger, the accounts and the code of each transfer and creation that its receipt shows.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = (u32, [AccountId; 2], u16)> {
+        let steps = self.note.iter().flat_map(|note| &note.steps);
+        let operations = self.record.operations.iter().filter_map(|(_, operation)| match operation {
+            Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) => {
+                Some((it.ledger, [it.debit, it.credit], it.code))
+            }
+            Operation::Create(new) => Some((new.ledger, [new.id; 2], new.code)),
+            _ => None,
+        });
+        steps.map(|it| (it.ledger, [it.from.id, it.to.id], it.code)).chain(operations)
+    }
+
+    /// Whether a filter selects what its receipt shows. The rows lack transfers of zero, and all transfers of a doomed payment.
+    pub(crate) fn matches(&self, filter: &ChangeFilter) -> bool {
+        self.record.ledgers.iter().any(|ledger| filter.has(Some(*ledger), &[], None))
+            || self.subjects().any(|(ledger, accounts, code)| filter.has(Some(ledger), &accounts, Some(code)))
     }
 
     fn name_of(&self, id: AccountId) -> AccountRef {

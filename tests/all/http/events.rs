@@ -89,6 +89,22 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
     api.pay("polled", &one("bank", "card:dana", "1.00")).is(201);
     Reply::read(poll).is(200).has(json!({"data": [{"data": {"id": "polled"}}]}));
 
+    // Neither of these has an operation.
+    let from = now(api);
+    for name in ["over-refund", "nothing"] {
+        let poll = api.send("GET", &format!("/v1/events?from={}&ledger=EUR&account=card:dana", now(api)), "");
+        api.pay(&format!("before-{name}"), &one("bank", "card:nobody", "1.00")).is(402);
+        match name {
+            "nothing" => api.pay(name, &one("bank", "card:dana", "0.00")).is(201),
+            _ => api.follow(name, "polled/reverse", json!({"amounts": ["2.00"]})).is(402),
+        };
+        Reply::read(poll).is(200).has(json!({"data": [{"data": {"id": name}}]}));
+    }
+    let counts = ["EUR", "EUR&account=card:dana", "JPY"].map(|it| read(api, &from, &format!("ledger={it}")).len());
+    assert_eq!(counts, [4, 2, 0]);
+    let printed = rig.says(0, &format!("changes --named --from {from} --ledger EUR --account card:dana --output json"));
+    assert_eq!(printed.lines().count(), 2, "{printed}");
+
     for query in ["from=x", "limit=1001", "keys=", "balances=*a*", "account=card:dana", "type=hold", "type="] {
         get(api, query).fails(400, "invalid_request");
     }

@@ -36,6 +36,7 @@ const READS_AT_ONCE: usize = 256;
 pub struct Events {
     books: Books,
     grant: Grant,
+    filter: ChangeFilter,
     kinds: Vec<EventKind>,
     changes: Changes,
     cursor: ChangeCursor,
@@ -84,6 +85,7 @@ impl Events {
             empty => {
                 let Some(window) = self.changes.next(until.left()).await? else { return Ok(None) };
                 let (mut batch, mut before) = (EventBatch::new(self.grant.clone()).only(&self.kinds), self.cursor);
+                batch.select(&self.filter);
                 for rows in window.transactions() {
                     batch.push(before, rows);
                     before = rows.first().map_or(before, |row| ChangeCursor::after(before.cluster, row));
@@ -116,7 +118,8 @@ impl Books {
         Ok(ChangeFilter { ledger: Some(number), account: account.map(|it| it.id(number)), ..ChangeFilter::LEDGER })
     }
 
-    /// The events after a cursor of the change stream, of the transactions that the filter selects. Its `keys` are ignored.
+    /// The events after a cursor of the change stream, of the transactions that the filter selects. Its `keys` are ignored. It also
+    /// selects a named transaction by the transfers in its receipt, even if they were rejected, or their amounts are zero.
     ///
     /// # Errors
     /// As [`Client::changes`](crate::Client::changes).
@@ -127,12 +130,12 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Events, ChangesError> {
         let (until, filter) = (self.until(deadline), ChangeFilter { keys: None, ..filter });
-        let changes = self.client.changes(EventBatch::start(from), filter, until.left()).await?;
+        let changes = self.client.changes(EventBatch::start(from), EventBatch::source(&filter), until.left()).await?;
         let grant = self.client.grant(until.left().map_or(GRANT_TIMEOUT, |left| left.min(GRANT_TIMEOUT))).await;
         let all_groups = || Vec::from_iter(BTreeSet::from_iter(self.client.map().map.owners.iter().copied()));
         let grant = grant.map_err(|_| ChangesError::Waiting(all_groups()))?;
-        let (cursor, changes) = (changes.cursor(), changes.window_bytes(WINDOW_BYTES));
-        Ok(Events { books: self.clone(), grant, kinds: Vec::new(), changes, cursor, held: None })
+        let (cursor, changes) = (changes.cursor(), changes.window_bytes(WINDOW_BYTES).with_all_commits());
+        Ok(Events { books: self.clone(), grant, filter, kinds: Vec::new(), changes, cursor, held: None })
     }
 
     /// Looks up what an [`EventBatch`] needs, for callers that read the stream themselves. Without needs, it makes no request.

@@ -103,6 +103,11 @@ pub(super) trait Items: Send {
         from
     }
 
+    /// If the items apply the filter themselves: the wider one by which to read. They then also get all commits.
+    fn take_filter(&mut self, _filter: &ChangeFilter) -> Option<ChangeFilter> {
+        None
+    }
+
     /// Adds those of the transaction that follows a cursor. It may have none.
     fn add(&mut self, before: ChangeCursor, rows: &[Change]);
 
@@ -149,7 +154,8 @@ async fn follow(
     let (books, session) = (call.books().await?.clone(), call.session());
     let (client, filter) = (books.client(), Box::pin(query.filter(&books, call)).await?);
     let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
-    let mut first = None;
+    let (wider, mut first) = (items.take_filter(&filter), None);
+    let source = wider.as_ref().unwrap_or(&filter);
     loop {
         let read = Box::pin(async {
             let busy = || kinds::UNAVAILABLE.because("the token's earlier requests for changes have not ended");
@@ -162,7 +168,10 @@ async fn follow(
                     items.start(from)
                 }
             };
-            let mut changes = client.changes(from, filter.clone(), Some(call.time_left())).await?.window_bytes(bytes);
+            let mut changes = client.changes(from, source.clone(), Some(call.time_left())).await?.window_bytes(bytes);
+            if wider.is_some() {
+                changes = changes.with_all_commits();
+            }
             first.get_or_insert(changes.cursor());
             if !call.prefers_to_wait() {
                 changes.stop_at(Some(now(client, call).await?));
@@ -178,7 +187,7 @@ async fn follow(
         };
         call.reserve(0)?;
         *reached = Some(place.cursor);
-        let (Place { cursor, current_at }, why) = session.tail.wait(client, filter.clone(), place, call.until).await;
+        let (Place { cursor, current_at }, why) = session.tail.wait(client, (&filter, source), place, call.until).await;
         *reached = Some(cursor);
         match why {
             Wake::Read => {}

@@ -1,7 +1,7 @@
 //! Events. They are read like [changes](super::changes), and get their names in one round of lookups for each page.
 
 use drachma_client::books::EventBatch;
-use drachma_client::{Change, ChangeCursor};
+use drachma_client::{Change, ChangeCursor, ChangeFilter};
 use serde::Deserialize;
 
 use super::changes::{AccountFilter, End, Items, MEMORY_PER_BYTE, Query, read};
@@ -38,6 +38,11 @@ pub(crate) struct Listing {
 impl Items for EventBatch {
     fn start(&self, from: ChangeCursor) -> ChangeCursor {
         EventBatch::start(from)
+    }
+
+    fn take_filter(&mut self, filter: &ChangeFilter) -> Option<ChangeFilter> {
+        self.select(filter);
+        Some(EventBatch::source(filter))
     }
 
     fn add(&mut self, before: ChangeCursor, rows: &[Change]) {

@@ -2,14 +2,14 @@
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    Change, Changed, Decided, Grant, NewAccount, PendingState, PendingTransfer, Posting, PostingKind, Sides, Switch,
-    Transfer, Transition,
+    Change, ChangeFilter, Changed, Decided, Grant, NewAccount, PendingState, PendingTransfer, Posting, PostingKind,
+    Record, Sides, Switch, Transfer, Transition, UserRole,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
 
-use super::{ledgers, made, parse, pay};
+use super::{ledgers, made, parse, pay, reverse};
 use crate::{AccountRef, Effect, Event, EventBatch, EventId, Happened, Known, Needs};
 
 const RAW: TxnId = TxnId { id: TransferId(5), first: AccountId(1) };
@@ -66,8 +66,11 @@ fn switched(is_closed: bool) -> Changed {
 }
 
 fn recorded(id: TxnId) -> Changed {
-    let record = made("order-1", &pay("alice bob 1.00"), None).record;
-    let (outcome, record) = (record.decision.outcome, Some(to_vec(&record).into()));
+    outcome(id, &made("order-1", &pay("alice bob 1.00"), None).record)
+}
+
+fn outcome(id: TxnId, record: &Record) -> Changed {
+    let (outcome, record) = (record.decision.outcome, Some(to_vec(record).into()));
     Changed::Outcome(Box::new(Decided { id, outcome, digest: None, blame: None, record }))
 }
 
@@ -129,4 +132,40 @@ fn only_rows_without_a_record_need_names() {
     let expiries = vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
     let names = vec![transfer(1, 1).credit];
     assert_eq!(batch(7, RAW, expiries).needs(), Needs { names, records: vec![named(0)], ..bare });
+}
+
+#[test]
+fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
+    let count = |filter: &ChangeFilter, grant: &Grant, rows: &[Changed]| {
+        let at = Moment { timestamp: Timestamp(7), date: Date(7) };
+        let mut batch = EventBatch::new(grant.clone());
+        batch.select(filter);
+        let rows = rows.iter().map(|what| Change { at, txn: named(0), by: None, what: what.clone() });
+        batch.push(start(), &Vec::from_iter(rows));
+        batch.len()
+    };
+    let euros = ChangeFilter { ledger: Some(978), ..ChangeFilter::LEDGER };
+    let of = |name: &str| ChangeFilter { account: Some(parse::<AccountRef>(name).id(978)), ..euros.clone() };
+    let coded = |code| ChangeFilter { code: Some(code), ..of("bob") };
+    let stranger = Grant::new(parse("u"), &[UserRole::Reader], Some(vec![392]), None).unwrap();
+    let paid = made("paid", &pay("alice bob 1.00"), None);
+    let code = paid.note.as_ref().unwrap().steps[0].code;
+    let doomed = made("order-1", &reverse("paid", "2.00"), Some(&paid)).record;
+    let zero = made("order-1", &pay("alice bob 0.00"), None).record;
+    for record in [&doomed, &zero] {
+        assert!(record.operations.is_empty());
+        let rows = [outcome(named(0), record)];
+        for filter in [euros.clone(), of("alice"), of("bob"), coded(code)] {
+            assert_eq!([&Grant::UNRESTRICTED, &stranger].map(|by| count(&filter, by, &rows)), [1, 0], "{filter:?}");
+            assert!(record == &zero || EventBatch::source(&filter).selects(&rows[0]), "nodes send the rejection");
+        }
+        for filter in [ChangeFilter { ledger: Some(392), ..ChangeFilter::LEDGER }, of("eve"), coded(code + 1)] {
+            assert_eq!(count(&filter, &Grant::UNRESTRICTED, &rows), 0, "{filter:?}");
+        }
+    }
+    let forged = Record { note: zero.note, ..made("order-1", &pay("eve dana 0.01"), None).record };
+    assert_eq!(count(&of("bob"), &Grant::UNRESTRICTED, &[outcome(named(0), &forged)]), 0);
+    // The stream is wider than the filter, also for other rows.
+    let raw = [created(2), posted(1, 100)];
+    assert_eq!([euros.clone(), of("bob"), of("eve")].map(|it| count(&it, &Grant::UNRESTRICTED, &raw)), [2, 1, 0]);
 }

@@ -151,7 +151,8 @@ impl ChangeFilter {
         self.of_ledger && self.ledger.is_none() && self.account.is_none() && self.code.is_none()
     }
 
-    fn has(&self, ledger: Option<u32>, accounts: &[AccountId], code: Option<u16>) -> bool {
+    /// Whether it selects something of this ledger, these accounts and this code.
+    pub fn has(&self, ledger: Option<u32>, accounts: &[AccountId], code: Option<u16>) -> bool {
         self.of_ledger
             && self.ledger.is_none_or(|it| Some(it) == ledger)
             && self.account.is_none_or(|it| accounts.contains(&it))

@@ -72,6 +72,7 @@ pub enum StreamError {
 pub struct Reader {
     holdings: u64,
     filter: ChangeFilter,
+    keeps_commits: bool,
     needs_all_rights: bool,
     window_bytes: usize,
     since: Timestamp,
@@ -122,6 +123,7 @@ impl Reader {
         Reader {
             holdings: all_holdings(layout),
             filter,
+            keeps_commits: false,
             needs_all_rights: false,
             window_bytes,
             since,
@@ -144,6 +146,11 @@ impl Reader {
     /// Makes replicas refuse a user who may not read everything, instead of leaving out rows.
     pub fn require_all_rights(&mut self) {
         self.needs_all_rights = true;
+    }
+
+    /// Keeps the outcomes of all commits, also of those without a selected row. Replicas send them anyway.
+    pub fn keep_commits(&mut self) {
+        self.keeps_commits = true;
     }
 
     /// Lets a window end exactly at `end`, and none beyond.
@@ -326,7 +333,9 @@ impl Reader {
         let last = window.rows.last().map(|row| &row.at.timestamp).filter(|it| **it < window.until);
         let newest = seen.range(window.since..window.until).next_back().max(last);
         window.newest = newest.copied().unwrap_or_default();
-        window.retain(&self.filter);
+        if !self.keeps_commits {
+            window.retain(&self.filter);
+        }
         // Aim at half the limit, because the rows beyond it are fetched twice.
         let (span, aim) = (window.until.0 - window.since.0, (self.window_bytes / 2).max(size_of::<Change>()));
         let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
