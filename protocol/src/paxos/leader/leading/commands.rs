@@ -34,10 +34,15 @@ const REFUSED_SLICE: usize = 256;
 /// The refusal of a command for which there is no room: about a second's work is waiting, or memory is full.
 const OVERLOADED: Refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(50) };
 
+/// Stands for the slot of held commands, which is not known yet.
+const HELD: Slot = Slot(u64::MAX);
+
 /// The commands that are not applied yet, and the clients that wait for their results.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Commands {
     batch: Batch,
+    // The next entries, if the door's cancels did not fit: the rest of those, and last the commands that they are for.
+    held: VecDeque<Vec<Command>>,
     // The clients of the proposed commands.
     waiting: BTreeMap<CommandRef, Waiting>,
     // Commands acknowledged when their entry is on the own disk, in the order of the log.
@@ -175,7 +180,7 @@ impl Commands {
 
     /// The number of commands that are not proposed yet.
     pub(super) fn len(&self) -> usize {
-        self.batch.len()
+        self.batch.len() + self.held.iter().map(Vec::len).sum::<usize>()
     }
 
     /// Adds commands of this node's roles, which are never refused for lack of room (hazard L8). One that fits no frame can
@@ -262,24 +267,51 @@ impl Commands {
         if commands.is_empty() { None } else { Some(commands) }
     }
 
-    /// Puts the cancels of the [`Door`] before the commands that [`next_entry`](Self::next_entry) has just returned for `slot`,
-    /// as far as the entry has room.
+    /// Puts the cancels of the [`Door`] before the commands that [`next_entry`](Self::next_entry) has just returned for `slot`.
+    /// If they do not fit, they get entries of their own, and [`next_held`](Self::next_held) returns all but the first (hazard R20).
     pub(super) fn guard(&mut self, slot: Slot, commands: &mut Vec<Command>, today: Date) {
         let Some(door) = self.open.map().map(|map| Door { map, today }) else { return };
-        let mut cancels = commands.iter().flat_map(|command| door.cancels(command)).map(Command::Cancel).peekable();
-        if cancels.peek().is_none() {
+        let cancels = Vec::from_iter(commands.iter().flat_map(|command| door.cancels(command)).map(Command::Cancel));
+        if cancels.is_empty() {
             return;
         }
-        let mut bytes = commands.encoded_len();
-        let cancels = Vec::from_iter(cancels.take_while(|cancel| {
-            bytes += cancel.encoded_len();
-            bytes <= COMMAND_LIMIT
-        }));
-        let shifted = |place: CommandRef| CommandRef { index: place.index + cancels.len() as u32, ..place };
-        let waiting = self.waiting.split_off(&CommandRef { slot, index: 0 });
-        self.waiting.extend(waiting.into_iter().map(|(place, client)| (shifted(place), client)));
-        self.unwritten.iter_mut().filter(|place| place.slot == slot).for_each(|place| *place = shifted(*place));
-        commands.splice(..0, cancels);
+        if commands.encoded_len() + cancels.encoded_len() <= COMMAND_LIMIT {
+            self.relocate(slot, slot, cancels.len() as u32);
+            commands.splice(..0, cancels);
+            return;
+        }
+        let mut room = 0;
+        for cancel in cancels {
+            let bytes = cancel.encoded_len();
+            match self.held.back_mut().filter(|_| bytes <= room) {
+                Some(entry) => entry.push(cancel),
+                None => {
+                    self.held.push_back(vec![cancel]);
+                    room = ENTRY_BYTES;
+                }
+            }
+            room = room.saturating_sub(bytes);
+        }
+        self.relocate(slot, HELD, 0);
+        self.held.push_back(std::mem::take(commands));
+        *commands = self.held.pop_front().expect("there are cancels");
+    }
+
+    /// The entry at `slot`, if [`guard`](Self::guard) has held one back. It must come before any other commands.
+    pub(super) fn next_held(&mut self, slot: Slot) -> Option<Vec<Command>> {
+        let entry = self.held.pop_front()?;
+        if self.held.is_empty() {
+            self.relocate(HELD, slot, 0);
+        }
+        Some(entry)
+    }
+
+    /// Notes that the commands of the last entry have another slot, and come after `shift` others.
+    fn relocate(&mut self, from: Slot, to: Slot, shift: u32) {
+        let moved = |place: CommandRef| CommandRef { slot: to, index: place.index + shift };
+        let waiting = self.waiting.split_off(&CommandRef { slot: from, index: 0 });
+        self.waiting.extend(waiting.into_iter().map(|(place, client)| (moved(place), client)));
+        self.unwritten.iter_mut().filter(|place| place.slot == from).for_each(|place| *place = moved(*place));
     }
 
     /// Acknowledges the commands that only had to reach the own disk, whose log has this length.
@@ -392,6 +424,34 @@ mod tests {
             entry.iter().map_while(|it| if let Command::Cancel(it) = it { Some(it.txn.id.0) } else { None });
         assert_eq!(Vec::from_iter(cancelled), [1, 4, 5, 6]);
         assert_eq!(Vec::from_iter(commands.waiting.keys().map(|place| place.index)), [5, 6, 7]);
+    }
+
+    #[test]
+    fn r20_no_cancel_is_left_out_of_a_full_entry() {
+        use crate::model::{Operation, Put, Transaction, UserRole, Value};
+        // Each cancel repeats the rights, so a thousand fill an entry.
+        let names = Vec::from_iter((0..64).map(|number| format!("n{number:062}")));
+        let by = Grant::new("u".parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
+        let by = by.with_names(Some(names)).unwrap();
+        let put = Operation::Put(Put { key: Key::of_ledger(1, "chart"), value: Value::from(1) });
+        let all = Vec::from_iter((1..=1_200).map(|id| Transaction::new(TransferId(id), Vec::new(), vec![put.clone()])));
+        let (mut commands, mut effects) = (Commands::default(), effects());
+        commands.open = OpenShards::new(&ShardMap::new(Layout::hash(1), vec![GroupId(1)]), GroupId(1));
+        let (kind, deadline, body) = (CommandKind::TransactionsAtOnce, Span(1), to_vec(&all).into());
+        let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1_200, body };
+        let (origin, wanted, command) = (Origin::default(), AckLevel::Result, ClientWork::Command(command));
+        commands.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects);
+        let mut log = vec![commands.next_entry(Slot(0), Time(0), &mut effects).unwrap()];
+        commands.guard(Slot(0), &mut log[0], Date(1));
+        while let Some(entry) = commands.next_held(Slot(log.len() as u64)) {
+            log.push(entry);
+        }
+        assert!(log.len() > 2 && log.iter().all(|entry| entry.encoded_len() <= COMMAND_LIMIT));
+        assert!(matches!(log.pop().unwrap()[..], [Command::Client(_)]));
+        let cancelled = log.iter().flatten().map(|it| if let Command::Cancel(it) = it { it.txn.id.0 } else { 0 });
+        assert!(cancelled.eq(1..=1_200));
+        let place = CommandRef { slot: Slot(log.len() as u64), index: 0 };
+        assert_eq!((Vec::from_iter(commands.waiting.keys().copied()), commands.len()), (vec![place], 0));
     }
 
     fn effects() -> Effects {

@@ -280,6 +280,10 @@ impl Leading {
             }
             self.commands.follow_level(cx);
             let (slot, now) = (self.replication.log().length(), cx.common.now);
+            if let Some(commands) = self.commands.next_held(slot) {
+                bytes += self.replication.append(Content::Commands(commands), cx);
+                continue;
+            }
             let Some(mut commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
             // In the simulator, a node that only knows level 1 stands in for 0.2.0, which has no door.
             if cx.common.membership.level() == Some(FIRST) && cx.common.config.known_level > FIRST {
