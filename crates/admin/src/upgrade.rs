@@ -129,12 +129,15 @@ impl Survey {
 /// Checks that no group below format level 2 has a reserved key. Any user could have written it, and it would become a ledger's
 /// chart (hazard R20). Upgraded leaders let no new one in, so one look is enough.
 async fn check_keys(admin: &Admin, survey: &Survey) -> Result<(), Error> {
-    let owners = admin.client.map().map.owners;
-    for (shard, group) in (0..=u16::MAX).map(ShardId).zip(owners) {
-        if survey.groups.get(&group).is_some_and(|it| it.level >= SECOND) {
-            continue;
-        }
-        let question = KeysQuestion { shard, from: Key::new(Key::RESERVED), mark: Timestamp(0) };
+    let mut old = Vec::from_iter((0..=u16::MAX).map(ShardId).zip(admin.client.map().map.owners));
+    old.retain(|(_, group)| survey.groups.get(group).is_none_or(|it| it.level < SECOND));
+    let Some(&(_, first)) = old.first() else { return Ok(()) };
+    // Any replica answers, so it must have passed a cut. Finding the cursor at that cut advances the groups to it.
+    let cut = admin.client.cut(None, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(first))?;
+    let cursor = admin.client.cursor_at(cut, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(first))?;
+    let mark = if cursor.needs_proof() { cut } else { Timestamp(0) };
+    for (shard, group) in old {
+        let question = KeysQuestion { shard, from: Key::new(Key::RESERVED), mark };
         let page = admin.client.shard_keys(question, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(group))?;
         if let Some(key) = page.rows.into_iter().map(|(key, _)| key).chain(page.next).next().filter(Key::is_reserved) {
             return Err(Error::UpgradeReservedKey(key));
