@@ -198,7 +198,13 @@ async fn replay(
         false => backup.replay(cut, args.without_keys, each).await.map(|books| (books, None)),
     };
     progress.iter().for_each(|(bar, _)| bar.end());
-    let (books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
+    let (mut books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
+    if let planted @ 1.. = books.remove_planted_keys() {
+        output::remark(format!(
+            "warning: {planted} of the reserved keys are left out, because they were not set as charts of accounts. Under version \
+             0.2.0, any poster could write them"
+        ));
+    }
     if let Some(lost) = lost {
         output::remark(format!("warning: the keys of {lost} are left out, because the backup lacks changes of them"));
     }

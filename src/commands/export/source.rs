@@ -241,11 +241,12 @@ impl<'a> Source<'a> {
             Place::Backup(backup) => backup,
         };
         let replay = backup.replay_without_lost_keys::<drachma_backup::Error>(backup.end(), async |_, _| Ok(()));
-        let ((books, lost), key) = (shown(backup.activity(), "searched", replay).await?, Chart::key(ledger));
+        let ((mut books, lost), key) = (shown(backup.activity(), "searched", replay).await?, Chart::key(ledger));
         if lost.is_some_and(|lost| lost.has(&key)) {
             return Err(Failure::failed("the backup ends in a gap of its keys, so it lacks the chart")
                 .hint("give the chart with --chart FILE"));
         }
+        books.remove_planted_keys();
         Ok(books.keys.get(&key).and_then(Chart::from_value))
     }
 

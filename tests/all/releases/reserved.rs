@@ -16,6 +16,9 @@ fn r20_no_planted_chart_survives_the_upgrade() {
     api.put(path, chart.clone()).fails(400, "invalid_request").says("upgrade finish");
     api.get("/v1/ledgers/EUR/report?by=name").is(200);
 
+    rig.says(0, "backup saved");
+    rig.expect(0, "restore saved --prepare new.toml", "1 of the reserved keys");
+
     let refusal = rig.says(1, "upgrade finish");
     let hex = refusal.split('"').nth(1).expect("the key as a file has it");
     rig.scratch.file("delete.json", &json!({"operations": [{"delete": {"hex": hex}}]}).to_string());

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Opening;
-use crate::ids::{AccountId, TxnId};
+use crate::ids::{AccountId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::message::cut::Check;
 use crate::model::{
-    Account, Change, Changed, Checksums, Flags, Key, KeyParts, PendingState, PendingTransfer, Sides, Transfer,
-    Transition, UserName, Value, checksum,
+    Account, Change, Changed, Chart, Checksums, ContentDigest, Flags, Key, KeyParts, Outcome, PendingState,
+    PendingTransfer, Sides, Transfer, Transition, UserName, Value, checksum,
 };
 use crate::planted::{Bug, planted};
 use crate::table::Table;
@@ -51,14 +51,16 @@ pub struct Replay {
     /// Whether no scan has ended that gap yet.
     pub(super) is_in_gap: bool,
     outcomes: u128,
+    /// The commits that may have set a chart, by the account that defines its ledger.
+    charted: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
 }
 
 impl Replay {
     /// The books before the first change, with the opening accounts.
     pub fn new(origin: &StreamOrigin) -> Replay {
-        let (accounts, holds, keys, lost) = Default::default();
+        let (accounts, holds, keys, lost, charted) = Default::default();
         let mut books =
-            Replay { accounts, places: Table::new(0, 64), holds, keys, lost, is_in_gap: false, outcomes: 0 };
+            Replay { accounts, places: Table::new(0, 64), holds, keys, lost, is_in_gap: false, outcomes: 0, charted };
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));
@@ -97,6 +99,20 @@ impl Replay {
         self.outcomes
     }
 
+    /// Removes the reserved keys that were not set as charts, and returns their number. At format level 1, any poster could write
+    /// them (hazard R20). A backup does not know the level, but it has the digest of every commit, and [`Chart::put`] only commits
+    /// from level 2 on.
+    pub fn remove_planted_keys(&mut self) -> usize {
+        let (count, charted) = (self.keys.len(), &self.charted);
+        let is_chart = |key: &Key, value: &Value| -> Option<bool> {
+            let ledger = key.ledger().filter(|ledger| *key == Chart::key(*ledger))?;
+            let (chart, commits) = (Chart::from_value(value)?, charted.get(&AccountId::of_ledger(ledger))?);
+            Some(commits.iter().rev().any(|(id, digest)| chart.put(*id, ledger).digest() == *digest))
+        };
+        self.keys.retain(|key, value| !key.is_reserved() || is_chart(key, value) == Some(true));
+        count - self.keys.len()
+    }
+
     /// Applies all rows of the next transaction.
     ///
     /// # Errors
@@ -118,7 +134,13 @@ impl Replay {
         match &row.what {
             Changed::Posted(posting) => self.post(&posting.transfer, transaction)?,
             Changed::Outcome(it) => {
-                self.outcomes = self.outcomes.wrapping_add(checksum::of_outcome(row.at, row.txn, it))
+                self.outcomes = self.outcomes.wrapping_add(checksum::of_outcome(row.at, row.txn, it));
+                if it.id.first.is_definition()
+                    && it.outcome == Outcome::Committed
+                    && transaction.iter().all(|row| matches!(row.what, Changed::Key(_) | Changed::Outcome(_)))
+                {
+                    self.charted.entry(it.id.first).or_default().extend(it.digest.map(|digest| (it.id.id, digest)));
+                }
             }
             Changed::Key((key, Some(value))) => drop(self.keys.insert(key.detached(), value.detached())),
             Changed::Key((key, None)) => drop(self.keys.remove(key)),
@@ -217,4 +239,48 @@ fn obeys_rules(account: &Account) -> Result<(), String> {
         return Err(format!("account {} breaks its rule", account.id));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{AccountType, ChartLine, Condition, Decided, Reason, Selector, Transaction};
+    use crate::placement::layout::Layout;
+    use crate::time::Moment;
+
+    fn chart(code: u16) -> Chart {
+        let selector = Selector { pattern: None, code: Some(code) };
+        Chart::new(vec![ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector }]).unwrap()
+    }
+
+    #[test]
+    fn r20_a_reserved_key_is_only_kept_with_the_commit_that_has_set_it_as_a_chart() {
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
+        let honest = chart(1).put(TransferId(7), 978);
+        // At level 1, a reader of the ledger can put an id under its definition, too.
+        let conditions = vec![Condition::Never(Reason::Condition)];
+        let planted = Transaction { conditions, ..honest.clone() };
+        let left = |transaction: &Transaction, outcome, key: Key, code| {
+            let txn = TxnId { id: transaction.id, first: AccountId::of_ledger(978) };
+            let decided = Decided { id: txn, outcome, digest: Some(transaction.digest()), blame: None, record: None };
+            let what = Changed::Outcome(Box::new(decided));
+            let mut books = Replay::new(&origin);
+            books.apply(&[Change { at: Moment::default(), txn, by: None, what }]).unwrap();
+            // As from a scan, after a gap.
+            books.keys.insert(key, chart(code).to_value());
+            (books.remove_planted_keys(), books.keys.len())
+        };
+        let (committed, cancelled) = (Outcome::Committed, Outcome::Rejected(Reason::Cancelled));
+        assert_eq!(left(&honest, committed, Chart::key(978), 1), (0, 1));
+        assert_eq!(left(&planted, committed, Key::new(b"plain".to_vec()).unwrap(), 1), (0, 1));
+        for (transaction, outcome, key, code) in [
+            (&planted, committed, Chart::key(978), 1),
+            (&honest, cancelled, Chart::key(978), 1),
+            (&honest, committed, Chart::key(978), 2),
+            (&honest, committed, Chart::key(392), 1),
+            (&honest, committed, Key::of_ledger(978, "other"), 1),
+        ] {
+            assert_eq!(left(transaction, outcome, key, code), (1, 0));
+        }
+    }
 }
