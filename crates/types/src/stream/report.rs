@@ -6,6 +6,9 @@
 //! 4. Any replicas return pages. The totals of the accounts, less the postings that are not below the cut, are the totals at the cut.
 //!    Those, less the postings since a date, are the totals at that date.
 //!
+//! Names that appear only after the period may be too many to keep until they drop out. Then it begins again, and goes *forward*: it
+//! adds up the named lines from the first posting to the period's end. Opening balances have no postings, but no names either.
+//!
 //! If something moves meanwhile, it begins again (hazard R5).
 
 use std::collections::BTreeMap;
@@ -49,6 +52,12 @@ impl SumsRequest {
     /// A period without a start is everything but the later postings.
     fn needs_accounts(&self) -> bool {
         self.balances || self.start().is_none()
+    }
+
+    /// The pass that goes forward from a date to the start of the period, or else to its end.
+    fn forward(&self, since: Date) -> ReportPass {
+        let (grouping, until) = (self.grouping.clone(), self.start().filter(|_| since == Date(0)).or(self.until));
+        ReportPass::Postings(PostingsPass { grouping, dated: self.dated, since, until, with_later: false })
     }
 
     fn postings(&self) -> Option<ReportPass> {
@@ -167,6 +176,8 @@ enum Job {
         request: SumsRequest,
         /// The end of the period, if it has passed.
         ended: Option<Date>,
+        /// Whether the named lines are added up from the first posting on.
+        goes_forward: bool,
         lines: BTreeMap<LineKey, LineSums>,
     },
     Sorted(SortedRequest, BTreeMap<AccountName, Account>),
@@ -196,7 +207,7 @@ impl Reporter {
     /// groups.
     pub fn sums(shards: usize, request: SumsRequest, today: Date) -> Reporter {
         let ended = request.until.filter(|until| *until <= today);
-        Reporter::new(shards, Job::Sums { request, ended, lines: BTreeMap::new() })
+        Reporter::new(shards, Job::Sums { request, ended, goes_forward: false, lines: BTreeMap::new() })
     }
 
     /// A sorted page of accounts.
@@ -246,7 +257,7 @@ impl Reporter {
                     let answer = of_replica(part.group, answer)?;
                     self.open.extend(self.job.add(part, answer)?);
                 }
-                self.ask_pages()
+                if self.job.turns_forward()? { Ok(self.begin(&self.groups.clone())) } else { self.ask_pages() }
             }
         }
     }
@@ -318,6 +329,7 @@ impl Job {
 
     fn first_pass(&self) -> ReportPass {
         match self {
+            Job::Sums { request, goes_forward: true, .. } => request.forward(Date(0)),
             Job::Sums { request, .. } => match request.postings() {
                 Some(postings) if !request.needs_accounts() => postings,
                 _ => ReportPass::Accounts(request.grouping.clone()),
@@ -329,19 +341,38 @@ impl Job {
         }
     }
 
+    /// Whether it has too many lines, and must now go forward. It fails if that would not help.
+    fn turns_forward(&mut self) -> Result<bool, ReportError> {
+        let Job::Sums { request, goes_forward, lines, .. } = self else { return Ok(false) };
+        if lines.len() <= UNFINISHED_LINES_LIMIT {
+            return Ok(false);
+        }
+        let has_later = request.until.is_some() && request.needs_accounts();
+        if std::mem::replace(goes_forward, true) || !has_later { Err(ReportError::TooManyLines) } else { Ok(true) }
+    }
+
     /// Adds a group's page; returns how the group continues, if it does.
     fn add(&mut self, mut part: Part, answer: ReportAnswer) -> Result<Option<Part>, ReportError> {
         match (self, answer) {
             (_, ReportAnswer::Loading(_)) => Ok(Some(part)),
-            (Job::Sums { request, lines, .. }, ReportAnswer::Lines(LinesPage { lines: found, next, posted })) => {
+            (Job::Sums { request, goes_forward, lines, .. }, ReportAnswer::Lines(page)) => {
+                let LinesPage { lines: found, next, posted } = page;
                 let is_of_accounts = matches!(part.pass, ReportPass::Accounts(_));
-                for line in found {
+                let forward_from = match &part.pass {
+                    ReportPass::Postings(pass) if *goes_forward && !pass.with_later => Some(pass.since),
+                    _ => None,
+                };
+                let is_forward = |key: &LineKey| *goes_forward && matches!(key, LineKey::Name(_));
+                for line in found.into_iter().filter(|line| is_forward(&line.key) == forward_from.is_some()) {
                     let sums = lines.entry(line.key).or_default();
-                    sums.during += line.during;
-                    if is_of_accounts { sums.before += line.all } else { sums.before -= line.all }
-                }
-                if lines.len() > UNFINISHED_LINES_LIMIT {
-                    return Err(ReportError::TooManyLines);
+                    if is_of_accounts || forward_from == Some(Date(0)) {
+                        sums.before += line.all;
+                    } else {
+                        sums.during += line.during;
+                        if forward_from.is_none() {
+                            sums.before -= line.all;
+                        }
+                    }
                 }
                 if is_of_accounts && part.readings.last().is_none_or(|(_, last)| *last != posted) {
                     part.readings.push((part.from, posted));
@@ -353,7 +384,11 @@ impl Job {
                 let pass = match part.pass {
                     ReportPass::Accounts(grouping) => Some(ReportPass::Beyond(BeyondPass { grouping, readings })),
                     ReportPass::Beyond(_) => request.postings(),
-                    ReportPass::Postings(_) | ReportPass::Sorted(_) => None,
+                    ReportPass::Postings(_) => forward_from.map(|since| match request.start() {
+                        Some(start) if since < start => request.forward(start),
+                        _ => ReportPass::Accounts(request.grouping.clone()),
+                    }),
+                    ReportPass::Sorted(_) => None,
                 };
                 let (group, bookmark) = (part.group, part.bookmark);
                 Ok(pass.map(|pass| Part { group, bookmark, pass, from: 0, readings: Vec::new() }))
@@ -375,7 +410,7 @@ impl Job {
 
     fn finish(&mut self, cut: Timestamp) -> Result<Step, ReportError> {
         match self {
-            Job::Sums { request, ended, lines } => {
+            Job::Sums { request, ended, lines, .. } => {
                 let is_complete = ended.is_some() && request.dated == Dated::Posted;
                 Ok(Step::Summed(Summed { cut, is_complete, lines: finished(request, std::mem::take(lines))? }))
             }

@@ -11,7 +11,7 @@ use crate::ledger::users::{Stamp, UserNumber};
 use crate::ledger::{Names, answer_report};
 use crate::message::client::{Response, Why};
 use crate::message::cut::{CutAnswer, CutQuestion};
-use crate::message::report::{PageLine, ReportAnswer, ReportCall};
+use crate::message::report::{PageLine, ReportAnswer, ReportCall, ReportPass};
 use crate::model::{
     AccountName, By, Changed, Grouping, LINES_LIMIT, Label, LineKey, LineSums, Operation, Reply, Selector, Sides,
     Transaction, Transition, Turnover,
@@ -34,13 +34,16 @@ struct Bank {
     pages: usize,
     /// Changes each page.
     alter: fn(&mut ReportAnswer),
+    /// The number of further names in the first group's totals. Their postings follow every period.
+    latecomers: usize,
 }
 
 impl Bank {
     /// A bank with this many customers.
     fn opened(worlds: [World; 2], customers: usize) -> Bank {
         let names = [1, 2].map(|seed| Names::new(LEDGER, seed));
-        let mut bank = Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {} };
+        let mut bank =
+            Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {}, latecomers: 0 };
         (0..customers)
             .for_each(|it| bank.open(&format!("{}:{it}", ["customer", "shop:fees"][it % 2]), (it % 3) as u16 + 1));
         bank
@@ -108,6 +111,17 @@ impl Bank {
                 let answer = answer_report(&world.ledger, &call, call.needs_names().then_some(names), (1, &mut 0));
                 let mut answer = answer.inspect_err(|why| assert_eq!(*why, Why::Moved)).ok()?;
                 (self.alter)(&mut answer);
+                if let (ReportCall::Page(asked), ReportAnswer::Lines(page)) = (&call, &mut answer)
+                    && (group, asked.from) == (G1, 0)
+                    && match &asked.pass {
+                        ReportPass::Postings(pass) => pass.with_later,
+                        other => matches!(other, ReportPass::Accounts(_)),
+                    }
+                {
+                    let (all, during) = (Turnover { debits: 1.into(), credits: 1.into() }, Turnover::default());
+                    let line = |it| PageLine { key: LineKey::Name(format!("late:{it}")), all, during };
+                    page.lines.extend((0..self.latecomers).map(line));
+                }
                 Some(Response::Report(answer))
             }
             Question::Leader(CutQuestion::Reach(wanted)) => {
@@ -349,6 +363,23 @@ fn a_report_has_a_limited_number_of_lines() {
     assert_eq!(bank.report(&request, idle).map(|it| it.lines.len()), Ok(LINES_LIMIT));
     bank.alter = with_lines::<1>;
     assert_eq!(bank.report(&request, idle), Err(ReportError::TooManyLines));
+}
+
+#[test]
+fn names_that_appear_after_the_period_do_not_count_towards_the_limit() {
+    let (mut bank, request) = (Bank::new(16), month(By::Name(255)));
+    let opening = SumsRequest { ledger: 1, ..request.clone() };
+    let opened = bank.report(&opening, idle).unwrap().lines;
+    bank.latecomers = 4 * LINES_LIMIT + 1;
+    assert!(!opened.is_empty() && bank.report(&opening, idle).unwrap().lines == opened);
+    for since in [request.since, None] {
+        bank.check(&SumsRequest { since, dated: Dated::Effective, ..request.clone() }, |bank, round| {
+            if round < 40 {
+                bank.pay(round % 2, Date(400));
+            }
+        });
+    }
+    assert_eq!(bank.report(&SumsRequest { until: None, ..request }, idle), Err(ReportError::TooManyLines));
 }
 
 #[test]
