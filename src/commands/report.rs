@@ -165,6 +165,12 @@ async fn of_cluster(
             output::remark("The report has more than 10,000 lines, so it is computed from the whole change stream");
             return Ok(None);
         }
+        Err(drachma_client::books::Error::Unknown(_)) => {
+            return Err(Failure::unavailable("the report has not finished in time").hint(
+                "`drachma status` shows whether a group is down. Every move of a shard or an account restarts a report, so wait \
+                 until the moves have ended, or use --backup",
+            ));
+        }
         found => found?,
     };
     let is_empty = |it: &Report| it.all.debits.units == Total::ZERO && it.all.credits.units == Total::ZERO;

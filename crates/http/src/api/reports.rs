@@ -17,6 +17,8 @@ use crate::problem::kinds;
 
 /// The longest `Prefer: wait` for a report, in seconds.
 const LONGEST_WAIT: u64 = 900;
+const LATE: &str = "The report did not finish in time. A large one needs `Prefer: wait=900`, and every move of a shard or an \
+    account restarts it.";
 
 /// An estimate of a report with 10,000 lines, before it is rendered.
 const REPORT_MEMORY: usize = 12 << 20;
@@ -140,8 +142,7 @@ pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
             turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
         call.reserve(REPORT_MEMORY)?;
         call.books().await?.report(&ledger.0, &request, Some(call.time_left())).await.map_err(|error| match error {
-            Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE
-                .with_detail("The report did not finish in time. A large one needs `Prefer: wait=900`.".to_owned()),
+            Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE.with_detail(LATE.to_owned()),
             error => error.into(),
         })
     };
