@@ -264,13 +264,22 @@ impl Group {
 
     /// The first file of the postings that has such a part.
     pub(super) fn file(&self, node: usize, is_wanted: impl Fn(Part) -> bool) -> FileLayout {
+        self.file_in(Log::Posted, node, is_wanted)
+    }
+
+    fn file_in(&self, of: Log, node: usize, is_wanted: impl Fn(Part) -> bool) -> FileLayout {
         let mut layout = self.ledger(node).files().layout().into_iter();
-        layout.find(|(log, file)| *log == Log::Posted && is_wanted(file.part)).expect("there is such a file").1
+        layout.find(|(log, file)| *log == of && is_wanted(file.part)).expect("there is such a file").1
     }
 
     /// Flips a bit in a page. Returns the file's number.
     pub(super) fn flip(&mut self, node: usize, is_wanted: impl Fn(Part) -> bool, page: usize) -> u64 {
-        let file = self.file(node, is_wanted);
+        self.flip_in(Log::Posted, node, is_wanted, page)
+    }
+
+    /// The same in any log.
+    pub(super) fn flip_in(&mut self, log: Log, node: usize, is_wanted: impl Fn(Part) -> bool, page: usize) -> u64 {
+        let file = self.file_in(log, node, is_wanted);
         self.nodes[node].disk.files[&file.number].1.lock().unwrap()[file.ends[page] as usize - 1] ^= 1;
         file.number
     }

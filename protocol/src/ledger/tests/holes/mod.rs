@@ -13,14 +13,14 @@ use crate::ledger::snapshot::Log;
 use crate::ledger::{Export, Pass};
 use crate::lsm::{Part, Priority, RowFile};
 use crate::message::PaxosMessage;
-use crate::message::changes::{ChangesCall, RowsQuestion};
+use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsQuestion, RowsQuestion};
 use crate::message::client::{Call, Response, Why};
 use crate::message::level::ReplicaReadCall;
 use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, Pull};
 use crate::message::operator::{OperatorCall, PageCall};
 use crate::message::paxos::{ChosenEntries, FetchRows, HistoryRows};
 use crate::message::report::{PostingsPass, ReportCall, ReportPass, ReportQuestion};
-use crate::model::{By, ChangeFilter, Grouping, Member, Operation};
+use crate::model::{By, ChangeFilter, Grouping, Member, Operation, RecordFilter};
 use crate::role::Input;
 use crate::time::{Dated, Time, Timestamp};
 
@@ -140,6 +140,49 @@ fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair(
     group.run(1_000);
     group.give(0, Input::Turn);
     assert_eq!(group.holes(0), [""; 0]);
+}
+
+/// The transactions of all pages of a list; or the first refusal.
+fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, Why> {
+    let (since, until, filter) =
+        (Timestamp(0), group.ledger(node).timeline().mark().timestamp, RecordFilter::default());
+    let mut question = RecordsQuestion { epoch: Epoch(1), since, until, filter, limit: 1_000, position: None };
+    let mut found = Vec::new();
+    loop {
+        let page = match group.ask(node, Call::Changes(ChangesCall::Records(question.clone()))) {
+            Response::Changes(ChangesAnswer::Records(page)) => page,
+            Response::Refused(refused) => return Err(refused.why),
+            other => panic!("{other:?}"),
+        };
+        found.extend(page.rows.iter().map(|row| row.txn));
+        question.position = page.position;
+        if question.position.is_none() {
+            return Ok(found);
+        }
+    }
+}
+
+#[test]
+fn d1_a_list_of_transactions_never_skips_a_hole() {
+    let mut world = world();
+    let payment = |number| {
+        let name = format!("n{number}@~1").parse().unwrap();
+        keys::command(&names::named(&name, &[], &[keys::pay(1, 2, 1)]))
+    };
+    world.run(Vec::from_iter((0..300).map(payment)));
+    for log in [Log::Records, Log::Ids] {
+        let mut group = Group::new(&world);
+        group.choose(0..3, world.log.len());
+        (0..3).for_each(|node| group.give(node, Input::SnapshotDue));
+        let whole = listed(&mut group, 1).unwrap();
+        assert_eq!(whole.len(), 300);
+        group.flip_in(log, 0, rows(0), 0);
+        group.nodes[0].is_cut_off = true;
+        assert_eq!(listed(&mut group, 0), Err(Why::Lagging), "{log:?}");
+        group.nodes[0].is_cut_off = false;
+        group.run(1_000);
+        assert_eq!(listed(&mut group, 0), Ok(whole), "{log:?}");
+    }
 }
 
 #[test]
