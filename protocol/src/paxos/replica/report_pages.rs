@@ -23,7 +23,7 @@ const NAMES_LIFETIME: Span = Span::from_millis(3_600_000);
 const LEDGERS_LIMIT: usize = 256;
 /// The bytes that names may take while memory is low, for each part of the ledger's tables: 8 MiB with the default number.
 const SPARE_BYTES_PER_PART: usize = 8 << 10;
-/// Memory counts as low for this long after it was. Otherwise dropping the names would make room to load them again, for ever.
+/// Memory counts as low for this long after it was. Otherwise names would be dropped and reloaded in an endless loop.
 const LOW_MEMORY_LASTS: Span = Span::from_millis(60_000);
 
 /// The calls that are not answered yet, and the names.
