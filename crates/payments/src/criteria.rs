@@ -118,7 +118,7 @@ impl TransactionFilter {
         match (min?, max?) {
             (None, None) => Ok(None),
             (Some(min), Some(max)) if min > max => {
-                Err(invalid("the least amount is above the greatest").at("min_amount"))
+                Err(invalid("the minimum amount is above the maximum").at("min_amount"))
             }
             (min, max) => Ok(Some((min.unwrap_or(0), max.unwrap_or(u128::MAX)))),
         }

@@ -66,9 +66,10 @@ impl ReportRequest {
             }
         };
         let index = |label: &str| {
-            let mut labels = lines.iter().map(|it| it.label.as_str()).chain([UNASSIGNED]);
-            let index = labels.position(|it| it == label).map(|index| index as u8);
-            index.ok_or_else(|| invalid("`line` is neither the label of a line of the chart, nor `unassigned`"))
+            let labels = Vec::from_iter(lines.iter().map(|it| it.label.as_str()).chain([UNASSIGNED]));
+            let index = labels.iter().position(|it| *it == label).map(|index| index as u8);
+            index
+                .ok_or_else(|| invalid(&format!("the chart has no such line; choose one of `{}`", labels.join("`, `"))))
         };
         let only = self.line.as_deref().map(index).transpose()?;
         let chart = lines.iter().map(|it| it.selector.clone()).collect();

@@ -103,6 +103,7 @@ fn a_wrong_chart_or_question_gets_a_clear_error(rig: &Rig, api: &Api) {
     rig.scratch.file("chart.json", &json!({"lines": [line("A", "*"), line("B", "b")]}).to_string());
     rig.expect(2, "ledger chart EUR --set chart.json", "chart.json: /lines/1/match: `B` would stay empty");
     rig.expect(0, "ledger chart EUR", "customer:*");
+    rig.expect(2, "report --ledger EUR --line fees", "`Cash`, `=Deposits`, `Fees`, `unassigned`");
     api.put("/v1/ledgers/USD/chart", chart()).fails(404, "no_such_ledger");
     let backwards = "since=2021-01-01T00:00:00Z&until=2020-01-01T00:00:00Z";
     for query in ["depth=0", "by=code&depth=1", "match=a+b", "line=Nothing", "balances=no", backwards] {
