@@ -22,6 +22,10 @@ use crate::output::{self, Cell, Format};
 /// How long a cluster may compute a report, unless `--timeout` is given.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
 
+/// The hint for a chart that leaves accounts out: its balance sheet need not balance.
+const UNASSIGNED_ACCOUNTS: &str = "hint: some accounts match no line of the chart, so neither the balance sheet nor the income \
+    statement has them; --by name --line unassigned lists them";
+
 pub(crate) const HELP: &str = "By chart, the closing amounts are the balance sheet, and the changes are the income statement. \
     Assets and expenses are debits less credits; all other amounts are credits less debits. Without --timeout, it waits up to 15 \
     minutes.";
@@ -116,6 +120,9 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
         Some(found) => found,
         None => export::report(context, &args.place, &args.ledger, &asked, chart).await?,
     };
+    if asked.by == By::Chart && asked.line.is_none() && found.lines.iter().any(|it| it.kind.is_none()) {
+        output::remark(UNASSIGNED_ACCOUNTS);
+    }
     let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
     let table = |first: &[&'static str], rows: Vec<(Vec<Cell>, &Figures)>| {
         let amounts = ["opening", "debits", "credits", "change", "closing"];
