@@ -27,7 +27,7 @@ pub struct TransactionsArgs {
     /// Only those with this outcome [default: committed]
     #[arg(long)]
     outcome: Option<OutcomeArg>,
-    /// Only those with this whole text, in any case: as their name, that of the payment they follow, their reference or a metadata value
+    /// Only those with this whole text as their name, that of the payment they follow, their reference or a metadata value; the case of ASCII letters is ignored
     #[arg(long, allow_hyphen_values = true)]
     text: Option<String>,
     /// Only those with this reference
@@ -102,6 +102,19 @@ impl TransactionsArgs {
             max_amount: self.amount.or(self.max_amount),
         })
     }
+
+    /// Why these conditions may have missed a transaction that the user has in mind.
+    fn hints(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let is_exact = self.reference.is_some() || !self.metadata.is_empty();
+        let hints = [
+            (self.outcome.is_none(), "--outcome any includes rejected transactions"),
+            (self.text.is_some(), "--text matches a whole name, reference or metadata value, not a part of one"),
+            (self.text.is_some() && self.account.is_none(), "to search by an account, use --ledger and --account"),
+            (is_exact, "--reference and --metadata match exactly; --text ignores the case of ASCII letters"),
+            (self.until.is_some() && !self.effective, "if the history was imported later, add --effective"),
+        ];
+        hints.into_iter().filter_map(|(applies, hint)| applies.then_some(hint))
+    }
 }
 
 /// Lists transactions up to the limit. A search that finds too few ends after the timeout, and says how far it has got.
@@ -125,8 +138,11 @@ pub async fn transactions(context: &Context, args: &TransactionsArgs) -> Outcome
     if let Some(Date(at)) = stopped_at {
         output::remark(format!("Searched back to {}; a longer --timeout searches further", date::show(at)));
     }
-    if found.is_empty() && args.outcome.is_none() && args.from.is_none() {
-        output::remark("No committed transaction was found; --outcome any includes rejected ones");
+    if found.is_empty() && args.from.is_none() {
+        output::remark("No transaction was found");
+        for hint in args.hints() {
+            output::remark(format!("hint: {hint}"));
+        }
     }
     paging::print(context, found, cursor)
 }

@@ -189,6 +189,8 @@ fn lists(rig: &Rig) {
     prints(rig, 0, "transactions --ledger EUR --account fees --outcome rejected --amount 9.00", poor);
     prints(rig, 0, "transactions --text late --outcome any", json!([{"reason": "cancelled", "amount": null}]));
     rig.expect(2, "transactions --metadata basket", "KEY=VALUE");
+    rig.expect(0, "transactions --text auth --outcome any", "not a part of one");
+    rig.expect(0, "transactions --until 2020-01-01", "add --effective");
     prints(rig, 0, "transfer list --pending fees --ledger EUR", json!([{"transaction": "auth-2", "hold": "released"}]));
     let head = json!({"opening": "0.00", "closing": "20.00", "complete": false});
     let first = rows(rig, 0, "account statement seller:bob --ledger EUR --limit 2");
