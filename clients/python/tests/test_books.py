@@ -190,7 +190,8 @@ def test_the_blocking_client_iterates(node: Node) -> None:
         client.books.pay("large", [Leg("SEK", "a0", "z", Decimal("1" * 35 + ".01"))], create=[Create("SEK", "z")])
         names = sorted({it.name for it in client.books.accounts("SEK")})
         assert (len(names), [it.name for it in client.books.accounts("SEK", by_name=True)]) == (101, names)
-        event = next(it for it in client.events(ledger="SEK").events() if it.transaction == "large")
+        commits = client.events(ledger="SEK", types="transaction.committed")
+        event = next(it for it in commits.events() if it.transaction == "large")
         assert event.receipt == client.books.get("large").receipt
         posted = next(it for it in stream.transactions() if it.name == "large").changes[-1]
         assert (posted.credit, posted.amount) == (client.books.number(752, "z"), int("1" * 35 + "01"))

@@ -35,7 +35,7 @@ class Selection(TypedDict, total=False):
     ledger: int | str | None
     account: str | None
     code: int | None
-    types: Sequence[api.EventType] | None
+    types: api.EventType | Sequence[api.EventType] | None
     balances: str | None
     limit: int | None
     timeout: Timeout
@@ -101,7 +101,9 @@ class AsyncEventStream(Paged[Page]):
 
     def __init__(self, transport: Transport, types: Sequence[str] | None = None, **selection: Any) -> None:
         """Sends nothing."""
-        super().__init__(transport, "/events", _page, type=None if types is None else ",".join(types), **selection)
+        # A string is a sequence, too, and would be split into its letters.
+        joined = types if types is None or isinstance(types, str) else ",".join(types)
+        super().__init__(transport, "/events", _page, type=joined, **selection)
 
     async def events(self, cursor: str = "start") -> AsyncIterator[Event]:
         """All events after a cursor, without end. Raises like `page`."""
