@@ -215,7 +215,12 @@ impl Waits {
     /// The cursor at a place. For `now`, it waits for all groups.
     pub(super) async fn cursor(&mut self, context: &Context, place: Place) -> Result<ChangeCursor, Failure> {
         match place {
-            Place::Cursor(cursor) => Ok(cursor),
+            Place::Cursor(cursor) => loop {
+                match context.client.require_past(cursor, Some(context.timeout)).await {
+                    Ok(()) => break Ok(cursor),
+                    Err(error) => self.bear(error)?,
+                }
+            },
             Place::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
             Place::Now => loop {
                 if let Some(cut) = self.cut(context).await? {

@@ -2,7 +2,7 @@
 
 mod fetch;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use drachma_payments::{Lister, Listing};
 use drachma_types::ids::GroupId;
@@ -25,6 +25,8 @@ const WINDOW_BYTES: usize = 16 << 20;
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 /// How long a new window waits for that word. Without it, the window is not current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
+/// A cursor that is further ahead of this machine's clock must be confirmed by the cluster.
+const CLOCK_ERROR: Duration = Duration::from_secs(3600);
 
 /// Why there is no next window.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -161,6 +163,22 @@ impl Client {
     pub async fn prove(&self, cursor: ChangeCursor, deadline: Option<Duration>) -> Result<(), ChangesError> {
         let mut fetcher = Fetcher::new(self);
         within(self.until(deadline), fetcher.prove(cursor)).await.unwrap_or_else(|| Err(fetcher.waiting()))
+    }
+
+    /// Checks that a cursor from outside is not in the future. If it claims no transaction, a stream would accept it, and silently skip
+    /// all changes until its time. It makes no request unless the cursor is more than an hour ahead of this machine's clock.
+    ///
+    /// # Errors
+    /// [`CursorError::Malformed`] if it is in the future; those of [`Client::origin`].
+    pub async fn require_past(&self, cursor: ChangeCursor, deadline: Option<Duration>) -> Result<(), ChangesError> {
+        let clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        if cursor.txn.is_some() || Duration::from_nanos(cursor.timestamp.0) <= clock + CLOCK_ERROR {
+            return Ok(());
+        }
+        let mut fetcher = Fetcher::new(self);
+        let cut = within(self.until(deadline), fetcher.cut(Instant::now())).await;
+        let cut = cut.unwrap_or_else(|| Err(fetcher.waiting()))?;
+        if cursor.timestamp > cut { Err(CursorError::Malformed.into()) } else { Ok(()) }
     }
 
     /// A page of a shard's present keys, from any replica. It needs a reader of everything.

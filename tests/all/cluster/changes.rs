@@ -80,6 +80,7 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
     assert_eq!(Vec::from_iter(postings(&read(&rig, &["--account", account]))), Vec::from_iter(own));
     assert!(read(&rig, &["--ledger", "7"]).is_empty());
     rig.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
+    rig.expect(2, &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX), "not a cursor");
 
     a_closed_pipe_ends_it_quietly(&rig);
     it_waits_for_a_group_that_is_down(&mut rig, &whole[opening..]);

@@ -30,8 +30,6 @@ pub(super) const MEMORY_PER_BYTE: usize = 6;
 const CURRENT_FOR: Duration = Duration::from_secs(2);
 /// A response ends after this many windows, or after a long one, so that no request costs the whole history.
 const WINDOWS: usize = 64;
-/// A cursor that is further ahead of this node's clock must be confirmed by the cluster.
-const CLOCK_ERROR: Duration = Duration::from_secs(3600);
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
@@ -224,11 +222,7 @@ impl Query {
             Some("now") => client.cursor_at(now(client, call).await?, Some(call.time_left())).await?,
             Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
         };
-        // Such a cursor claims no transaction, and would silently skip all changes until its time.
-        let is_ahead = from.txn.is_none() && Duration::from_nanos(from.timestamp.0) > clock() + CLOCK_ERROR;
-        if is_ahead && from.timestamp > now(client, call).await? {
-            return Err(ChangesError::Cursor(CursorError::Malformed).into());
-        }
+        client.require_past(from, Some(call.time_left())).await?;
         Ok(from)
     }
 
