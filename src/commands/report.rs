@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use drachma_client::books::{
     AccountType, By, Chart, Code, Date, Dated, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest, Sum,
 };
+use drachma_formats::escape::defuse;
 use drachma_formats::json::Table;
 use drachma_formats::literals::{LedgerWord, read};
 use drachma_formats::{date, text_file};
@@ -134,10 +135,11 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
         let headers = [first, if asked.balances { &amounts[..] } else { &amounts[1..4] }].concat();
         Table { headers, rows: rows.into_iter().map(cells).collect() }
     };
-    let lines = found
-        .lines
-        .iter()
-        .map(|it| (vec![Cell::text(&it.label), Cell::maybe(it.kind.map(AccountType::name))], &it.figures));
+    // Unlike an export, this file is for a spreadsheet.
+    let is_csv = args.format == Some(FileFormat::Csv);
+    let label = |text: &str| if is_csv { Cell::Text(defuse(text)) } else { Cell::text(text) };
+    let lines =
+        found.lines.iter().map(|it| (vec![label(&it.label), Cell::maybe(it.kind.map(AccountType::name))], &it.figures));
     let lines = table(&["label", "type"], lines.collect());
     if let Some(format) = args.format {
         format.print(lines)?;

@@ -1,4 +1,4 @@
-//! Escapes users' text for files that databases load.
+//! Escapes users' text for files that databases and spreadsheets load.
 
 use std::borrow::Cow;
 
@@ -17,6 +17,19 @@ pub fn escape(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
         }
     }
     Cow::Owned(escaped)
+}
+
+/// Puts a `'` wherever a spreadsheet might take the text for a formula (hazard H15). The caller still has to quote it.
+pub fn defuse(text: &str) -> String {
+    let mut defused = String::from(if text.starts_with(char::is_alphanumeric) { "" } else { "'" });
+    // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.
+    for (index, part) in text.split_inclusive([';', '\t', '\r', '\n']).enumerate() {
+        if index > 0 && part.trim_start().starts_with(|first: char| !first.is_alphanumeric()) {
+            defused.push('\'');
+        }
+        defused.push_str(part);
+    }
+    defused
 }
 
 #[cfg(test)]

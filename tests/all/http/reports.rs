@@ -83,7 +83,8 @@ fn a_report_has_the_signs_of_its_chart(rig: &Rig, api: &Api) {
     let line = "report --ledger EUR --since 2020-10-01 --until 2020-11-01";
     rig.expect(0, line, "imported later");
     rig.expect(0, &format!("{line} --effective"), "--by name --line unassigned");
-    rig.expect(0, &format!("{line} --effective --as csv"), "\nCash,asset,100.00,800.05,0.00,800.05,900.05\n");
+    let rows = "\nCash,asset,100.00,800.05,0.00,800.05,900.05\n'=Deposits,liability,";
+    rig.expect(0, &format!("{line} --effective --as csv"), rows);
     assert!(!rig.says(0, "report --ledger EUR --until 2020-01-01").contains("hint"));
     rig.expect(0, "account statement fees --ledger EUR --until 2020-11-01", "imported later");
     rig.expect(2, "report --ledger JPY", "drachma ledger chart");

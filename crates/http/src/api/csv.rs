@@ -4,7 +4,7 @@ use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderValue, StatusCode};
 use drachma_client::books::{AccountType, Entry, Figures, ReportLine};
 use drachma_formats::date;
-use drachma_formats::escape::escape;
+use drachma_formats::escape::{defuse, escape};
 
 use crate::call::{Answer, Call};
 
@@ -48,15 +48,7 @@ fn name(name: &impl ToString) -> String {
 /// Free text as a cell that no spreadsheet evaluates (hazard H15).
 fn cell(text: &str) -> String {
     let text = escape(text, |it| it.is_control() && !matches!(it, '\t' | '\r' | '\n'));
-    let mut cell = String::from(if text.starts_with(char::is_alphanumeric) { "\"" } else { "\"'" });
-    // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.
-    for (index, part) in text.split_inclusive([';', '\t', '\r', '\n']).enumerate() {
-        if index > 0 && part.trim_start().starts_with(|first: char| !first.is_alphanumeric()) {
-            cell.push('\'');
-        }
-        cell.push_str(&part.replace('"', "\"\""));
-    }
-    cell + "\""
+    format!("\"{}\"", defuse(&text).replace('"', "\"\""))
 }
 
 #[cfg(test)]
