@@ -18,7 +18,7 @@ use crate::problem::kinds;
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Named {
-    ledger: LedgerName,
+    pub(super) ledger: LedgerName,
 }
 
 /// Define a ledger
@@ -43,7 +43,7 @@ pub(crate) async fn define_ledger(With(call, Named { ledger }): With<Named>) -> 
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Selected {
-    ledger: LedgerId,
+    pub(super) ledger: LedgerId,
 }
 
 /// Get a ledger

@@ -10,9 +10,10 @@ use tokio::time::timeout_at;
 
 use super::accounts::{Dates, Format};
 use super::csv;
+use super::ledgers::{Named, Selected};
 use crate::call::{Answer, With};
 use crate::json::reports::{Chart, Report};
-use crate::json::text::{DateTime, Depth, Flag, LedgerId, LedgerName, Pattern};
+use crate::json::text::{DateTime, Depth, Flag, LedgerId, Pattern};
 use crate::problem::kinds;
 
 /// The longest `Prefer: wait` for a report, in seconds.
@@ -37,13 +38,6 @@ impl Turns {
     }
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Named {
-    ledger: LedgerName,
-}
-
 /// Set a chart of accounts
 ///
 /// Replaces the ledger's chart, which regroups all reports, also those of the past. Needs the role `manager` for the ledger.
@@ -55,13 +49,6 @@ pub(crate) async fn set_chart(With(call, Named { ledger }): With<Named>) -> Answ
     let chart = call.body::<Chart>()?.checked()?;
     call.books().await?.set_chart(&ledger.0.into(), &chart, Some(call.time_left())).await?;
     call.ok(&Chart::from(&chart))
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Selected {
-    ledger: LedgerId,
 }
 
 /// Get a chart of accounts

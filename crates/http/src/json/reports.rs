@@ -118,36 +118,49 @@ pub(crate) struct Report {
     totals: ReportTotals,
 }
 
-/// A line of a report. Without a `type`, its amounts are credits less debits.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct ReportLine {
-    /// The label in the chart, or `unassigned`; the code; or the name as far as `depth`, or `unnamed accounts`.
-    label: String,
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    kind: Option<AccountType>,
-    #[serde(rename = "match", skip_serializing_if = "Option::is_none")]
-    pattern: Option<Pattern>,
-    /// The code of its accounts.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    code: Option<u16>,
-    /// The balance at the start of the period; absent with `balances=false`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<Amount>))]
-    opening: Option<String>,
-    /// The debits of the period.
-    #[cfg_attr(test, schema(value_type = Amount))]
-    debits: String,
-    /// The credits of the period.
-    #[cfg_attr(test, schema(value_type = Amount))]
-    credits: String,
-    /// By how much they have changed the balance.
-    #[cfg_attr(test, schema(value_type = Amount))]
-    change: String,
-    /// The balance at the end of the period; absent with `balances=false`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<Amount>))]
-    closing: Option<String>,
+/// Declares a struct that ends with the five amounts. `#[serde(flatten)]` would put an `allOf` into the OpenAPI document, for which
+/// generators write awkward types.
+macro_rules! with_figures {
+    ($(#[$($attribute:tt)*])* struct $name:ident { $($fields:tt)* }) => {
+        $(#[$($attribute)*])*
+        #[derive(Serialize)]
+        #[cfg_attr(test, derive(utoipa::ToSchema))]
+        struct $name {
+            $($fields)*
+            /// The balance at the start of the period; absent with `balances=false`.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            #[cfg_attr(test, schema(value_type = Option<Amount>))]
+            opening: Option<String>,
+            /// The debits of the period.
+            #[cfg_attr(test, schema(value_type = Amount))]
+            debits: String,
+            /// The credits of the period.
+            #[cfg_attr(test, schema(value_type = Amount))]
+            credits: String,
+            /// By how much they have changed the balance.
+            #[cfg_attr(test, schema(value_type = Amount))]
+            change: String,
+            /// The balance at the end of the period; absent with `balances=false`.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            #[cfg_attr(test, schema(value_type = Option<Amount>))]
+            closing: Option<String>,
+        }
+    };
+}
+
+with_figures! {
+    /// A line of a report. Without a `type`, its amounts are credits less debits.
+    struct ReportLine {
+        /// The label in the chart, or `unassigned`; the code; or the name as far as `depth`, or `unnamed accounts`.
+        label: String,
+        #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+        kind: Option<AccountType>,
+        #[serde(rename = "match", skip_serializing_if = "Option::is_none")]
+        pattern: Option<Pattern>,
+        /// The code of its accounts.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        code: Option<u16>,
+    }
 }
 
 /// The totals of a report. Only a report by chart has those of the types, and `earnings`: income less expenses. `all` has all lines,
@@ -170,27 +183,9 @@ struct ReportTotals {
     all: Figures,
 }
 
-/// The amounts of a total.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Figures {
-    /// The balance at the start of the period; absent with `balances=false`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<Amount>))]
-    opening: Option<String>,
-    /// The debits of the period.
-    #[cfg_attr(test, schema(value_type = Amount))]
-    debits: String,
-    /// The credits of the period.
-    #[cfg_attr(test, schema(value_type = Amount))]
-    credits: String,
-    /// By how much they have changed the balance.
-    #[cfg_attr(test, schema(value_type = Amount))]
-    change: String,
-    /// The balance at the end of the period; absent with `balances=false`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<Amount>))]
-    closing: Option<String>,
+with_figures! {
+    /// The amounts of a total.
+    struct Figures {}
 }
 
 impl From<books::Figures> for Figures {
