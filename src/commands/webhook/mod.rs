@@ -12,8 +12,8 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use drachma_actors::signals::StopSignals;
-use drachma_client::ChangesError;
-use drachma_client::books::{Event, EventId, EventKind};
+use drachma_client::books::{Event, EventId, EventKind, Events};
+use drachma_client::{ChangeCursor, ChangeFilter, ChangesError};
 use drachma_formats::units;
 use reqwest::Url;
 use tokio::net::TcpListener;
@@ -123,21 +123,22 @@ impl Sender<'_> {
             None => waits.cursor(context, self.args.from).await?,
         };
         let mut events = loop {
-            match context.books.events(from, filter.clone(), deadline).await {
+            match open(context, from, filter.clone()).await {
                 Ok(events) => break events.only(&self.args.kinds),
-                Err(error) => self.bear(&mut waits, error)?,
+                Err(error) => self.bear(&mut waits, error).await?,
             }
         };
+        let source = if self.file.cursor().is_some() { "as the cursor file says" } else { "with a new cursor file" };
         // Or a crash would move `now`.
         self.file.store(events.cursor())?;
         self.file.sync()?;
-        output::remark(format!("Delivering the events after {}", events.cursor()));
+        output::remark(format!("Delivering the events after {}, {source}", events.cursor()));
         loop {
             let page = match events.next(deadline).await {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(Exit::Done),
                 Err(error) => {
-                    self.bear(&mut waits, error)?;
+                    self.bear(&mut waits, error).await?;
                     continue;
                 }
             };
@@ -160,14 +161,20 @@ impl Sender<'_> {
     }
 
     /// Returns the errors that waiting does not end. The cursor file overrides `--from`, so the advice differs from that of `changes`.
-    fn bear(&self, waits: &mut Waits, error: ChangesError) -> Result<(), Failure> {
+    async fn bear(&self, waits: &mut Waits, error: ChangesError) -> Result<(), Failure> {
         let path = self.args.cursor_file.display();
         let failure = match &error {
             ChangesError::Cursor(_) if self.file.cursor().is_some() => Failure::usage(format!("{path}: {error}")),
             ChangesError::Unreadable { .. } => Failure::failed(error),
-            _ => return waits.bear(error),
+            _ => {
+                waits.bear(error)?;
+                // A lookup may fail at once, again and again.
+                tokio::time::sleep(PAUSES.0).await;
+                return Ok(());
+            }
         };
-        Err(failure.hint(format!("to continue from another cursor, write it into {path}")))
+        let hint = format!("write another cursor into {path}, or delete that file and say with --from where to begin");
+        Err(failure.hint(hint))
     }
 
     /// Returns when the receiver has taken the event.
@@ -197,6 +204,15 @@ impl Sender<'_> {
         }
         Ok(())
     }
+}
+
+/// The events after a cursor that the cluster has confirmed. A wrong `--from` must not reach the file, which would override its correction.
+async fn open(context: &Context, from: ChangeCursor, filter: ChangeFilter) -> Result<Events, ChangesError> {
+    let deadline = Some(context.timeout);
+    let events = context.books.events(from, filter, deadline).await?;
+    context.client.require_past(events.cursor(), deadline).await?;
+    context.client.prove(events.cursor(), deadline).await?;
+    Ok(events)
 }
 
 /// How long to wait after this many failed attempts.
