@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_client::books::{Event, EventId, EventKind, Events};
-use drachma_client::{ChangeCursor, ChangeFilter, ChangesError};
+use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, UserRole};
 use drachma_formats::units;
 use reqwest::Url;
 use tokio::net::TcpListener;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use self::cursor_file::CursorFile;
 use self::receiver::{Receiver, Refusal};
 use super::changes::{Place, Selection, Waits, place};
-use super::{Context, ask};
+use super::{Context, ask, rights};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::output;
@@ -118,6 +118,7 @@ impl Sender<'_> {
     async fn run(&mut self, context: &Context) -> Outcome {
         let (deadline, mut waits) = (Some(context.timeout), Waits::default());
         let filter = self.args.selection.resolve(context).await?;
+        require_reader(context, filter.ledger).await?;
         let from = match self.file.cursor() {
             Some(cursor) => cursor,
             None => waits.cursor(context, self.args.from).await?,
@@ -145,6 +146,9 @@ impl Sender<'_> {
             let passed = SystemTime::UNIX_EPOCH + Duration::from_nanos(page.until.0);
             let passed = if page.is_current { SystemTime::now() } else { passed };
             waits = Waits::default();
+            if self.file.cursor() != Some(page.cursor) {
+                require_reader(context, filter.ledger).await?;
+            }
             for event in page.events {
                 let cursor = event.cursor;
                 self.deliver(event).await?;
@@ -213,6 +217,18 @@ async fn open(context: &Context, from: ChangeCursor, filter: ChangeFilter) -> Re
     context.client.require_past(events.cursor(), deadline).await?;
     context.client.prove(events.cursor(), deadline).await?;
     Ok(events)
+}
+
+/// Nodes silently leave out the ledgers that a user may not read, so the cursor would pass their events for good (hazard R22).
+async fn require_reader(context: &Context, ledger: Option<u32>) -> Result<(), Failure> {
+    let Some(ledger) = ledger else { return Ok(()) };
+    loop {
+        match context.client.grant(context.timeout).await {
+            Ok(grant) if grant.has_in_ledger(UserRole::Reader, ledger) => return Ok(()),
+            Ok(_) => return Err(rights::denied(format!("read ledger {ledger}"))),
+            Err(_) => tokio::time::sleep(PAUSES.0).await,
+        }
+    }
 }
 
 /// How long to wait after this many failed attempts.
