@@ -313,3 +313,10 @@ groups:
         annotations:
           summary: "the backup of {{ $labels.instance }} is more than five minutes behind, or does not respond"
           runbook: docs/guides/runbook.md#backup_behind
+      - alert: DrachmaWebhookBehind
+        expr: drachma_webhook_lag_seconds > 300 or up{job="drachma-webhook"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the webhook {{ $labels.instance }} is more than five minutes behind, or does not respond"
+          runbook: docs/guides/runbook.md#webhook_behind
