@@ -3,20 +3,10 @@
 # before them, and the requests. Later versions refuse such requests, so only 0.2.0 can write it. See tests/all/releases/misleading.rs.
 #
 # Usage: record.sh PATH-OF-DRACHMA-0.2.0 [PORT]
-set -euo pipefail
-old=$(realpath "$1") archive=$(realpath "$(dirname "$0")")/data.tar.gz work=$(mktemp -d)
-cd "$work"
-trap '"$old" down &> /dev/null || true; rm -rf "$work"' EXIT
-cat > cluster.toml <<TOML
-[cluster]
-name = "misleading"
-base_port = ${2:-7101}
-[[node]]
-id = "n1"
-[[group]]
-id = "g1"
-nodes = ["n1"]
-[[group]]
+# shellcheck source=tests/recording.sh
+. "$(dirname "$0")/../recording.sh"
+
+start misleading '[[group]]
 id = "g2"
 nodes = ["n1"]
 [placement]
@@ -24,13 +14,7 @@ mode = "range"
 ranges = [{ first = 1, last = 10, group = "g1" }, { first = 11, last = 20, group = "g2" }]
 [data_set]
 accounts = 20
-initial_balance = 100
-[tls]
-mode = "required"
-[storage]
-segment_bytes = 1048576
-TOML
-"$old" up --detach
+initial_balance = 100'
 "$old" transfer 1 2 1 --id a0
 "$old" backup backup
 "$old" changes --output json | tail -1 | cut -d '"' -f 4 | tr -d '\n' > cursor
@@ -57,7 +41,4 @@ if "$old" backup fresh || "$old" audit; then
   echo "these rows do not stop $old" >&2
   exit 1
 fi
-"$old" down
-sed -i '/^base_port/d' cluster.toml
-# Certificates would expire, so the test creates its own.
-tar -czf "$archive" --owner=0 --group=0 --no-recursion data data/tls --recursion data/tls/access.toml data/n1 backup cluster.toml cursor a1.json
+pack backup cursor a1.json
