@@ -13,6 +13,7 @@ import ssl
 import sys
 import threading
 import time
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -37,12 +38,12 @@ class Handler(BaseHTTPRequestHandler):
         seen.add(event["id"])
         if fault == "hang":
             threading.Event().wait()
-        if fault and self.path == "/hook":
+        if fault and fault != "endless" and self.path == "/hook":
             return self.answer(int(fault))
         time.sleep(0.02)  # Work, during which a kill loses the event.
         with Path(LOG).open("a") as log:
             log.write(json.dumps(event | {"path": self.path}) + "\n")
-        return self.answer(204)
+        return self.answer_endlessly() if fault == "endless" else self.answer(204)
 
     def do_GET(self) -> None:
         """A sender that follows a redirect would take this for a delivery."""
@@ -51,8 +52,18 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self, status: int) -> None:
         self.send_response(status)
         self.send_header("Location", "/elsewhere")
+        if status == 429:
+            self.send_header("Retry-After", "1")
         self.send_header("Content-Length", "0")
         self.end_headers()
+
+    def answer_endlessly(self) -> None:
+        self.close_connection = True
+        self.send_response(200)
+        self.end_headers()
+        with suppress(OSError):
+            while True:
+                self.wfile.write(b"x" * 4096)
 
 
 server = ThreadingHTTPServer(("127.0.0.1", int(PORT)), Handler)

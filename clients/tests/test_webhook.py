@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -67,6 +68,12 @@ class Hook:
 
     def send(self, *more: str | Path, scheme: str = "http") -> None:
         self.start("sender", *self.command(*more, scheme=scheme))
+
+    def fails(self, status: int, text: str, *more: str | Path) -> None:
+        """Runs a command that must end by itself."""
+        command, directory = self.command(*more), self.cluster.directory
+        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=TIMEOUT)
+        assert (done.returncode, text in done.stderr) == (status, True), done
 
     def said(self) -> str:
         return (self.directory / "sender.log").read_text()
@@ -174,7 +181,7 @@ def test_a_receiver_that_hangs_redirects_or_fails_gets_retries_and_shows_a_lag(h
         tls[1],
         cwd=hook.directory,
     )
-    for fault in ["hang", "302", "307", "410", "500"]:
+    for fault in ["hang", "302", "307", "410", "429", "500", "endless"]:
         hook.pay(fault, fault=fault)
     hook.pay("poison", fault="422", always="yes")
     hook.pay("last")
@@ -192,18 +199,71 @@ def test_a_receiver_that_hangs_redirects_or_fails_gets_retries_and_shows_a_lag(h
         "302 Found, and redirects are not followed",
         "307",
         "410 Gone",
+        "429 Too Many Requests. Trying again in 1s",
         f"--skip {poison}",
     ]:
         assert cause in hook.said()
     assert hook.received() == expected[:-1]
-    assert hook.metric("deliveries_total") == 5
-    assert hook.metric("failures_total") >= 8
+    assert hook.metric("deliveries_total") == 7
+    assert hook.metric("failures_total") >= 9
     assert hook.metric("lag_seconds") > 2
 
-    second = subprocess.run(hook.command(), cwd=hook.cluster.directory, capture_output=True, text=True, timeout=TIMEOUT)
-    assert (second.returncode, "has locked it" in second.stderr) == (2, True)
+    hook.fails(2, "has locked it")
 
     hook.send(*options, "--skip", poison, scheme="https")
     until("the last event arrives", lambda: hook.has("last"))
     assert hook.received() == expected
     assert f"Skipped {poison}" in hook.said(), "the cursor had passed it"
+
+
+@pytest.mark.parametrize("hook", [4203], indirect=True)
+def test_a_foreign_lost_or_future_cursor_ends_it_and_is_not_stored(hook: Hook) -> None:
+    hook.pay("first")
+    good = hook.cluster.request("GET", "/events?from=now")[1]["cursor"]
+    (cluster, timestamp, *_), file = good.split("-"), hook.directory / "cursor"
+    hook.receive()
+    for cursor, cause in [
+        (f"{7:032x}-{timestamp}", "belongs to another cluster"),
+        (f"{cluster}-{7:016x}-1-1", "is not in the history"),
+        (f"{cluster}-{2**63:016x}", "not a cursor"),
+    ]:
+        file.write_text(cursor)
+        hook.fails(2, cause, "--from", "now")
+        assert file.read_text() == cursor
+        file.unlink()
+        hook.fails(2, cause, "--from", cursor)
+        assert file.read_text() == ""
+    hook.pay("second")
+    hook.send("--from", good)
+    until("the next event arrives", lambda: hook.has("second"))
+    assert hook.received() == hook.events()[-2:]
+
+
+@pytest.mark.parametrize("hook", [4204], indirect=True)
+def test_it_ends_instead_of_passing_the_events_that_its_user_may_not_read(hook: Hook) -> None:
+    cluster, identity = hook.cluster, ["--identity", str(hook.cluster.tls / "hook.pem")]
+
+    def allow(ledger: int) -> None:
+        file, new = cluster.tls / "access.toml", cluster.tls / "access.new"
+        new.write_text(re.sub(r"(?m)^ledgers = \[420[45]\]$", f"ledgers = [{ledger}]", file.read_text()))
+        new.replace(file)
+        for node in NODES:
+            whoami = partial(cluster.request, "GET", "/whoami", user="hook", node=node)
+            until("the node has the rights", lambda whoami=whoami: whoami()[1].get("ledgers") == [ledger])
+
+    cluster.command("cert", "user", "hook", "--role", "reader", "--ledgers", "4204", "--names", "all")
+    cluster.tokens["hook"] = cluster.command("token", "create", "hook").strip()
+    allow(4204)
+    hook.pay("first")
+    hook.receive()
+    hook.send(*identity)
+    until("an event arrives", lambda: hook.has("first"))
+
+    allow(4205)
+    hook.pay("hidden")
+    assert hook.processes["sender"].wait(TIMEOUT) == 1
+    assert "may not read ledger 4204" in hook.said()
+    allow(4204)
+    hook.send(*identity)
+    until("the hidden event arrives", lambda: hook.has("hidden"))
+    assert hook.received() == hook.events()
