@@ -105,7 +105,8 @@ class Hook:
     def events(self, cursor: str = "start") -> list[Json]:
         events, page = [], {"cursor": cursor, "has_more": True}
         while page["has_more"]:
-            status, page = self.cluster.request("GET", f"/events?ledger={self.ledger}&from={page['cursor']}")
+            path = f"/events?ledger={self.ledger}&from={page['cursor']}"
+            status, page = self.cluster.request("GET", path, wait=False)
             assert status == 200, page
             events += [event | {"cursor": ""} for event in page["data"]]
         return events
@@ -219,7 +220,7 @@ def test_a_receiver_that_hangs_redirects_or_fails_gets_retries_and_shows_a_lag(h
 @pytest.mark.parametrize("hook", [4203], indirect=True)
 def test_a_foreign_lost_or_future_cursor_ends_it_and_is_not_stored(hook: Hook) -> None:
     hook.pay("first")
-    good = hook.cluster.request("GET", "/events?from=now")[1]["cursor"]
+    good = hook.cluster.request("GET", "/events?from=now", wait=False)[1]["cursor"]
     (cluster, timestamp, *_), file = good.split("-"), hook.directory / "cursor"
     hook.receive()
     for cursor, cause in [
