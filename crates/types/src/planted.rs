@@ -155,6 +155,8 @@ bugs! {
     ChecksumsUnseeded = "checksums-unseeded", Safety: "A client can forge a record in a value (hazard D24).";
     SummaryKept = "summary-kept", Safety: "A start leaves the summary of the last graceful stop in place (hazard D27).";
     KeptBeyondHole = "kept-beyond-hole", Safety: "A full replica reports entries beyond its hole as kept (hazard D28).";
+    AcceptedCopyRefused = "accepted-copy-refused", Safety:
+        "A replica denies having an entry that it has only accepted, so its peers report it as lost (hazard D30).";
     FloorIgnored = "floor-ignored", Safety: "A replica starts from the intact part of its log, and ignores the summary.";
     // Transactions.
     VotedOnReceipt = "voted-on-receipt", Safety: "A participant votes yes before its prepare is applied (hazard S9).";

@@ -115,6 +115,7 @@ const KNOBS: &[Knob] = &[
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("damage", 3_600_000_000, |s| s.decay.gap.unwrap_or(0), |s, n| s.decay.gap = (n > 0).then_some(n)),
     knob("destroy", 1, |s| s.decay.destroys.into(), |s, n| s.decay.destroys = n > 0),
+    knob("last-copy", 1, |s| s.decay.leaves_last_copy.into(), |s, n| s.decay.leaves_last_copy = n > 0),
     knob("scrub", 3_600_000_000, |s| s.decay.scrub_every, |s, n| s.decay.scrub_every = n).at_least(1),
     knob("pages", 64, |s| s.shape.parts as u64, |s, n| s.shape.parts = n.next_power_of_two() as usize).at_least(1),
     knob("broken-links", 3_600_000_000, |s| s.broken_links.unwrap_or(0), |s, n| s.broken_links = (n > 0).then_some(n)),
@@ -184,6 +185,7 @@ to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 damage=N (microseconds between two strikes that damage any replicas of a group; 0 for none) \
 damage-in=PLACE+PLACE damage-by=MANNER+MANNER destroy=N (1 to destroy every copy of a unit) \
+last-copy=N (1 to leave only a copy of an entry that is not known to be chosen) \
 scrub=N (microseconds in which a scrubber reads everything) pages=N (in a file of rows; a power of two) \
 broken-links=N (microseconds for which a single link stays broken, in runs with partitions; 0 for none) \
 moves=N (microseconds between two leader transfers; 0 for none) \

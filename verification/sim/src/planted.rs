@@ -206,6 +206,8 @@ fn damage_for(bug: Bug) -> Option<String> {
         Bug::ScrubSkipsLast => {
             "kinds=none,groups=1,operations=30,damage=1000000,damage-in=snapshots,scrub=300000".to_owned()
         }
+        // Other wounds would only be in its way.
+        Bug::AcceptedCopyRefused => format!("{BUSY},groups=1,placement=0,moves=0,damage=3600000000,last-copy=1"),
         Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
         Bug::DamageOfOneGroup => "damage=100000,damage-in=tail,safety=20s".to_owned(),
         _ => return None,

@@ -232,7 +232,8 @@ impl Replica {
         if fetch.mark.is_some_and(|mark| !continues(self, mark)) {
             return; // They would replace what only the requester has. Its promises tell the leader.
         }
-        if let Some(mark) = fetch.mark.filter(|_| is_filling(fetch) && fetch.from >= self.acceptor.log().chosen()) {
+        let is_beyond = planted!(Bug::AcceptedCopyRefused => false, else fetch.from >= self.acceptor.log().chosen());
+        if let Some(mark) = fetch.mark.filter(|_| is_beyond && is_filling(fetch)) {
             // The last copy may be an entry that only the damaged replicas know to be chosen (hazard D30).
             choose_like(self, mark.length, mark.leadership.ballot);
         }

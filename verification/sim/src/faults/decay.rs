@@ -87,6 +87,9 @@ pub struct DecayOptions {
     pub manners: BTreeSet<Manner>,
     /// One strike takes every copy of a unit.
     pub destroys: bool,
+    /// Further strikes leave only a copy of an entry that its replica does not know to be chosen. Only on request, because they
+    /// stop their group again and again.
+    pub leaves_last_copy: bool,
     /// The time in which a scrubber reads everything, in microseconds.
     pub scrub_every: u64,
 }
@@ -99,6 +102,7 @@ impl DecayOptions {
             places: some(rng, &Place::ALL),
             manners: some(rng, &Manner::ALL),
             destroys: rng.chance(15),
+            leaves_last_copy: false,
             scrub_every: pick(rng, &[1_000_000, 3_000_000, 6_000_000]),
         }
     }

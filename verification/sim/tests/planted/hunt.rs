@@ -107,6 +107,13 @@ fn what_never_resolves_is_found_as_liveness() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn d30_an_entry_heals_from_a_copy_that_is_only_accepted() {
+    let found = hunt(&REAL, Bug::AcceptedCopyRefused, seeds(0, FEW)).found;
+    assert!(found.as_ref().is_some_and(|(_, it)| it.text.contains("as lost, but there is a good copy")), "{found:?}");
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_first_seed_that_shows_a_bug_does_not_depend_on_the_threads() {
     let found = |threads| hunt(&REAL, Bug::NeverAsks, Seeds { threads, ..seeds(0, FEW) }).found;
     assert!(found(1).is_some());

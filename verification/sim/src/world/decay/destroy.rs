@@ -38,7 +38,7 @@ pub(super) struct Destroyed {
 }
 
 /// Where to flip a bit on each node.
-type Flips = Vec<(usize, Target, usize)>;
+pub(super) type Flips = Vec<(usize, Target, usize)>;
 
 /// Destroys a unit when it is time, and brings it back when its loss was reported.
 pub(super) fn on_turn(world: &mut World<'_>) {
@@ -60,14 +60,9 @@ pub(super) fn on_turn(world: &mut World<'_>) {
 }
 
 fn destroy(world: &mut World<'_>, rng: &mut Rng) {
-    let groups = Vec::from_iter(world.census.data().filter(|it| it.is_steady()).map(Group::id));
-    if groups.is_empty() {
-        return;
-    }
-    let (group, place) = (pick(rng, &groups), pick(rng, &[Place::Rows, Place::Rows, Place::Log, Place::Snapshots]));
-    let nodes = hosts(world, group);
-    let is_bad = |node: &usize| world.is_hurt(*node) || world.nodes[*node].damaged;
-    if !world.swarm.decay.places.contains(&place) || nodes.iter().any(is_bad) || budget::needs_peers(world, group) {
+    let Some(group) = draw_whole_group(world, rng) else { return };
+    let place = pick(rng, &[Place::Rows, Place::Rows, Place::Log, Place::Snapshots]);
+    if !world.swarm.decay.places.contains(&place) {
         return;
     }
     let found = match place {
@@ -76,16 +71,7 @@ fn destroy(world: &mut World<'_>, rng: &mut Rng) {
         _ => all_snapshots(world, group).map(|flips| (None, flips)),
     };
     let Some((position, flips)) = found else { return };
-    let mut wounds = Vec::new();
-    for (node, target, at) in &flips {
-        let change = Change::Bytes(*at, vec![!world.nodes[*node].disk.written(target.spot)[*at]]);
-        wounds.push((*node, add(world, *node, target, change)));
-    }
-    let is_spared = |other: &Group| other.id() == group || budget::keeps_copies(world, other, None);
-    if wounds.iter().any(|(_, wound)| wound.risk > Risk::None) || !world.census.open().all(is_spared) {
-        return wounds.into_iter().for_each(|(node, wound)| world.nodes[node].disk.undo(wound.id));
-    }
-    flips.iter().zip(&wounds).for_each(|((node, target, _), (_, wound))| show(world, *node, target, wound));
+    let Some(wounds) = flip(world, group, &flips, u64::MAX) else { return };
     let around = wounds.iter().filter_map(|(_, wound)| extent(wound, group));
     let around = around.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)).unwrap_or(0..0);
     let wounds = wounds.into_iter().map(|(node, wound)| (node, wound.id)).collect();
@@ -95,8 +81,34 @@ fn destroy(world: &mut World<'_>, rng: &mut Rng) {
     world.count(Kind::Decay, "seeds with a destroyed unit");
     // A running replica has its state in memory.
     if place != Place::Rows {
-        nodes.into_iter().for_each(|node| world.crash(node, Crash::Kill, RETRY));
+        hosts(world, group).into_iter().for_each(|node| world.crash(node, Crash::Kill, RETRY));
     }
+}
+
+/// Draws a data group whose members are not changing. Returns it unless a replica is damaged.
+pub(super) fn draw_whole_group(world: &World<'_>, rng: &mut Rng) -> Option<GroupId> {
+    let groups = Vec::from_iter(world.census.data().filter(|it| it.is_steady()).map(Group::id));
+    let group = (!groups.is_empty()).then(|| pick(rng, &groups))?;
+    let is_bad = |node: &usize| world.is_hurt(*node) || world.nodes[*node].damaged;
+    (!hosts(world, group).iter().any(is_bad) && !budget::needs_peers(world, group)).then_some(group)
+}
+
+/// Makes the wounds, and returns each with its node. Makes none if they may cost a vote, the last copy of another group's unit, or
+/// rows or slots of this group from `end` on.
+pub(super) fn flip(world: &mut World<'_>, group: GroupId, flips: &Flips, end: u64) -> Option<Vec<(usize, Wound)>> {
+    let mut wounds = Vec::new();
+    for (node, target, at) in flips {
+        let change = Change::Bytes(*at, vec![!world.nodes[*node].disk.written(target.spot)[*at]]);
+        wounds.push((*node, add(world, *node, target, change)));
+    }
+    let is_spared = |other: &Group| other.id() == group || budget::keeps_copies(world, other, None);
+    let is_too_deep = |wound: &Wound| wound.risk > Risk::None || extent(wound, group).is_some_and(|it| it.end > end);
+    if wounds.iter().any(|(_, wound)| is_too_deep(wound)) || !world.census.open().all(is_spared) {
+        wounds.into_iter().for_each(|(node, wound)| world.nodes[node].disk.undo(wound.id));
+        return None;
+    }
+    flips.iter().zip(&wounds).for_each(|((node, target, _), (_, wound))| show(world, *node, target, wound));
+    Some(wounds)
 }
 
 /// The rows or slots of a group that a wound may take.
@@ -132,9 +144,14 @@ fn an_entry(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(Slot, F
     let nodes = hosts(world, group);
     let states = || nodes.iter().filter_map(|node| world.nodes[*node].disk.acknowledged(group));
     let (from, until) = (states().map(|it| it.start).max()?, states().map(|it| it.chosen).min()?);
-    let slot = (from < until).then(|| between(rng, from.0, until.0 - 1))?;
-    let (entry, mut flips) = (world.chosen.get(&group)?.get(slot as usize)?, Vec::new());
-    for node in nodes {
+    let slot = (from < until).then(|| Slot(between(rng, from.0, until.0 - 1)))?;
+    Some((slot, copies(world, group, slot, &nodes)?))
+}
+
+/// Every copy of a chosen entry in the logs of these nodes, if each has one.
+pub(super) fn copies(world: &World<'_>, group: GroupId, slot: Slot, nodes: &[usize]) -> Option<Flips> {
+    let (entry, mut flips) = (world.chosen.get(&group)?.get(slot.0 as usize)?, Vec::new());
+    for &node in nodes {
         let (host, before) = (&world.nodes[node], flips.len());
         for target in [Place::Log, Place::Tail].into_iter().flat_map(|place| targets::find(host, group, place)) {
             let written = host.disk.written(target.spot);
@@ -145,7 +162,7 @@ fn an_entry(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(Slot, F
         }
         (flips.len() > before).then_some(())?;
     }
-    Some((Slot(slot), flips))
+    Some(flips)
 }
 
 /// The first chunk in both files of each snapshot, if no replica has its log from the beginning.

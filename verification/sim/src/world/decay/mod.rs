@@ -3,11 +3,13 @@
 //! A *strike* draws a group and a place, and wounds one of its nodes or all of them. They may be running or stopped, and may restart
 //! before they have noticed. [`targets`] finds the bytes and says what they hold, [`budget`] takes back a wound that the promise does
 //! not cover, and [`checks`] demands that the rest is found and repaired, which [`audits`] verifies. [`destroy`] breaks the budget on purpose.
+//! [`last_copy`] leaves a copy that the budget does not count, but the promise does.
 
 pub(super) mod audits;
 pub(super) mod budget;
 pub(super) mod checks;
 mod destroy;
+mod last_copy;
 pub(super) mod removals;
 pub(super) mod scrubbers;
 mod targets;
@@ -96,6 +98,7 @@ pub(super) fn inspect(world: &mut World<'_>) {
     }
     targets::label(world);
     destroy::on_turn(world);
+    last_copy::on_turn(world);
     checks::on_turn(world, LOOK_EVERY);
 }
 
