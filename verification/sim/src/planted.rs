@@ -209,10 +209,18 @@ fn damage_for(bug: Bug) -> Option<String> {
         // Other wounds would only be in its way.
         Bug::AcceptedCopyRefused => format!("{BUSY},groups=1,placement=0,moves=0,damage=3600000000,last-copy=1"),
         Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
+        // The last record must be hit, just before a restart.
+        Bug::TruncatedTailCut => "damage=100000,damage-in=tail,damage-by=flip,safety=20s".to_owned(),
         Bug::DamageOfOneGroup => "damage=100000,damage-in=tail,safety=20s".to_owned(),
         _ => return None,
     };
     Some(format!("{ALL_MANNERS},{list}"))
+}
+
+/// Many reports in a calm cluster. Under faults, few of them finish.
+fn reports_with(list: &str) -> Overrides {
+    const CALM: &str = "kinds=none,loss=0,straggler=0,slow=0,members=0,policies=0,upgrade=0";
+    format!("{CALM},stream=0,audits=0,disasters=0,books=1000,safety=10s,{list}").parse().expect("it is a valid list")
 }
 
 fn options_for(bug: Bug) -> Overrides {
@@ -255,10 +263,14 @@ fn options_for(bug: Bug) -> Overrides {
         Bug::TwinRowsUnpaired => {
             "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s".parse().expect("it is a valid list")
         }
-        Bug::ListByPosition | Bug::ReportOfAnyEpoch => {
+        // A move must end between a report's cut and its last page.
+        Bug::ReportOfAnyEpoch => reports_with("names=50,account-moves=50,shard-moves=100000"),
+        // A period must end just as it is reported, and a payment must follow at once.
+        Bug::ReportBeforePeriodEnds => reports_with("shard-moves=0,moves=0,payments=200000"),
+        Bug::ListByPosition => {
             "books=10000,names=50,account-moves=50,shard-moves=400000".parse().expect("it is a valid list")
         }
-        Bug::ReportBeyondCut | Bug::RunsByPostingDate | Bug::ReportBeforePeriodEnds => {
+        Bug::ReportBeyondCut | Bug::RunsByPostingDate => {
             "books=10000,payments=200000".parse().expect("it is a valid list")
         }
         Bug::LedgerKeysOpen => "books=10000,format=2".parse().expect("it is a valid list"),
