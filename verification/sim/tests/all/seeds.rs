@@ -59,18 +59,19 @@ fn the_steps_of_transactions_travel_in_bundles() {
 #[test]
 fn the_change_stream_is_followed_backed_up_and_restored() {
     let with = "stream=10000,restore=1,audits=10000,kinds=none,loss=0,safety=3s";
-    let (mut rows, mut checks) = (0, 0);
+    let (mut rows, mut checks, mut readings) = (0, 0, 0);
     for seed in 0..2 {
         let outcome =
             REAL.run_plan(&Plan { seed, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
         assert_eq!(outcome.violation, None);
         let count = |name| outcome.coverage.count(Kind::Backup, name);
         assert!(count("check stored") > 0 && count("restored") + count("restored without keys") == 1);
+        readings += outcome.coverage.count(Kind::Books, "read after a restore");
         let windows = || outcome.history.windows.iter().map(|record| &record.window);
         rows += windows().map(|window| window.rows.len()).sum::<usize>();
         checks += outcome.history.checks.iter().filter(|check| windows().any(|it| it.until >= check.cut)).count();
     }
-    assert!(rows > 20 && checks > 0, "{rows} rows, {checks} checks");
+    assert!(rows > 20 && checks > 0 && readings > 0, "{rows} rows, {checks} checks, {readings} readings");
 }
 
 #[test]
