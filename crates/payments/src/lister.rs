@@ -64,6 +64,8 @@ pub struct Lister {
     whole: (u64, usize),
     criteria: Criteria,
     limit: u32,
+    /// The candidates that did not match. Each request may return as many more, or a short page could take a request for each.
+    refuted: u32,
     rounds: u32,
     /// The page has the records before this place.
     start: Place,
@@ -134,6 +136,7 @@ impl Lister {
             whole: (all_holdings(layout), layout.shards()),
             criteria,
             limit: paging.limit,
+            refuted: 0,
             rounds: ROUNDS,
             start,
             searched: start,
@@ -246,9 +249,10 @@ impl Lister {
         if self.rounds == 0 && self.searched < self.start {
             return self.finish(Some(self.oldest().map_or(self.searched, |oldest| oldest.max(self.searched))));
         }
+        let limit = self.limit.saturating_add(self.refuted).min(PAGE_LIMIT);
         let question = |(id, group): (&GroupId, &Group)| {
             let epoch = group.mark.filter(|_| group.searched > since)?.epoch;
-            let (filter, limit, position) = (self.criteria.filter().clone(), self.limit, group.position.clone());
+            let (filter, position) = (self.criteria.filter().clone(), group.position.clone());
             let question = RecordsQuestion { epoch, since, until, filter, limit, position };
             Some((*id, Question::Replica(ChangesCall::Records(question))))
         };
@@ -268,6 +272,8 @@ impl Lister {
                 let stored = Stored::from(from_slice::<Record>(&record).map_err(|_| StreamError::Protocol)?);
                 if self.criteria.confirm(&stored) {
                     self.found.insert((timestamp, txn), (stored, record.len()));
+                } else {
+                    self.refuted = self.refuted.saturating_add(1);
                 }
             }
         }

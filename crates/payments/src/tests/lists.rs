@@ -159,6 +159,21 @@ fn r1_the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
 }
 
 #[test]
+fn a_short_page_asks_for_more_candidates_after_false_ones() {
+    // Nodes ignore the case, so each group keeps returning candidates that do not match.
+    let near = TransactionFilter { reference: Some("OTHER".to_owned()), ..TransactionFilter::default() };
+    let (records, mut short) = (history(8, 0), lister(1, &near, None, 1).unwrap());
+    let (mut step, mut limits) = (short.begin(&GROUPS), Vec::new());
+    while let ListStep::Ask(questions) = step {
+        if let Some((_, stream::Question::Replica(ChangesCall::Records(question)))) = questions.first() {
+            limits.push(question.limit);
+        }
+        step = short.on_answers(questions.into_iter().map(|it| Some(answer(&records, it))).collect()).unwrap();
+    }
+    assert_eq!(limits, [1, 3, 5, 7]);
+}
+
+#[test]
 fn a_page_of_large_records_is_short() {
     let all = lister(1, &TransactionFilter::default(), None, 100).unwrap();
     let Listing { rows, next, below, .. } = page(&history(8, 250_000), all, &mut 0);
