@@ -26,7 +26,8 @@ impl FileFormat {
     pub(crate) fn print(self, table: Table) -> io::Result<()> {
         let mut sheet = Sheet::new(Vec::new(), self, table.headers)?;
         table.rows.into_iter().try_for_each(|row| sheet.add(row))?;
-        String::from_utf8_lossy(&sheet.finish()?.0).lines().try_for_each(output::line)
+        // Only a terminal gets the escapes for invisible characters, which are not JSON.
+        sheet.finish()?.0.strip_suffix(b"\n").map_or(Ok(()), output::value)
     }
 
     pub(super) fn extension(self) -> &'static str {

@@ -176,6 +176,10 @@ fn check_commands(rig: &Rig, journal: &[Entry]) {
         let (live, saved) = (rig.says(0, &line), rig.says(0, &format!("{line} --backup saved")));
         assert!(saved.starts_with(&live), "{live}{saved}");
     }
+    let label = "Frais\u{a0}bancaires";
+    let chart = json!({"lines": [{"label": label, "type": "expense", "match": "*"}]});
+    rig.scratch.file("french.json", &chart.to_string());
+    rig.expect(0, "report --ledger USD --as jsonl --backup saved --chart french.json", label);
     let legs = || journal.iter().filter(|entry| entry.month < 12).flat_map(|entry| &entry.legs);
     let total = format!(",{0},{0},0.00\n", decimal(legs().map(|leg| leg.2).sum()));
     for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
