@@ -13,6 +13,8 @@ const PARTS: [&str; 9] = ["log", "log", "history", "history", "snapshots", "twin
 const AT_TOP: [&str; 3] = ["identity", "map", "summary"];
 /// The parts whose only other copies are on other nodes.
 const REPLICATED: [&str; 2] = ["log", "history"];
+/// A record that is rewritten in place begins at a multiple of this.
+const BLOCK: usize = 4096;
 /// How many files are drawn until one may be hit.
 const TRIES: usize = 20;
 /// The percentage of the requested flips that must happen. A node nearly always has a file that may be hit, unless repairs lag.
@@ -25,8 +27,8 @@ struct Flip {
     /// It stays open, to follow the file through its names.
     file: File,
     offset: u64,
-    /// The byte with the flipped bit.
-    byte: u8,
+    /// The bytes by which the flip is recognised. They end with the one at `offset`.
+    sign: Vec<u8>,
 }
 
 impl Flip {
@@ -37,10 +39,11 @@ impl Flip {
 
     /// Whether the file is still in use, with the flipped bit.
     fn is_open(&self) -> bool {
-        let mut byte = [0];
+        let mut bytes = vec![0; self.sign.len()];
+        let start = self.offset + 1 - bytes.len() as u64;
         // A damaged segment may be set aside.
         let is_used = self.names() > 0 && (self.part == "history" || self.path.exists());
-        is_used && self.file.read_exact_at(&mut byte, self.offset).is_ok() && byte == [self.byte]
+        is_used && self.file.read_exact_at(&mut bytes, start).is_ok() && bytes == self.sign
     }
 }
 
@@ -74,11 +77,14 @@ impl Rot {
             let mut bytes = vec![0; usize::try_from(file.metadata().ok()?.len()).ok()?];
             file.read_exact_at(&mut bytes, 0).ok()?;
             // Zeros may be padding, which no checksum covers.
-            let data = Vec::from_iter((0..).zip(bytes).filter(|(_, byte)| *byte != 0));
-            let (offset, byte) = *data.get(rng.below(data.len().max(1) as u64) as usize)?;
-            let byte = byte ^ (1 << rng.below(8));
-            file.write_all_at(&[byte], offset).ok()?;
-            Some(Flip { node, part, path, file, offset, byte })
+            let data = Vec::from_iter((0..bytes.len()).filter(|at| bytes[*at] != 0));
+            let at = *data.get(rng.below(data.len().max(1) as u64) as usize)?;
+            bytes[at] ^= 1 << rng.below(8);
+            file.write_all_at(&bytes[at..=at], at as u64).ok()?;
+            // A repair in place may write the flipped value, as when a promise's counter goes from 2 to 3. The checksum at the start
+            // of the block then differs. Only replicated files have several flips at once, which must not hide each other.
+            let start = if REPLICATED.contains(&part) { at } else { at - at % BLOCK };
+            Some(Flip { node, part, path, file, offset: at as u64, sign: bytes[start..=at].to_vec() })
         })?;
         let said =
             format!("flipped a bit of byte {} of {}", flip.offset, flip.path.strip_prefix(directory).ok()?.display());
