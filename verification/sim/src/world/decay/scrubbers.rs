@@ -113,7 +113,8 @@ pub(in crate::world) fn tell_log(world: &mut World<'_>, node: usize) -> Result<(
 /// written a file with holes.
 fn check_all(world: &mut World<'_>, node: usize) {
     let (host, unclean) = (&mut world.nodes[node], &mut world.newest.decay.scrubbers.unclean);
-    if host.disk.was_wounded() && !host.wounds().is_empty() {
+    // An abandoned wound stays for good, and the check must pass beside it.
+    if host.disk.was_wounded() && host.wounds().iter().any(|(spot, wound)| !host.disk.is_abandoned(*spot, wound)) {
         unclean.entry(node).or_insert_with(|| "it had a wound".to_owned());
     } else if world.healed && !host.damaged && unclean.remove(&node).is_some() {
         let report = |file, _, flaw: Option<_>| unclean.extend(flaw.map(|flaw| (node, format!("{file:?}: {flaw}"))));
