@@ -98,8 +98,16 @@ impl Disk {
 
     /// Whether a wound lies after the last record of an earlier segment. A start has taken it for a torn write, and the log has continued
     /// in the next segment. No record needs these bytes, so they stay like those of any torn write, until their segment is deleted.
+    ///
+    /// Or whether its whole segment is missing, and the log has no entry there or before, and waits for no repair of it. The replicas
+    /// have then learnt its entries again, and no file is left to delete. If they had not, the checkers of the entries would object.
     pub fn is_abandoned(&self, spot: Spot, wound: &Wound) -> bool {
         let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, spot) else { return false };
+        let is_missing = self.wounds().iter().any(|(other, it)| *other == spot && it.change == Change::Missing);
+        let is_used = store.groups().values().any(|log| log.oldest().is_some_and(|oldest| oldest <= segment));
+        if is_missing && !is_used && !store.damaged_segments().contains(&segment) {
+            return true;
+        }
         store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= wound.change.range(usize::MAX).start)
     }
 
