@@ -54,9 +54,10 @@ impl MemoryWatch {
 
 /// The resident bytes of the process: all, and those that are pages of files.
 pub(crate) fn resident() -> Option<(u64, u64)> {
-    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let bytes = |field| Some(text.split(' ').nth(field)?.parse::<u64>().ok()? * rustix::param::page_size() as u64);
-    bytes(1).zip(bytes(2))
+    // `statm` counts in pages, and `rustix::param::page_size` crashes under valgrind.
+    let text = std::fs::read_to_string("/proc/self/status").ok()?;
+    let bytes = |name: &str| Some(text.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok()? << 10);
+    Some((bytes("VmRSS:")?, bytes("RssFile:").unwrap_or(0) + bytes("RssShmem:").unwrap_or(0)))
 }
 
 /// Returns freed memory to the operating system. The allocator, mimalloc, only does so while it is in use, so an idle node would keep
