@@ -9,7 +9,7 @@
 # nodes, as the minimum of five runs; they may grow by 15 %. Times are not compared, because they differ between machines.
 # These two counts differ, too: the same code took 37 system calls on one occasion and 47 on another. The baseline is from the
 # costlier one. Before you change it, run the commit that wrote it beside yours.
-# The parts `sealed` are those of `--bench sealed`: what TLS adds to one hop.
+# The parts `sealed` are those of `--bench sealed`: what TLS adds to one hop. The parts `front` are those of bench/front.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -34,7 +34,9 @@ part() { # NAME ROUNDS TRANSFERS-A-ROUND
   echo "$1 instructions $(( (twice - once) / ($2 * $3) ))" >>"$found"
 }
 
-if command -v valgrind >/dev/null; then
+cargo build --release --quiet --workspace
+programs=${CARGO_TARGET_DIR:-target}/release
+if command -v valgrind >/dev/null && command -v curl >/dev/null; then
   part codec 4 8189
   part apply-batch 4 8189
   part apply-singles 16 1024
@@ -44,17 +46,19 @@ if command -v valgrind >/dev/null; then
   part group-singles 8 1024
   part transactions 4 1024
   part holds-across 4 1024
-  part named-local 4 1024
-  part named-across 4 1024
+  part named-local 8 256
+  part named-across 8 256
+  part tagged-local 8 256
+  part legs-across 8 256
   bench=sealed part sealed 20000 1
   bench=sealed part sealed-batch 40 8189
+  bench/front.sh "$programs/drachma" >>"$found"
 else
-  echo "skipped: counting instructions needs valgrind (Debian: apt-get install valgrind)"
+  echo "skipped: counting instructions needs valgrind and curl (Debian: apt-get install valgrind curl)"
 fi
 
-cargo build --release --quiet --workspace
 for _ in 1 2 3 4 5; do
-  "${CARGO_TARGET_DIR:-target}/release/drachma-bench" run transfer --embedded --groups 1 --replicas 3 --batch 1 --clients 1 \
+  "$programs/drachma-bench" run transfer --embedded --groups 1 --replicas 3 --batch 1 --clients 1 \
     --warmup 200ms --count 4000 2>/dev/null | sed -n 's/^an operation: .* \([0-9.]*\) context switches, \([0-9.]*\|uncounted\) system calls.*/\1 \2/p'
 done | awk '
   { if (!n++ || $1 < switches) switches = $1; if ($2 != "uncounted" && (!calls || $2 < calls)) calls = $2 }

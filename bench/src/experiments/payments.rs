@@ -34,8 +34,8 @@ pub(crate) struct HttpOptions {
     /// Replicas in each group
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     replicas: u64,
-    /// Duration of each measurement
-    #[arg(long, default_value = "5s", value_parser = units::parse)]
+    /// Duration of each measurement. Nodes write their history after every 65,536 payments, so a short one may miss that cost
+    #[arg(long, default_value = "15s", value_parser = units::parse)]
     duration: Duration,
     /// Number of rounds; the results are medians
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]

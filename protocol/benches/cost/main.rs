@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "only the roles have no clock")]
 
 mod cluster;
+mod named;
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -22,9 +23,7 @@ use drachma_protocol::message::command::{
 };
 use drachma_protocol::message::paxos::{Accept, Prepare, Synchronise};
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::model::{
-    Condition, Grant, Key, KeyIs, Naming, Operation, Pend, Put, Transaction, Transfer, TxnName, Value,
-};
+use drachma_protocol::model::{Condition, Grant, Key, KeyIs, Operation, Pend, Put, Transaction, Transfer, Value};
 use drachma_protocol::paxos::Replica;
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -32,7 +31,8 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
 use drachma_protocol::wal::record::Record;
-use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice, to_vec};
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+use named::Shape;
 
 const GROUP: GroupId = GroupId(1);
 const OTHER: GroupId = GroupId(2);
@@ -220,80 +220,24 @@ fn transactions(rounds: usize) -> usize {
     rounds * SINGLES
 }
 
-/// Two groups that commit many transactions at a time. `make` gets a new id, two accounts of the first group and two of the
-/// second; no two transactions of a round share one.
-fn across(rounds: usize, make: fn(TransferId, [AccountId; 4]) -> Transaction) -> usize {
+/// Two groups that commit many holds at a time, each for an account of the other group. No two holds of a round share an account.
+fn holds_across(rounds: usize) -> usize {
     const TOGETHER: usize = 128;
     let mut cluster = Cluster::new(vec![GROUP, OTHER]);
     for round in 0..rounds {
-        let transaction = |number: usize| {
-            let accounts =
-                [1, 2, ACCOUNTS + 1, ACCOUNTS + 2].map(|first| AccountId((first + 2 * number as u64).into()));
-            make(TransferId((1 << 64) + (round * SINGLES + number) as u128), accounts)
+        let hold = |number: usize| {
+            let [debit, credit] = [1, ACCOUNTS + 1].map(|first| AccountId((first + 2 * number as u64).into()));
+            let id = TransferId((1 << 64) + (round * SINGLES + number) as u128);
+            let transfer = Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() };
+            Transaction::of_chain(vec![Operation::Pend(Pend { transfer, timeout: Some(Span::from_millis(600_000)) })])
         };
-        let all = Vec::from_iter((0..SINGLES).map(transaction));
+        let all = Vec::from_iter((0..SINGLES).map(hold));
         let command =
             |some: &[Transaction]| command(CommandKind::TransactionsAcrossAtOnce, TOGETHER as u32, to_vec(some).into());
         cluster.request(GROUP, RoleKind::Coordinator, all.chunks(TOGETHER).map(command));
     }
     assert_eq!(cluster.committed, rounds * SINGLES / TOGETHER);
     rounds * SINGLES
-}
-
-fn leg(debit: AccountId, credit: AccountId) -> Transfer {
-    Transfer { debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
-}
-
-/// A hold for an account of the other group.
-fn hold(id: TransferId, [payer, _, payee, _]: [AccountId; 4]) -> Transaction {
-    let pend = Pend { transfer: Transfer { id, ..leg(payer, payee) }, timeout: Some(Span::from_millis(600_000)) };
-    Transaction::of_chain(vec![Operation::Pend(pend)])
-}
-
-/// A named payment with its payer as home, and three legs: within the home's group, across, and within the other group.
-fn payment(id: TransferId, [payer, fees, seller, carrier]: [AccountId; 4]) -> Transaction {
-    let name = format!("order-{}", id.0).parse::<TxnName>().and_then(|name| name.at_raw(payer)).expect("it is valid");
-    let legs = [leg(payer, fees), leg(payer, seller), leg(seller, carrier)];
-    Transaction::new(id, Vec::new(), legs.map(Operation::Transfer).to_vec()).named(name)
-}
-
-/// A group that commits named payments with a fee, each with its payer as home, a reference and two entries of metadata.
-fn named_local(rounds: usize) -> usize {
-    const TOGETHER: usize = 128;
-    let mut cluster = Cluster::new(vec![GROUP]);
-    for round in 0..rounds {
-        let payment = |number: usize| {
-            let [payer, seller, fees] = [1, 2, 3].map(|first| AccountId(first + 3 * number as u128));
-            let (order, legs) = (round * SINGLES + number, [leg(payer, seller), leg(payer, fees)]);
-            let name = format!("order-{order}@~{}", payer.0).parse::<TxnName>().expect("it is valid");
-            let naming = Naming { note: note(&legs, &format!("inv-{order}")), ..name.into() };
-            Transaction::new(TransferId(0), Vec::new(), legs.map(Operation::Transfer).to_vec()).named(naming)
-        };
-        let all = Vec::from_iter((0..SINGLES).map(payment));
-        let command =
-            |some: &[Transaction]| command(CommandKind::TransactionsAtOnce, TOGETHER as u32, to_vec(some).into());
-        cluster.request(GROUP, RoleKind::Leader, all.chunks(TOGETHER).map(command));
-    }
-    assert_eq!(cluster.committed, rounds * SINGLES / TOGETHER);
-    rounds * SINGLES
-}
-
-/// The note of a payment, as `docs/internals/names.md` defines it.
-fn note(legs: &[Transfer], reference: &str) -> Bytes {
-    let (mut out, nil) = (Vec::new(), None::<u8>);
-    let mut fields = |array: Option<usize>, values: &[&dyn Encode]| {
-        array.into_iter().for_each(|len| encode_array_len(&mut out, len));
-        values.iter().for_each(|value| value.encode(&mut out));
-    };
-    fields(Some(11), &[&1u8, &Bytes::from_static(&[7; 32]), &1u8, &nil]);
-    fields(Some(legs.len()), &[]);
-    for (index, it) in (0u32..).zip(legs) {
-        let [from, to] = [it.debit, it.credit].map(|account| format!("~{}", account.0));
-        fields(Some(8), &[&1u8, &it.ledger, &from, &to, &it.amount, &it.code, &index, &0u8]);
-    }
-    let metadata = vec![("channel", "web"), ("merchant", "Hotel Aurora")];
-    fields(None, &[&nil, &reference, &metadata, &nil, &false, &nil]);
-    out.into()
 }
 
 type Part = (&'static str, usize, fn(usize) -> usize);
@@ -308,9 +252,13 @@ const PARTS: &[Part] = &[
     ("group-batch", 100, |rounds| group(rounds, 1, BATCH)),
     ("group-singles", 300, |rounds| group(rounds, SINGLES, 1)),
     ("transactions", 50, transactions),
-    ("holds-across", 20, |rounds| across(rounds, hold)),
-    ("named-local", 20, named_local),
-    ("named-across", 10, |rounds| across(rounds, payment)),
+    ("holds-across", 20, holds_across),
+    ("named-local", 64, |rounds| named::pay(rounds, Shape { groups: 1, legs: &[[0, 2]], is_tagged: false })),
+    ("named-across", 32, |rounds| named::pay(rounds, Shape { groups: 2, legs: &[[0, 2]], is_tagged: false })),
+    ("tagged-local", 64, |rounds| named::pay(rounds, Shape { groups: 1, legs: &[[0, 2], [0, 1]], is_tagged: true })),
+    ("legs-across", 32, |rounds| {
+        named::pay(rounds, Shape { groups: 2, legs: &[[0, 1], [0, 2], [2, 3]], is_tagged: false })
+    }),
 ];
 
 fn main() {
