@@ -1,5 +1,7 @@
 //! Verifies stored records, and renders them as receipts.
 
+use std::collections::BTreeMap;
+
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
     Blame, ChangeFilter, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply,
@@ -113,29 +115,25 @@ impl Stored {
             || self.subjects().any(|(ledger, accounts, code)| filter.has(Some(ledger), &accounts, Some(code)))
     }
 
-    fn name_of(&self, id: AccountId) -> AccountRef {
-        AccountRef::of(id, self.record.labels.iter().find(|label| label.accounts().any(|it| it == id)))
+    /// Finds the names of accounts in its labels, each of which is hashed only once.
+    fn names(&self) -> impl Fn(AccountId) -> AccountRef {
+        let labels = self.record.labels.iter().flat_map(|label| label.accounts().map(move |id| (id, label)));
+        let labels = BTreeMap::from_iter(labels);
+        move |id| AccountRef::of(id, labels.get(&id).copied())
     }
 
     /// Its receipt. `ledgers` should have those of [`Stored::ledgers`]; any other appears as undefined.
     pub fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
-        let create = |new: &NewAccount| Create {
-            ledger: (&ledgers.by_number(new.ledger)).into(),
-            account: self.name_of(new.id),
-            rule: Rule::of(new.flags),
-            code: new.code,
-            history: new.flags.has(Flags::HISTORY),
-        };
-        let (decision, created) = (self.record.decision, self.creations().map(create).collect());
+        let decision = self.record.decision;
         let bare = Receipt {
             transfers: self.lines(ledgers),
+            created: self.created(ledgers),
             culprit: self.culprit(),
             name: self.record.name,
             outcome: decision.outcome,
             at: decision.at,
             replayed,
             kind: Kind::Other,
-            created,
             hold: None,
             reference: None,
             metadata: Default::default(),
@@ -149,6 +147,18 @@ impl Stored {
         }
     }
 
+    fn created(&self, ledgers: &Ledgers) -> Vec<Create> {
+        let name_of = self.names();
+        let create = |new: &NewAccount| Create {
+            ledger: (&ledgers.by_number(new.ledger)).into(),
+            account: name_of(new.id),
+            rule: Rule::of(new.flags),
+            code: new.code,
+            history: new.flags.has(Flags::HISTORY),
+        };
+        self.creations().map(create).collect()
+    }
+
     pub(crate) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
         let line = |effect, ledger, (from, to), amount, code| {
             let ledger = ledgers.by_number(ledger);
@@ -158,13 +168,14 @@ impl Stored {
             let names = |step: &Step| (step.from.name.clone(), step.to.name.clone());
             return note.steps.iter().map(|it| line(it.effect, it.ledger, names(it), it.amount, it.code)).collect();
         }
+        let name_of = self.names();
         let foreign = |(_, operation): &(u32, Operation)| {
             let (effect, it) = match operation {
                 Operation::Transfer(transfer) => (Effect::Posted, transfer),
                 Operation::Pend(Pend { transfer, .. }) => (Effect::Held, transfer),
                 _ => return None,
             };
-            Some(line(effect, it.ledger, (self.name_of(it.debit), self.name_of(it.credit)), it.amount, it.code))
+            Some(line(effect, it.ledger, (name_of(it.debit), name_of(it.credit)), it.amount, it.code))
         };
         self.record.operations.iter().filter_map(foreign).collect()
     }
@@ -172,13 +183,13 @@ impl Stored {
     /// Translates the engine's blame into the terms of the request.
     fn culprit(&self) -> Culprit {
         let Outcome::Rejected(reason) = self.record.decision.outcome else { return Culprit::default() };
-        let blame = self.record.decision.blame;
+        let (blame, name_of) = (self.record.decision.blame, self.names());
         let account = if let Some(Blame::Account(id)) = blame { Some(id) } else { None };
-        let unplaced = Culprit { account: account.map(|id| self.name_of(id)), ..Culprit::default() };
+        let unplaced = Culprit { account: account.map(&name_of), ..Culprit::default() };
         let Some(note) = &self.note else { return unplaced };
         let at = |list: &str, index: usize| Some(format!("/{list}/{index}"));
         let creation = |index: usize| {
-            let account = self.creations().nth(index).map(|new| self.name_of(new.id));
+            let account = self.creations().nth(index).map(|new| name_of(new.id));
             Culprit { field: at("create", index), transfer: None, account }
         };
         let moving: Vec<usize> = note.operations(&self.record.name).into_iter().map(|(step, _)| step).collect();

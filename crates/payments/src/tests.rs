@@ -209,6 +209,13 @@ fn everything() -> Payment {
 }
 
 #[test]
+fn a_receipt_names_each_of_many_created_accounts() {
+    let new = |number| Create::new(parse("EUR"), parse(&format!("customer:{number}")));
+    let payment = Payment { create: (0..LEGS_LIMIT).map(new).collect(), ..Payment::default() };
+    assert_eq!(receipt(made("a", &payment, None)).created, payment.create);
+}
+
+#[test]
 fn a_receipt_shows_the_request_with_the_scale_of_each_ledger() {
     let (payment, record) = (everything(), || made("a", &everything(), None));
     assert_eq!(record().record.operations.len(), 4, "a transfer of zero is not sent");
