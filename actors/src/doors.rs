@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use actix::Recipient;
 use actix_rt::Arbiter;
 use drachma_protocol::model::Grant;
-use drachma_tls::{Token, TokenRefusal};
+use drachma_tls::{TokenHash, TokenRefusal};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ use crate::transport::{ServerState, admission, listener};
 use crate::web::{Kind, Router, Server};
 
 /// Finds the rights of a token's user by the rules in force.
-pub type Tokens = Arc<dyn Fn(&Token) -> Result<Grant, TokenRefusal> + Send + Sync>;
+pub type Tokens = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
 /// Makes the routes of the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
 /// The flag is set while the node reaches no group's majority, and the token is cancelled when the node stops.
@@ -93,7 +93,7 @@ pub(crate) fn open_api(
         (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
     let (thread, users) = (Arbiter::new(), security.clone());
     thread.spawn_fn(move || {
-        let router = api(Arc::new(move |token| users.bearer(token.digest())), is_cut_off, tasks.stopping.clone());
+        let router = api(Arc::new(move |hash| users.bearer(hash)), is_cut_off, tasks.stopping.clone());
         let server =
             Server { kind: Kind::Api, router, limit, security: Some(security), counters, tasks: tasks.clone() };
         tasks.spawn(server.run(adopt(socket)));

@@ -33,7 +33,7 @@ use std::sync::atomic::AtomicBool;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use drachma_client::{Grant, Options};
-use drachma_tls::{Token, TokenRefusal};
+use drachma_tls::{TokenHash, TokenRefusal};
 use tokio_util::sync::CancellationToken;
 
 use crate::guard::Guard;
@@ -59,7 +59,7 @@ pub struct Front {
 }
 
 /// Looks up the rights of a token's user.
-pub type Tokens = Arc<dyn Fn(&Token) -> Result<Grant, TokenRefusal> + Send + Sync>;
+pub type Tokens = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
 /// Who may call a front, and with which rights.
 pub enum Access {

@@ -10,7 +10,7 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use drachma_client::books::Books;
 use drachma_client::{Client, Grant, Options};
-use drachma_tls::{Token, TokenRefusal};
+use drachma_tls::{Token, TokenHash, TokenRefusal};
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -79,9 +79,11 @@ impl Session {
     }
 }
 
-type Sessions = Mutex<HashMap<Token, Arc<Session>>>;
+/// The tokens in use. Each has its hash here, so that only its first request computes that.
+type Known = HashMap<Token, (TokenHash, Arc<Session>)>;
+type Sessions = Mutex<Known>;
 
-fn lock(sessions: &Sessions) -> MutexGuard<'_, HashMap<Token, Arc<Session>>> {
+fn lock(sessions: &Sessions) -> MutexGuard<'_, Known> {
     sessions.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -115,20 +117,23 @@ impl Users {
         let unknown = || kinds::UNAUTHENTICATED.because("this cluster does not know the token, or it was revoked");
         match self {
             Users::Tokens { rights, options, sessions, charged } => {
-                let grant = rights(&token).map_err(|refusal| match refusal {
+                let (hash, session) = lock(sessions).get(&token).cloned().unzip();
+                let hash = hash.unwrap_or_else(|| token.digest());
+                let grant = rights(hash).map_err(|refusal| match refusal {
                     TokenRefusal::Unknown => unknown(),
                     TokenRefusal::NotReady => kinds::UNAVAILABLE.because("this node waits for the access list"),
                 })?;
-                let mut known = lock(sessions);
-                let session = known.entry(token).or_insert_with_key(|token| {
+                let start = |token: &Token| {
                     tokio::spawn(expire(Arc::downgrade(sessions), token.clone(), Arc::clone(rights)));
-                    Session::new(Options { token: Some(token.clone()), ..options.clone() }, Arc::clone(charged))
-                });
+                    (hash, Session::new(Options { token: Some(token.clone()), ..options.clone() }, Arc::clone(charged)))
+                };
+                let session =
+                    session.unwrap_or_else(|| Arc::clone(&lock(sessions).entry(token).or_insert_with_key(start).1));
                 session.idle_checks.store(0, Relaxed);
-                Ok((Arc::clone(session), Some(grant)))
+                Ok((session, Some(grant)))
             }
             Users::Console { token: own, session, .. } => match own.get() {
-                Some(own) if own.digest() == token.digest() => Ok((Arc::clone(session), None)),
+                Some(own) if *own == token => Ok((Arc::clone(session), None)),
                 _ => Err(unknown()),
             },
         }
@@ -159,9 +164,9 @@ async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
     loop {
         sleep(CHECK_EVERY).await;
         let Some(sessions) = sessions.upgrade() else { return };
-        let is_valid = rights(&token).is_ok();
+        let is_valid = rights(token.digest()).is_ok();
         let mut known = lock(&sessions);
-        if !is_valid || known.get(&token).is_none_or(|it| it.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS) {
+        if !is_valid || known.get(&token).is_none_or(|(_, it)| it.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS) {
             known.remove(&token);
             return;
         }
@@ -170,7 +175,27 @@ async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderValue;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_revoked_token_is_refused_at_once_although_it_has_a_session() {
+        let (token, is_listed) = (Token::generate().unwrap(), Arc::new(AtomicBool::new(true)));
+        let (listed, is_still) = (token.digest(), Arc::clone(&is_listed));
+        let rights = move |hash: TokenHash| {
+            (hash == listed && is_still.load(Relaxed)).then_some(Grant::UNRESTRICTED).ok_or(TokenRefusal::Unknown)
+        };
+        let users = Users::new(Options::from(Vec::<String>::new()), Access::Tokens(Arc::new(rights)), 0);
+        let session = |token: &Token| {
+            let header = HeaderValue::try_from(format!("Bearer {}", token.as_str())).unwrap();
+            users.authenticate(&HeaderMap::from_iter([(AUTHORIZATION, header)])).ok().map(|(session, _)| session)
+        };
+        assert!(Arc::ptr_eq(&session(&token).unwrap(), &session(&token).unwrap()));
+        assert!(session(&Token::generate().unwrap()).is_none());
+        is_listed.store(false, Relaxed);
+        assert!(session(&token).is_none());
+    }
 
     #[test]
     fn the_consoles_code_works_once_and_expires() {

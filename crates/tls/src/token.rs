@@ -1,6 +1,8 @@
 //! Bearer tokens for the HTTP API. `access.toml` has only their hashes.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::hint::black_box;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -19,8 +21,21 @@ const DIGITS: usize = 64;
 const STRICT: &str = "57121c70";
 
 /// A user's secret: `drm_` and 64 hexadecimal digits, of which at least 56 are random. `Debug` shows only its [id](TokenHash::id).
-#[derive(Clone, Eq, Hash, PartialEq)]
+#[derive(Clone, Eq)]
 pub struct Token(Arc<str>);
+
+/// Takes the same time wherever two tokens differ, because servers compare a caller's guess with the tokens in use.
+impl PartialEq for Token {
+    fn eq(&self, other: &Token) -> bool {
+        black_box(self.0.bytes().zip(other.0.bytes()).fold(0, |bits, (own, its)| bits | (own ^ its))) == 0
+    }
+}
+
+impl Hash for Token {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.hash(state);
+    }
+}
 
 impl Token {
     /// A new [strict](Token::is_strict) token; `None` if the system has no random numbers.
@@ -119,7 +134,11 @@ impl fmt::Display for TokenHash {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
 }
 
 fn from_hex(digits: &str) -> Option<[u8; DIGITS / 2]> {
