@@ -18,14 +18,14 @@ use crate::security::Security;
 use crate::security::reload::Reloader;
 use crate::transport::handshake::Handshakes;
 use crate::transport::{ServerState, admission, listener};
-use crate::web::{Kind, Router, Server};
+use crate::web::{Kind, Server, Service, service_of};
 
 /// Finds the rights of a token's user by the rules in force.
 pub type Tokens = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
-/// Makes the routes of the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
+/// Makes the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
 /// The flag is set while the node reaches no group's majority, and the token is cancelled when the node stops.
-pub type Api = Box<dyn FnOnce(Tokens, Arc<AtomicBool>, CancellationToken) -> Router + Send>;
+pub type Api = Box<dyn FnOnce(Tokens, Arc<AtomicBool>, CancellationToken) -> Service + Send>;
 
 /// The listening sockets of a node, and where their connections go.
 pub(crate) struct Doors {
@@ -72,9 +72,10 @@ impl Doors {
     fn metrics_server(&mut self) -> Option<(TcpListener, Server)> {
         let (socket, ServerState { security, counters, tasks, .. }) = (self.metrics.take()?, &*self.server);
         let is_local = socket.local_addr().is_ok_and(|address| address.ip().is_loopback());
-        let router = http::router(&self.scrape, is_local || security.as_ref().is_none_or(|it| it.allows_plain));
+        let is_public = is_local || security.as_ref().is_none_or(|it| it.allows_plain);
+        let service = service_of(http::router(&self.scrape, is_public));
         let (security, counters, tasks) = (security.clone(), counters.clone(), tasks.clone());
-        Some((socket, Server { kind: Kind::Metrics, router, limit: http::CONNECTIONS, security, counters, tasks }))
+        Some((socket, Server { kind: Kind::Metrics, service, limit: http::CONNECTIONS, security, counters, tasks }))
     }
 }
 
@@ -93,9 +94,9 @@ pub(crate) fn open_api(
         (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
     let (thread, users) = (Arbiter::new(), security.clone());
     thread.spawn_fn(move || {
-        let router = api(Arc::new(move |hash| users.bearer(hash)), is_cut_off, tasks.stopping.clone());
+        let service = api(Arc::new(move |hash| users.bearer(hash)), is_cut_off, tasks.stopping.clone());
         let server =
-            Server { kind: Kind::Api, router, limit, security: Some(security), counters, tasks: tasks.clone() };
+            Server { kind: Kind::Api, service, limit, security: Some(security), counters, tasks: tasks.clone() };
         tasks.spawn(server.run(adopt(socket)));
     });
     Ok(thread)

@@ -12,13 +12,17 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use axum::Router;
+use axum::Router;
+use axum::body::Body;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{Request, StatusCode};
+use axum::response::{IntoResponse, Response};
 use drachma_protocol::model::UserName;
 use drachma_tls::{FIRST_BYTE, Incoming};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
@@ -56,10 +60,19 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy)]
 pub(crate) struct Certified(pub(crate) bool);
 
+/// Answers requests.
+pub type Service = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// The service with these routes.
+pub(crate) fn service_of(router: Router) -> Service {
+    let router = TowerToHyperService::new(router);
+    Arc::new(move |request: Request<Body>| router.call(request).map(IntoResponse::into_response).boxed())
+}
+
 /// An HTTP server.
 pub(crate) struct Server {
     pub(crate) kind: Kind,
-    pub(crate) router: Router,
+    pub(crate) service: Service,
     /// Maximum number of open connections.
     pub(crate) limit: usize,
     pub(crate) security: Option<Arc<Security>>,
@@ -68,22 +81,21 @@ pub(crate) struct Server {
 }
 
 /// Serves plain HTTP outside a node, until it is dropped.
-pub async fn serve_locally(listener: TcpListener, router: Router) {
+pub async fn serve_locally(listener: TcpListener, service: Service) {
     let (counters, tasks) = Default::default();
-    Server { kind: Kind::Api, router, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }.run(listener).await;
+    Server { kind: Kind::Api, service, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }.run(listener).await;
 }
 
 /// Serves `/metrics` outside a node, until it is dropped. `page` returns Prometheus's text format.
 pub async fn serve_metrics(listener: TcpListener, page: impl Fn() -> String + Clone + Send + Sync + 'static) {
-    serve_locally(listener, Router::new().route("/metrics", axum::routing::get(move || std::future::ready(page()))))
-        .await;
+    let router = Router::new().route("/metrics", axum::routing::get(move || std::future::ready(page())));
+    serve_locally(listener, service_of(router)).await;
 }
 
 impl Server {
     /// Accepts connections until it is dropped. Open ones continue until the node stops, and then finish their requests.
     pub(crate) async fn run(self, listener: TcpListener) {
-        // Otherwise the router builds its services anew for each request.
-        let server = Arc::new(Server { router: self.router.with_state(()), ..self });
+        let server = Arc::new(self);
         let callers = Arc::new(Mutex::new(Callers::default()));
         // The node's own counters are about its main port.
         accept_each(listener, &Counters::default(), |stream, from| {
@@ -153,7 +165,7 @@ impl Server {
         caller: &Caller,
         is_certified: bool,
     ) -> io::Result<()> {
-        let (router, is_api) = (TowerToHyperService::new(self.router.clone()), self.kind == Kind::Api);
+        let is_api = self.kind == Kind::Api;
         let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
             caller.reach(Progress::Asked);
             caller.expect_within(None);
@@ -168,9 +180,9 @@ impl Server {
             if !is_api {
                 request.extensions_mut().insert(Certified(is_certified));
             }
-            let response = router.call(request);
+            let response = (self.service)(request.map(Body::new));
             async move {
-                let Ok(response) = response.await;
+                let response = response.await;
                 caller.expect_within(Some(NEXT_REQUEST));
                 if is_api {
                     self.count(response.status(), has_token, caller.from);

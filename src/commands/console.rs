@@ -47,7 +47,7 @@ pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -
         identity: client.identity().map_or(Identity::None, |file| Identity::File(file.to_owned())),
         ..Options::from(globals.endpoints.iter().cloned().chain(known).collect::<Vec<_>>())
     };
-    let router = drachma_http::router(Front {
+    let service = drachma_http::service(Front {
         options,
         access: Access::Console { code },
         is_loopback: true,
@@ -64,7 +64,7 @@ pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -
     }
     let _page = if args.no_open { None } else { open(&url) };
     tokio::select! {
-        () = drachma_actors::web::serve_locally(listener, router) => Ok(Exit::Done),
+        () = drachma_actors::web::serve_locally(listener, service) => Ok(Exit::Done),
         () = stop.wait() => Ok(Exit::Interrupted),
     }
 }

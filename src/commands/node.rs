@@ -135,7 +135,7 @@ fn api(config: &NodeConfig) -> Api {
     let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
     let memory = usize::try_from(config.memory.buffers()).unwrap_or(usize::MAX);
     Box::new(move |tokens, is_cut_off, stopping| {
-        drachma_http::router(Front {
+        drachma_http::service(Front {
             options,
             access: Access::Tokens(tokens),
             is_loopback,

@@ -4,14 +4,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header::{CACHE_CONTROL, CONNECTION, HOST, X_CONTENT_TYPE_OPTIONS};
 use axum::http::uri::Authority;
 use axum::http::{HeaderName, HeaderValue};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use drachma_client::ClusterId;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use crate::problem::{Problem, kinds};
@@ -22,7 +23,6 @@ const CLUSTER: HeaderName = HeaderName::from_static("drachma-cluster");
 const DISCARD_BYTES: usize = 16 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Clone)]
 pub(crate) struct Guard {
     cluster: HeaderValue,
     is_loopback: bool,
@@ -34,7 +34,7 @@ impl Guard {
         Guard { cluster, is_loopback }
     }
 
-    fn check(&self, request: &Request) -> Result<(), Problem> {
+    pub(crate) fn check(&self, request: &Request) -> Result<(), Problem> {
         let headers = request.headers();
         if self.is_loopback {
             let hosts = headers.get_all(HOST).into_iter().map(HeaderValue::as_bytes);
@@ -48,6 +48,21 @@ impl Guard {
         }
         Ok(())
     }
+
+    /// Adds the headers that every response has.
+    pub(crate) fn finish(
+        &self,
+        response: impl Future<Output = Response> + Send + 'static,
+    ) -> BoxFuture<'static, Response> {
+        let cluster = self.cluster.clone();
+        Box::pin(response.map(move |mut response| {
+            let headers = response.headers_mut();
+            headers.insert(CLUSTER, cluster);
+            headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            response
+        }))
+    }
 }
 
 /// Whether a `Host` can only mean this machine. A hostile page reaches a loopback port through a name of its own, which it
@@ -57,18 +72,6 @@ fn is_loopback(host: &[u8]) -> bool {
     let name = authority.host();
     name.eq_ignore_ascii_case("localhost")
         || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
-pub(crate) async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> Response {
-    let mut response = match guard.check(&request) {
-        Ok(()) => next.run(request).await,
-        Err(problem) => refuse(request.into_body(), problem).await,
-    };
-    let headers = response.headers_mut();
-    headers.insert(CLUSTER, guard.cluster);
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
 }
 
 pub(crate) async fn not_found(body: Body) -> Response {

@@ -1,4 +1,4 @@
-//! The *front*: the HTTP API and the console, as an [`axum::Router`].
+//! The *front*: the HTTP API and the console, as a [`Service`].
 //!
 //! The front authenticates, bounds, parses and renders. It decides nothing: [`drachma_client::books`] turns requests into
 //! transactions, and the cluster judges them with the rights of the caller's token. So a front keeps no state that matters,
@@ -10,7 +10,7 @@
 //! | `call` | checks the token (`users`), reads the body within the memory `budget`, and parses it (`strict`) |
 //! | `api` | calls the token's own client, and renders the types in `json`, or a `problem` |
 //!
-//! This crate opens no socket and starts no thread. The server that drives the router limits connections and the time for
+//! This crate opens no socket and starts no thread. The server that drives the service limits connections and the time for
 //! headers. `docs/reference/http.md` describes the API, and `docs/internals/hazards.md` what can go wrong.
 
 mod api;
@@ -31,10 +31,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
 use drachma_client::{Grant, Options};
 use drachma_tls::{TokenHash, TokenRefusal};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
+use tower_service::Service as _;
 
 use crate::guard::Guard;
 pub use crate::json::changes::ChangeTransaction;
@@ -82,19 +86,27 @@ struct Shared {
     stopping: CancellationToken,
 }
 
-/// The routes of the API and the console. Serve them in a tokio runtime with time and I/O enabled.
+/// Answers requests.
+pub type Service = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// The API and the console. Call it in a tokio runtime with time and I/O enabled.
 ///
 /// # Panics
 /// If `front.options.cluster` is not set.
-pub fn router(front: Front) -> Router {
+pub fn service(front: Front) -> Service {
     let Front { options, access, is_loopback, is_cut_off, stopping, memory } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access, memory);
     let shared = Shared { users, reports: Default::default(), cluster: cluster.to_string(), is_cut_off, stopping };
-    api::routes()
+    let routes: Router = api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)
         .method_not_allowed_fallback(guard::method_not_allowed)
-        .with_state(Arc::new(shared))
-        .layer(from_fn_with_state(Guard::new(cluster, is_loopback), guard::guard))
+        .with_state(Arc::new(shared));
+    // As a layer of the router, the guard would cost every request several allocations.
+    let guard = Guard::new(cluster, is_loopback);
+    Arc::new(move |request: Request| match guard.check(&request) {
+        Ok(()) => guard.finish(routes.clone().call(request).map(IntoResponse::into_response)),
+        Err(problem) => guard.finish(guard::refuse(request.into_body(), problem)),
+    })
 }
