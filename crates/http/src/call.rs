@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
+use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request};
 use axum::http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::request::Parts;
@@ -339,9 +340,12 @@ fn is_json(headers: &HeaderMap) -> bool {
 
 /// The decoded parameters of the path and the query.
 async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
-    let path = RawPathParams::from_request_parts(parts, &()).await;
-    let path = path.map_err(|_| kinds::INVALID_REQUEST.because("the path is not UTF-8"))?;
-    let mut pairs: Vec<_> = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let mut pairs: Vec<_> = match RawPathParams::from_request_parts(parts, &()).await {
+        Ok(path) => path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        // A payment does not pass the router.
+        Err(RawPathParamsRejection::MissingPathParams(_)) => Vec::new(),
+        Err(_) => return Err(kinds::INVALID_REQUEST.because("the path is not UTF-8")),
+    };
     if parts.uri.query().is_some() {
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
         pairs.extend(query.map_err(|error| kinds::INVALID_REQUEST.because(error.body_text()))?.0);

@@ -32,6 +32,7 @@ use std::sync::atomic::AtomicBool;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use drachma_client::{Grant, Options};
 use drachma_tls::{TokenHash, TokenRefusal};
@@ -97,15 +98,20 @@ pub fn service(front: Front) -> Service {
     let Front { options, access, is_loopback, is_cut_off, stopping, memory } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access, memory);
-    let shared = Shared { users, reports: Default::default(), cluster: cluster.to_string(), is_cut_off, stopping };
+    let shared =
+        Arc::new(Shared { users, reports: Default::default(), cluster: cluster.to_string(), is_cut_off, stopping });
     let routes: Router = api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)
         .method_not_allowed_fallback(guard::method_not_allowed)
-        .with_state(Arc::new(shared));
+        .with_state(Arc::clone(&shared));
     // As a layer of the router, the guard would cost every request several allocations.
     let guard = Guard::new(cluster, is_loopback);
     Arc::new(move |request: Request| match guard.check(&request) {
+        // Routing is a large part of a payment's cost, and its path has no parameters.
+        Ok(()) if request.method() == Method::POST && request.uri().path() == api::TRANSACTIONS => {
+            guard.finish(axum::handler::Handler::call(api::transactions::pay, request, Arc::clone(&shared)))
+        }
         Ok(()) => guard.finish(routes.clone().call(request).map(IntoResponse::into_response)),
         Err(problem) => guard.finish(guard::refuse(request.into_body(), problem)),
     })

@@ -20,9 +20,11 @@ use axum::routing::{get, post};
 
 use crate::Shared;
 
+pub(crate) const TRANSACTIONS: &str = "/v1/transactions";
+
 pub(crate) fn routes() -> Router<Arc<Shared>> {
     Router::new()
-        .route("/v1/transactions", post(transactions::pay).get(search::search_transactions))
+        .route(TRANSACTIONS, post(transactions::pay).get(search::search_transactions))
         .route("/v1/transactions/{id}", get(transactions::get_transaction))
         .route("/v1/transactions/{id}/capture", post(transactions::capture))
         .route("/v1/transactions/{id}/release", post(transactions::release))
