@@ -35,14 +35,13 @@ struct Call<'a> {
     ledgers: Ledgers,
 }
 
-/// What a payer waits for.
-#[expect(clippy::large_enum_variant, reason = "every payment gets a plan, and a box would cost each an allocation")]
+/// What a payer waits for. The large parts are boxed, because it is moved at every step, and with its driver's future.
 enum Stage {
     /// A ledger of the request, or else of the earlier payment, whose record it then has.
     Ledger(LedgerRef, Option<Box<Stored>>),
     /// The record of the earlier payment.
     Original(TxnName),
-    Planned(Attempt, Phase),
+    Planned(Box<Attempt>, Phase),
     Ended,
 }
 
@@ -53,7 +52,6 @@ struct Attempt {
 }
 
 /// What an attempt waits for.
-#[expect(clippy::large_enum_variant, reason = "every payment is sent, and a box would cost each an allocation")]
 enum Phase {
     /// The raw account of the condition with this index.
     Bound(usize, AccountId),
@@ -64,7 +62,7 @@ enum Phase {
     /// The accounts of the conditions on held amounts, because the cluster is at format level 1.
     Held,
     /// The result of this transaction.
-    Sent(Transaction, Note),
+    Sent(Box<(Transaction, Note)>),
     /// The record of its own name. Without one, it ends with this refusal, or else tries again.
     Rival(Option<Error>),
     /// A ledger of that record.
@@ -124,7 +122,7 @@ impl<'a> Payer<'a> {
             Stage::Planned(attempt, Phase::Held) => {
                 Question::Accounts(attempt.plan.held_bounds().map(|it| it.1).collect())
             }
-            Stage::Planned(_, Phase::Sent(transaction, _)) => Question::Transact(transaction),
+            Stage::Planned(_, Phase::Sent(sent)) => Question::Transact(&sent.0),
             Stage::Planned(_, Phase::Rival(_)) => Question::Rival(&self.call.name),
             Stage::Planned(_, Phase::Pause) | Stage::Ended => Question::Pause,
         }
@@ -190,7 +188,7 @@ impl Call<'_> {
     fn plan(&self, original: Option<&Stored>) -> Result<Stage, Error> {
         let plan = Plan::new(&self.name, &self.payment, &self.ledgers, original)?;
         let bounds_pending_debits = plan.held_bounds().next().is_some();
-        let attempt = Attempt { facts: Facts { bounds_pending_debits, ..plan.facts() }, plan };
+        let attempt = Box::new(Attempt { facts: Facts { bounds_pending_debits, ..plan.facts() }, plan });
         let phase = match self.caution.objection(&self.payment, original) {
             None => attempt.check_bounds(self, 0)?,
             refusal => Phase::Rival(refusal),
@@ -245,8 +243,8 @@ impl Attempt {
                 let sent = self.plan.check_held_bounds(&found).and_then(|()| self.send());
                 sent.unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
             }
-            (Phase::Sent(transaction, note), Ok(Answer::Transacted { status, replayed, decision })) => {
-                return match decision.and_then(|decision| decided(&transaction, note, decision)) {
+            (Phase::Sent(sent), Ok(Answer::Transacted { status, replayed, decision })) => {
+                return match decision.and_then(|decision| decided(&sent.0, sent.1, decision)) {
                     Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
                     None => undecided(status).map(Next::Wait),
                 };
@@ -292,7 +290,7 @@ impl Attempt {
         if let Some(refusal) = self.plan.too_late() {
             return Ok(Phase::Rival(Some(refusal)));
         }
-        self.plan.transaction(&self.facts).map(|(transaction, note)| Phase::Sent(transaction, note))
+        self.plan.transaction(&self.facts).map(|sent| Phase::Sent(Box::new(sent)))
     }
 
     /// The name is free after a conflict, so another transaction has taken a slot (hazard H26).
