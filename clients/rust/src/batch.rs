@@ -7,16 +7,16 @@
 //! are routed again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 
 use drachma_types::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_types::message::client::{Call, Response, TransactionDone, TransfersDone, Why};
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
 use drachma_types::wire::frame::LIMIT_CLIENT;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::task::{coop, yield_now};
 use tokio::time::Instant;
 
 use crate::batcher::{Batchable, Batcher, Lane, together};
@@ -321,20 +321,52 @@ fn over(inner: &Inner, group: GroupId, item: &Item) -> Answer {
     item.answer(status, false)
 }
 
-/// Runs several futures concurrently, and returns all their outputs.
+/// Runs several futures concurrently, and returns all their outputs, in order. Polls only those that were woken.
 pub(crate) async fn join_all<T, F: Future<Output = T>>(futures: impl IntoIterator<Item = F>) -> Vec<T> {
-    let mut running: Vec<Pin<Box<F>>> = futures.into_iter().map(Box::pin).collect();
-    let mut results: Vec<Option<T>> = running.iter().map(|_| None).collect();
-    poll_fn(|context| {
-        for (future, result) in running.iter_mut().zip(&mut results) {
-            if result.is_none()
-                && let Poll::Ready(value) = future.as_mut().poll(context)
-            {
-                *result = Some(value);
-            }
+    let mut running = FuturesUnordered::new();
+    for (index, future) in futures.into_iter().enumerate() {
+        running.push(future.map(move |value| (index, value)));
+    }
+    let mut results: Vec<Option<T>> = (0..running.len()).map(|_| None).collect();
+    while let Some((index, value)) = running.next().await {
+        results[index] = Some(value);
+        // Otherwise all others that are ready would be polled in vain.
+        if !coop::has_budget_remaining() {
+            yield_now().await;
         }
-        if results.iter().all(Option::is_some) { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
+    }
     results.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::poll_fn;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn many_futures_are_only_polled_when_they_can_continue_and_keep_their_order() {
+        let (senders, receivers): (Vec<_>, Vec<_>) = (0..1000).map(|_| oneshot::channel::<usize>()).unzip();
+        let polls = &Cell::new(0);
+        let counted = receivers.into_iter().map(|mut receiver| {
+            poll_fn(move |context| {
+                polls.set(polls.get() + 1);
+                receiver.poll_unpin(context)
+            })
+        });
+        let send = async {
+            for (index, sender) in senders.into_iter().enumerate().rev() {
+                if index % 250 == 249 {
+                    yield_now().await;
+                }
+                sender.send(index).unwrap();
+            }
+        };
+        let (results, ()) = tokio::join!(join_all(counted), send);
+        assert_eq!(results, Vec::from_iter((0..1000).map(Ok)));
+        assert!(polls.get() < 2100, "{} polls", polls.get());
+    }
 }
