@@ -231,7 +231,9 @@ impl Call {
     }
 
     pub(crate) fn json(self, status: StatusCode, value: &impl Serialize) -> Answer {
-        self.respond(status, JSON, to_json(value))
+        // Receipts take two to three times the bytes of their requests.
+        let bytes = to_json_with_room(value, 3 * self.body.len());
+        self.respond(status, JSON, bytes)
     }
 
     /// The response stays charged until it is sent, so a caller that does not read holds up only its own token.
@@ -261,7 +263,11 @@ impl AsRef<[u8]> for Charged {
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(512);
+    to_json_with_room(value, 0)
+}
+
+fn to_json_with_room(value: &impl Serialize, room: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(room.max(512));
     serde_json::to_writer(&mut bytes, value).expect("responses have only strings as keys");
     bytes.push(b'\n');
     bytes

@@ -144,11 +144,13 @@ fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction
 pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
     let named = |problem: Problem| problem.in_batch(|index| call.name_in_batch(index));
     let items = call.body::<BatchRequest>().map_err(named)?.transactions;
-    let (mut payments, mut refused) = (Vec::with_capacity(items.len()), Vec::new());
+    let (mut names, mut payments) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
+    let mut refused = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
         let within = |problem: Problem| named(problem.within(&format!("/transactions/{index}")));
         let (refusal, name) = (call.judge(item.old_form()), item.id.0.clone());
         let payment = item.payment(Action::Pay).map_err(within)?;
+        names.push(name.clone());
         match refusal {
             None => payments.push((name, payment)),
             Some(refusal) => refused.push((index, name, payment, refusal)),
@@ -159,19 +161,15 @@ pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
         let replays = Vec::from_iter(refused.into_iter().map(|(index, name, payment, refusal)| async move {
             let result = books.replay(&name, &payment, refusal, deadline).await;
             // As in `pay_all`: the other transaction may be far larger than the request.
-            (
-                index,
-                name,
-                result.map_err(|error| if let Error::Conflict(_) = error { Error::Conflict(None) } else { error }),
-            )
+            (index, result.map_err(|error| if let Error::Conflict(_) = error { Error::Conflict(None) } else { error }))
         }));
-        let (paid, replayed) = join(books.pay_all(&payments, deadline), join_all(replays)).await;
-        let mut results = Vec::from_iter(payments.into_iter().map(|(name, _)| name).zip(paid));
-        replayed.into_iter().for_each(|(index, name, result)| results.insert(index, (name, result)));
+        let (mut results, replayed) = join(books.pay_all(&payments, deadline), join_all(replays)).await;
+        replayed.into_iter().for_each(|(index, result)| results.insert(index, result));
         results
     };
-    let mut response = BatchResponse::default();
-    for (name, result) in results {
+    drop(payments);
+    let mut response = BatchResponse::with_capacity(names.len());
+    for (name, result) in names.into_iter().zip(results) {
         let (result, is_replay) = render(&name, result);
         response.push(TransactionId(name), result, is_replay);
     }

@@ -312,6 +312,10 @@ pub(crate) struct BatchResponse {
 }
 
 impl BatchResponse {
+    pub(crate) fn with_capacity(count: usize) -> BatchResponse {
+        BatchResponse { results: Vec::with_capacity(count), ..BatchResponse::default() }
+    }
+
     pub(crate) fn push(&mut self, id: TransactionId, result: Result<Transaction, Problem>, replayed: bool) {
         let status = result.as_ref().map_or_else(|problem| problem.status().as_u16(), |_| 201);
         *match status {
