@@ -21,7 +21,17 @@ const MICROSECONDS_DIGITS: usize = 16;
 pub fn show(micros: u64) -> String {
     // A `Timestamp` ends a day earlier, to leave room for offsets.
     let since = SignedDuration::from_micros(micros.min(LAST_SECOND) as i64);
-    format!("{:.6}Z", DateTime::constant(1970, 1, 1, 0, 0, 0, 0).saturating_add(since))
+    let at = DateTime::constant(1970, 1, 1, 0, 0, 0, 0).saturating_add(since);
+    let [month, day, hour, minute, second] = [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(i32::from);
+    let numbers = [i32::from(at.year()), month, day, hour, minute, second, at.subsec_nanosecond() / 1000];
+    // Every receipt has a date, and `format!` would cost several times as much.
+    let mut text = b"0000-00-00T00:00:00.000000Z".to_vec();
+    for (digits, mut number) in text.split_mut(|byte| *byte != b'0').zip(numbers) {
+        for digit in digits.iter_mut().rev() {
+            (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
+        }
+    }
+    String::from_utf8(text).expect("it is ASCII")
 }
 
 /// Reads a time from the command line, in microseconds since 1970: a date or a time (in UTC unless it has an offset),
@@ -93,6 +103,7 @@ mod tests {
         for (micros, text) in [
             (0, "1970-01-01T00:00:00.000000Z"),
             (NOVEMBER, "2026-11-01T00:00:00.000000Z"),
+            (1_709_211_296_789_012, "2024-02-29T12:54:56.789012Z"),
             (NOVEMBER + 1, "2026-11-01T00:00:00.000001Z"),
             (NOVEMBER - 500_000, "2026-10-31T23:59:59.500000Z"),
         ] {

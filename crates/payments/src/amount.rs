@@ -114,12 +114,26 @@ impl FromStr for Amount {
 
 impl fmt::Display for Amount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sign, width) = (if self.is_negative { "-" } else { "" }, usize::from(self.places));
-        match 10u128.checked_pow(self.places.into()) {
-            Some(1) => write!(f, "{sign}{}", self.digits),
-            Some(one) => write!(f, "{sign}{}.{:0width$}", self.digits / one, self.digits % one),
-            None => write!(f, "{sign}0.{:0width$}", self.digits),
+        // From the last digit on, and in one piece: every receipt has amounts. Any scale fits, with `-0.` before it.
+        let mut text = [0; u8::MAX as usize + 3];
+        let (mut start, mut rest, places) = (text.len(), self.digits, usize::from(self.places));
+        let mut prepend = |byte: u8| {
+            start -= 1;
+            text[start] = byte;
+        };
+        for written in 1usize.. {
+            prepend(b'0' + (rest % 10) as u8);
+            rest /= 10;
+            if written == places {
+                prepend(b'.');
+            } else if written > places && rest == 0 {
+                break;
+            }
         }
+        if self.is_negative {
+            prepend(b'-');
+        }
+        f.write_str(str::from_utf8(&text[start..]).map_err(|_| fmt::Error)?)
     }
 }
 

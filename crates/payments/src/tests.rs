@@ -175,6 +175,11 @@ fn h12_no_amount_is_guessed_or_rounded() {
         });
     }
     assert_eq!([parse::<Amount>("-0.50"), parse("-0.00")].map(|it| it.to_string()), ["-0.50", "0.00"]);
+    let shown = [(0, 0), (10, 0), (5, 3), (1205, 2), (u128::MAX, 38)]
+        .map(|(units, scale)| Amount::of(units, scale).to_string());
+    assert_eq!(shown, ["0", "10", "0.005", "12.05", "3.40282366920938463463374607431768211455"]);
+    let longest = Amount::signed(model::Balance { negative: true, magnitude: 1 }, u8::MAX);
+    assert_eq!(longest.to_string(), format!("-0.{:0255}", 1));
     assert_eq!(refusal(try_plan("a", &pay("a b 1.00, a b 5000"), None)), "invalid_amount /transfers/1/amount");
 }
 

@@ -68,7 +68,28 @@ macro_rules! shown {
     )+};
 }
 
-shown!(TransactionId, LedgerId, AccountName, Amount, Cursor, Pattern);
+shown!(Amount, Cursor, Pattern);
+
+impl Serialize for TransactionId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.0.as_str())
+    }
+}
+
+macro_rules! shown_by_name {
+    ($($name:ident $kind:ident),+) => {$(
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                match &self.0 {
+                    $kind::Name(name) => serializer.serialize_str(name.as_str()),
+                    number => serializer.collect_str(number),
+                }
+            }
+        }
+    )+};
+}
+
+shown_by_name!(LedgerId LedgerRef, AccountName AccountRef);
 
 /// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in its home account,
 /// as in `order-4711@978:customer:alice`.
