@@ -17,6 +17,7 @@ cluster.name = "front"
 placement.mode = "hash"
 timers = { heartbeat = "1s", leader_timeout = "10s" }
 tls = {}
+http.threads = 1
 node = [{ id = "n1" }]
 group = [{ id = "g1", nodes = ["n1"] }]
 END

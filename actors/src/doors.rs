@@ -1,4 +1,4 @@
-//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates. The HTTP API has another.
+//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates. The HTTP API has others.
 
 use std::io;
 use std::rc::Rc;
@@ -10,6 +10,7 @@ use actix_rt::Arbiter;
 use drachma_protocol::model::Grant;
 use drachma_tls::{TokenHash, TokenRefusal};
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -79,12 +80,14 @@ impl Doors {
     }
 }
 
-/// Serves the HTTP API on a new thread, which is returned. So JSON delays no heartbeat.
+/// Serves the HTTP API on new threads, so that JSON delays no heartbeat. Returns the one that accepts connections; the others end
+/// with it. All share one service and one server, and so the node's limits.
 ///
 /// # Errors
-/// If the socket cannot be moved there.
+/// If the socket cannot be moved there, or the threads cannot start.
 pub(crate) fn open_api(
     socket: TcpListener,
+    threads: usize,
     api: Api,
     node: &ServerState,
     security: Arc<Security>,
@@ -92,7 +95,11 @@ pub(crate) fn open_api(
 ) -> io::Result<Arbiter> {
     let (socket, limit, counters, tasks) =
         (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
-    let (thread, users) = (Arbiter::new(), security.clone());
+    let runtime = move || match threads {
+        1 => Builder::new_current_thread().enable_all().build(),
+        _ => Builder::new_multi_thread().worker_threads(threads).thread_name("http").enable_all().build(),
+    };
+    let (thread, users) = (Arbiter::try_with_tokio_rt(runtime)?, security.clone());
     thread.spawn_fn(move || {
         let service = api(Arc::new(move |hash| users.bearer(hash)), is_cut_off, tasks.stopping.clone());
         let server =

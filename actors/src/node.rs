@@ -228,9 +228,13 @@ pub(crate) fn serve(
             Some(reloader) => arbiters.push(doors.open_tls(reloader).map_err(cannot_listen)?),
             None => doors.open_plain(),
         }
-        if let (Some(listen), Some(api), Some(security)) = (web, api, node.server.security.clone()) {
+        if let (Some((listen, http)), Some(api), Some(security)) =
+            (web.zip(config.http.as_ref()), api, node.server.security.clone())
+        {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads = http.threads(cores, config.memory.bytes());
             arbiters.push(
-                doors::open_api(listen()?, api, &node.server, security, node.is_cut_off.clone())
+                doors::open_api(listen()?, threads, api, &node.server, security, node.is_cut_off.clone())
                     .map_err(cannot_listen)?,
             );
         }

@@ -27,13 +27,14 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::counters::Counters;
 use crate::security::Security;
 use crate::tasks::Tasks;
-use crate::transport::listener::accept_each;
+use crate::transport::listener::{AT_ONCE, next_connection};
 
 /// Timeout for the TLS handshake and the first request's headers.
 const FIRST_REQUEST: Duration = Duration::from_secs(10);
@@ -97,16 +98,28 @@ impl Server {
     pub(crate) async fn run(self, listener: TcpListener) {
         let server = Arc::new(self);
         let callers = Arc::new(Mutex::new(Callers::default()));
+        // Other threads may serve the connections, so accepting must not run ahead of them: a new one would be displaced before
+        // it is read, and displaced ones would use up the node's files.
+        let (files, unread) = (Arc::new(Semaphore::new(server.limit + AT_ONCE)), Arc::new(Semaphore::new(AT_ONCE)));
         // The node's own counters are about its main port.
-        accept_each(listener, &Counters::default(), |stream, from| {
+        let uncounted = Counters::default();
+        while let (Ok(file), Ok(turn)) = (files.clone().acquire_owned().await, unread.clone().acquire_owned().await) {
+            let (stream, from) = next_connection(&listener, &uncounted).await;
             let (displaced, caller) = Caller::enter(&callers, server.limit, from.ip());
             server.counters.http_connections_closed.add(displaced.into());
-            tokio::spawn(server.tasks.running.track_future(server.clone().attend(stream, caller)));
-        })
-        .await;
+            tokio::spawn(server.tasks.running.track_future(server.clone().attend(stream, caller, file, turn)));
+        }
     }
 
-    async fn attend(self: Arc<Self>, stream: TcpStream, caller: Caller) {
+    /// Keeps `turn` until it begins, and `file` until it has closed the connection.
+    async fn attend(
+        self: Arc<Self>,
+        stream: TcpStream,
+        caller: Caller,
+        file: OwnedSemaphorePermit,
+        turn: OwnedSemaphorePermit,
+    ) {
+        drop(turn);
         self.counters.http_connections_open.bump();
         // Count it before the connection closes, so that the metric is up to date when the client notices.
         let silence = async {
@@ -124,6 +137,7 @@ impl Server {
             () = silence => {}
         }
         self.counters.http_connections_open.lower();
+        drop(file);
     }
 
     async fn open(&self, mut stream: TcpStream, caller: &Caller) -> io::Result<()> {
@@ -167,12 +181,11 @@ impl Server {
     ) -> io::Result<()> {
         let is_api = self.kind == Kind::Api;
         let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
-            caller.reach(Progress::Asked);
-            caller.expect_within(None);
+            let is_stranger = caller.ask();
             let has_token = is_api && request.headers().contains_key(AUTHORIZATION);
             // The pages that need no token accept any, so they prove nothing.
             if has_token
-                && !caller.is_identified()
+                && is_stranger
                 && let Some(user) = self.user_of(&request)
             {
                 caller.reach(Progress::Identified(Some(user)));
@@ -194,7 +207,9 @@ impl Server {
         builder.keep_alive(is_api).half_close(!is_api).title_case_headers(true).header_read_timeout(None);
         builder.max_buf_size(if is_api { 64 * 1024 } else { 8 * 1024 });
         let mut connection = builder.serve_connection(TokioIo::new(&mut stream), service);
-        let Some(ended) = self.tasks.stopping.run_until_cancelled(&mut connection).await else {
+        // A token is locked whenever it is polled, so the threads must not share one.
+        let stopping = self.tasks.stopping.child_token();
+        let Some(ended) = stopping.run_until_cancelled(&mut connection).await else {
             Pin::new(&mut connection).graceful_shutdown();
             return connection.await.map_err(io::Error::other);
         };
@@ -316,8 +331,16 @@ impl Caller {
         });
     }
 
-    fn is_identified(&self) -> bool {
-        self.with(|place| place.progress.is_stranger()) == Some(false)
+    /// Notes that a request has arrived. Returns whether its caller is still a stranger.
+    fn ask(&self) -> bool {
+        let ask = |place: &mut Place| {
+            place.deadline = None;
+            if place.progress.is_stranger() {
+                place.progress = Progress::Asked;
+            }
+            place.progress.is_stranger()
+        };
+        self.with(ask) != Some(false)
     }
 
     fn expect_within(&self, timeout: Option<Duration>) {

@@ -74,16 +74,23 @@ pub(crate) async fn receive(mut arrivals: mpsc::Receiver<Arrival>, server: Rc<Se
 
 /// Passes each new connection to `start`, until it is dropped.
 pub(crate) async fn accept_each(listener: TcpListener, counters: &Counters, start: impl Fn(TcpStream, SocketAddr)) {
-    let mut pause = PAUSE;
     for count in 1usize.. {
+        let (stream, from) = next_connection(&listener, counters).await;
+        start(stream, from);
+        if count.is_multiple_of(AT_ONCE) {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Waits for a connection.
+pub(crate) async fn next_connection(listener: &TcpListener, counters: &Counters) -> (TcpStream, SocketAddr) {
+    let mut pause = PAUSE;
+    loop {
         match listener.accept().await {
-            Ok((stream, from)) => {
-                pause = PAUSE;
+            Ok(connection) => {
                 counters.connections_accepted.bump();
-                start(stream, from);
-                if count.is_multiple_of(AT_ONCE) {
-                    tokio::task::yield_now().await;
-                }
+                return connection;
             }
             Err(error) => {
                 counters.accept_errors.bump();

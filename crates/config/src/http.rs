@@ -7,6 +7,11 @@ use drachma_protocol::ids::NodeId;
 use super::address::{bindable, is_loopback, split};
 use super::{Settings, SettingsError, Source, TlsMode, raw};
 
+/// The threads share each token's client and its locks, so many gain little.
+const MOST_THREADS_BY_DEFAULT: u64 = 8;
+/// The allocator keeps free memory for each thread, so a small node gets only one for this many bytes of its budget.
+const MEMORY_PER_THREAD: u64 = 256 << 20;
+
 /// The HTTP settings of a node.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
@@ -16,6 +21,16 @@ pub struct HttpConfig {
     pub certificate: Option<PathBuf>,
     /// Whether only programs on this machine are meant to call it, so that other host names can be refused (hazard H14).
     pub is_local: bool,
+    /// The number of threads, if it is configured.
+    threads: Option<usize>,
+}
+
+impl HttpConfig {
+    /// The number of threads on a node with so many cores, and with this budget of memory in bytes.
+    pub fn threads(&self, cores: usize, memory: u64) -> usize {
+        let affordable = (memory / MEMORY_PER_THREAD).min(MOST_THREADS_BY_DEFAULT) as usize;
+        self.threads.unwrap_or((cores / 2).min(affordable).max(1))
+    }
 }
 
 /// The checked table.
@@ -26,6 +41,7 @@ pub(super) struct Http {
     pub(super) certificate: Option<PathBuf>,
     /// Whether plain HTTP is allowed beyond loopback.
     pub(super) is_tls_off: bool,
+    pub(super) threads: Option<usize>,
 }
 
 pub(super) fn check(source: &Source<'_>, raw: &raw::Http, settings: Settings) -> Result<Settings, SettingsError> {
@@ -37,7 +53,8 @@ pub(super) fn check(source: &Source<'_>, raw: &raw::Http, settings: Settings) ->
         }
     }
     let certificate = raw.certificate.as_ref().map(|file| file.get_ref().into());
-    let mut http = Http { address: None, certificate, is_tls_off: raw.tls.is_some() };
+    let threads = Some(source.number("threads", &raw.threads, 0, 1..=64)? as usize).filter(|threads| *threads > 0);
+    let mut http = Http { address: None, certificate, is_tls_off: raw.tls.is_some(), threads };
     let Some(written) = &raw.address else { return Ok(Settings { http, ..settings }) };
     let wrong = |message: String| source.error(written.span(), message);
     let address = bindable(written.get_ref()).map_err(wrong)?;
@@ -108,7 +125,7 @@ impl Settings {
     pub(super) fn http_config(&self, node: NodeId) -> Option<HttpConfig> {
         let (address, certificate) = (self.http_address(node)?, self.http.certificate.clone());
         let is_local = is_loopback(&address) && certificate.is_none() && !self.http.is_tls_off;
-        Some(HttpConfig { address, certificate, is_local })
+        Some(HttpConfig { address, certificate, is_local, threads: self.http.threads })
     }
 }
 
@@ -140,6 +157,18 @@ mod tests {
     }
 
     #[test]
+    fn the_threads_are_half_of_the_cores_as_far_as_memory_allows_unless_they_are_set() {
+        let threads = |more: &str, (cores, mebibytes): (usize, u64)| {
+            let written = with(&format!("[tls]\n[http]\naddress = 'localhost:80'\n{more}")).unwrap().to_toml();
+            assert_eq!(written.contains("threads"), !more.is_empty());
+            Settings::parse(&written, "test").unwrap().http_config(NodeId(1)).unwrap().threads(cores, mebibytes << 20)
+        };
+        let machines = [(1, 4096), (3, 4096), (8, 4096), (64, 4096), (8, 512), (8, 64)];
+        assert_eq!(machines.map(|machine| threads("", machine)), [1, 1, 4, 8, 2, 1]);
+        assert_eq!(threads("threads = 3", (2, 64)), 3);
+    }
+
+    #[test]
     fn an_unsafe_or_impossible_address_is_refused() {
         for (table, why) in [
             ("[http]\naddress = '127.0.0.1:7100'", "needs the users of access.toml"),
@@ -147,6 +176,7 @@ mod tests {
             ("[tls]\n[http]\naddress = '127.0.0.1:7103'", "n2 would serve HTTP at 127.0.0.1:7102, where n2"),
             ("[tls]\n[http]\naddress = '127.0.0.1:1'", "n2 would have no port"),
             ("[tls]\n[http]\naddress = '7100'", "expected host:port"),
+            ("[tls]\n[http]\nthreads = 0", "threads must be 1 to 64"),
             ("[tls]\n[http]\ntls = 'on'", "can only be `off`"),
             ("[tls]\n[http]\ntls = 'off'\ncertificate = 'a'", "not both"),
         ] {

@@ -392,7 +392,8 @@ impl Settings {
     /// named keep their address.
     #[must_use]
     pub fn with_ports(mut self, addresses: Vec<(NodeId, String)>) -> Settings {
-        (self.listen, self.metrics, self.http) = Default::default();
+        (self.listen, self.metrics) = Default::default();
+        self.http = http::Http { threads: self.http.threads, ..Default::default() };
         for (id, address) in addresses {
             let facts = self.founded.nodes.iter_mut().chain(&mut self.present.nodes).filter(|fact| fact.node == id);
             let listed = self.listed.iter_mut().filter(|node| node.id == id).map(|node| &mut node.address);

@@ -164,6 +164,7 @@ pub(super) struct Http {
     pub(super) address: Value<String>,
     pub(super) certificate: Value<String>,
     pub(super) tls: Value<String>,
+    pub(super) threads: Value<Number>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -171,8 +171,9 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
         ("certificate", certificate),
         ("tls", http.is_tls_off.then(|| "off".into())),
     ];
-    let keys: String =
+    let mut keys: String =
         keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", quote(&value?)))).collect();
+    keys.extend(http.threads.map(|threads| format!("threads = {threads}\n")));
     if !keys.is_empty() {
         write!(out, "\n[http]\n{keys}")?;
     }

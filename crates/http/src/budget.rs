@@ -44,11 +44,13 @@ impl Charge {
         let Share { own, all } = &*self.share;
         match bytes.checked_sub(self.bytes) {
             Some(more) if more > 0 => {
-                if own.load(Relaxed) + more > BUDGET.saturating_sub(all.load(Relaxed) + more) {
+                // Other threads charge at the same time, so each counter is checked and raised in one step.
+                let wanted = own.fetch_add(more, Relaxed) + more;
+                let raise = |all: usize| (wanted <= BUDGET.saturating_sub(all + more)).then_some(all + more);
+                if all.fetch_update(Relaxed, Relaxed, raise).is_err() {
+                    own.fetch_sub(more, Relaxed);
                     return false;
                 }
-                own.fetch_add(more, Relaxed);
-                all.fetch_add(more, Relaxed);
             }
             _ => {
                 own.fetch_sub(self.bytes - bytes, Relaxed);
@@ -68,6 +70,8 @@ impl Drop for Charge {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering::SeqCst;
+
     use super::*;
 
     #[test]
@@ -83,6 +87,23 @@ mod tests {
         assert!(first.resize(1), "a charge can always shrink");
         assert!(Charge::new(greedy).resize(1));
         drop((first, second));
+        assert_eq!(all.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn threads_cannot_take_the_same_room() {
+        let (all, holders) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
+        let contend = || {
+            let mut charge = Charge::new(Share::new(all.clone()));
+            for _ in 0..100_000 {
+                if charge.resize(BUDGET / 2) {
+                    assert_eq!(holders.fetch_add(1, SeqCst), 0);
+                    holders.fetch_sub(1, SeqCst);
+                    assert!(charge.resize(0));
+                }
+            }
+        };
+        std::thread::scope(|scope| (0..3).for_each(|_| drop(scope.spawn(contend))));
         assert_eq!(all.load(Relaxed), 0);
     }
 }

@@ -22,6 +22,9 @@ use serde_json::json;
 use crate::rig::{Rig, configuration};
 use api::Api;
 
+/// Whatever the machine, these tests run the front on several threads.
+const THREADS: &str = "[http]\nthreads = 3\n";
+
 /// A cluster with two groups, the ledgers EUR and JPY, and in each a `bank` that may go below zero.
 fn start(name: &str, nodes: &[u16]) -> (Rig, Api) {
     start_with(name, nodes, "")
@@ -29,7 +32,7 @@ fn start(name: &str, nodes: &[u16]) -> (Rig, Api) {
 
 /// The same with more sections in its configuration.
 fn start_with(name: &str, nodes: &[u16], more: &str) -> (Rig, Api) {
-    let rig = Rig::with_http(name, &(configuration(nodes.len() as u16, &[nodes, nodes]) + more));
+    let rig = Rig::with_http(name, &(configuration(nodes.len() as u16, &[nodes, nodes]) + THREADS + more));
     let api = Api::new(&rig);
     for (ledger, number, scale) in [("EUR", 978, 2), ("JPY", 392, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);

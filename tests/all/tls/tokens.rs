@@ -72,7 +72,7 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
 #[test]
 fn slow_headers_lose_their_connection_and_delay_no_other_request() {
     // Slow headers must not hold all connections (hazard H18).
-    let rig = Rig::with_http("slow-headers", &configuration(1, &[&[1], &[1]]));
+    let rig = Rig::with_http("slow-headers", &(configuration(1, &[&[1], &[1]]) + "[http]\nthreads = 3\n"));
     let connect = || TcpStream::connect(rig.http(NodeId(1)).trim_start_matches("http://")).unwrap();
     let mut slow: Vec<TcpStream> = (0..100).map(|_| connect()).collect();
     slow.iter_mut().skip(1).for_each(|it| it.write_all(b"GET /v1/health HTTP/1.1\r\nHost: local").unwrap());
@@ -83,6 +83,9 @@ fn slow_headers_lose_their_connection_and_delay_no_other_request() {
         assert_eq!(stream.read(&mut [0; 16]).unwrap(), 0);
     }
     assert_eq!(rig.count(N1, "http_connections_closed"), 100);
+    let threads = std::fs::read_dir(format!("/proc/{}/task", rig.pid(N1))).unwrap();
+    let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+    assert_eq!(names.filter(|name| name == "http\n").count(), 3);
 }
 
 #[test]
