@@ -391,6 +391,8 @@ pub(crate) struct RowLog<T> {
     /// Batches that begin before this position are packed when they are flushed, whatever the log.
     pub(super) packed_until: u64,
     pub(super) damage: Damage,
+    /// For [`RowLog::push_hashed`].
+    buffer: Vec<u8>,
     rows: PhantomData<fn() -> T>,
 }
 
@@ -413,6 +415,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             sweep: None,
             packed_until: 0,
             damage: Damage::default(),
+            buffer: Vec::new(),
             rows: PhantomData,
         }
     }
@@ -560,6 +563,30 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Appends a row. `digest` covers the row and its position.
     pub(crate) fn push(&mut self, row: &T, digest: u128) {
+        self.enter(row, digest);
+        self.kept.last.push(row);
+        self.end_row();
+    }
+
+    /// Appends a row whose digest is computed from its encoding, and encodes it only once. `hash` gets the row, its position and an
+    /// empty buffer. It returns the digest, and the encoded row within the buffer.
+    pub(crate) fn push_hashed(
+        &mut self,
+        row: &T,
+        hash: impl for<'a> FnOnce(&T, u64, &'a mut Vec<u8>) -> (u128, &'a [u8]),
+    ) {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.clear();
+        let (digest, encoded) = hash(row, self.len(), &mut buffer);
+        self.enter(row, digest);
+        self.kept.last.push_encoded(encoded);
+        self.end_row();
+        self.buffer = buffer;
+    }
+
+    /// Adds the next row to the sums and the indexes.
+    #[inline]
+    fn enter(&mut self, row: &T, digest: u128) {
         let position = self.len();
         self.sums.digest = self.sums.digest.wrapping_add(digest);
         self.index.enter(position, Some(row));
@@ -567,8 +594,6 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             self.sums.named = self.sums.named.wrapping_add(1);
             self.places.insert(txn, position);
         }
-        self.kept.last.push(row);
-        self.end_row();
     }
 
     /// Appends a gap of a snapshot.

@@ -8,7 +8,7 @@ use crate::ids::{AccountId, TxnId};
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{BalancesAt, Transfer};
 use crate::time::Date;
-use crate::wire::codec::{to_vec, wire_struct};
+use crate::wire::codec::{Encode, encode_array_len, wire_struct};
 
 /// The four totals of an account.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -72,9 +72,18 @@ impl BalanceRow {
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
-        let mut bytes = to_vec(&(position, self));
-        bytes.push(b'b');
-        xxhash_rust::xxh3::xxh3_128(&bytes)
+        self.hashed(position, &mut Vec::with_capacity(256)).0
+    }
+
+    /// Its digest, and its encoding within `out`, which must be empty.
+    fn hashed<'a>(&self, position: u64, out: &'a mut Vec<u8>) -> (u128, &'a [u8]) {
+        encode_array_len(out, 2);
+        position.encode(out);
+        let start = out.len();
+        self.encode(out);
+        let end = out.len();
+        out.push(b'b');
+        (xxhash_rust::xxh3::xxh3_128(out), &out[start..end])
     }
 }
 
@@ -82,7 +91,7 @@ impl History {
     /// Records the balances of an account after a change.
     pub(crate) fn push_balances(&mut self, row: BalanceRow) {
         count_row_of(self, row.after.account, row.origin(self.balances.len()));
-        self.balances.push(&row, row.digest(self.balances.len()));
+        self.balances.push_hashed(&row, BalanceRow::hashed);
     }
 }
 
@@ -146,5 +155,31 @@ impl Indexed for BalanceRow {
 
     fn effective(&self) -> Date {
         effective(self.cause.effective_at, self.after.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::TransferId;
+    use crate::wire::codec::to_vec;
+
+    #[test]
+    fn g48_the_digest_of_a_row_covers_its_position_its_encoding_and_a_letter() {
+        let after = BalancesAt {
+            account: AccountId(7),
+            transfer: TransferId(u128::MAX),
+            at: Date(300),
+            debits_pending: 1,
+            debits_posted: 2,
+            credits_pending: 3,
+            credits_posted: 4,
+        };
+        let change = BalanceChange { is_debit: true, reserved: 0, released: 0, posted: 2 };
+        let row = BalanceRow { after, change, cause: Cause::of(&Transfer::default(), true, None), stay: 0, lead: 5 };
+        for position in [0, 127, 128, 1 << 40] {
+            let digest = xxhash_rust::xxh3::xxh3_128(&[to_vec(&(position, &row)), vec![b'b']].concat());
+            assert_eq!(row.hashed(position, &mut Vec::new()), (digest, &to_vec(&row)[..]));
+        }
     }
 }

@@ -23,7 +23,7 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{Indexed, LOOKS, Wanted};
 use crate::model::{Facets, Record, Tag, checksum};
 use crate::time::{Date, Dated, Moment, Timestamp};
-use crate::wire::codec::{Encode, from_slice, wire_struct};
+use crate::wire::codec::{Encode, encode_array_len, from_slice, wire_struct};
 
 /// The maximum number of a record's bytes in a row. That of a payment with a fee fits one.
 const FRAGMENT: usize = 512;
@@ -96,7 +96,17 @@ impl Fragment {
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
-        xxhash_rust::xxh3::xxh3_128(&encode(&(b'r', position, self)))
+        self.hashed(position, &mut Vec::with_capacity(2 * FRAGMENT)).0
+    }
+
+    /// Its digest, and its encoding within `out`, which must be empty.
+    fn hashed<'a>(&self, position: u64, out: &'a mut Vec<u8>) -> (u128, &'a [u8]) {
+        encode_array_len(out, 3);
+        b'r'.encode(out);
+        position.encode(out);
+        let start = out.len();
+        self.encode(out);
+        (xxhash_rust::xxh3::xxh3_128(out), &out[start..])
     }
 
     /// Whether no replica writes such a row.
@@ -114,7 +124,7 @@ impl Fragment {
     }
 }
 
-/// Encodes a row or a record of the usual size without growing the buffer.
+/// Encodes a record of the usual size without growing the buffer.
 fn encode(value: &impl Encode) -> Vec<u8> {
     let mut out = Vec::with_capacity(2 * FRAGMENT);
     value.encode(&mut out);
@@ -199,6 +209,22 @@ fn push(history: &mut History, txn: TxnId, mut record: Bytes, tagged: Option<&Re
         // The count is for estimates of disk space.
         (0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES))
             .for_each(|_| count_row_of(history, txn.first, row.origin()));
-        history.records.push(&row, row.digest(history.records.len()));
+        history.records.push_hashed(&row, Fragment::hashed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::codec::to_vec;
+
+    #[test]
+    fn g48_the_digest_of_a_row_covers_a_letter_its_position_and_its_encoding() {
+        let bytes = Bytes::from_static(b"record");
+        let row = Fragment { home: AccountId(7), outcome: (300, 1), bytes, is_last: true, tagging: None };
+        for position in [0, 127, 128, 1 << 40] {
+            let digest = xxhash_rust::xxh3::xxh3_128(&to_vec(&(b'r', position, &row)));
+            assert_eq!(row.hashed(position, &mut Vec::new()), (digest, &to_vec(&row)[..]));
+        }
     }
 }
