@@ -3,8 +3,9 @@
 //! A name has one outcome because it has one identity, whose home decides as for any id. Everything that moves, pins or looks
 //! up an outcome therefore works for names, too. Only the home adds the record, in the same step as the outcome.
 
+use super::transfer::record_with;
 use crate::ids::TxnId;
-use crate::ledger::shards::own;
+use crate::ledger::history::records::EncodedRecord;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::message::client::TransactionDone;
@@ -19,25 +20,18 @@ pub(super) fn settle(
     rejection: Option<Rejection>,
     stamp: Stamp,
 ) -> Option<Decision> {
-    let decision = Decision::of(rejection, stamp.date);
-    state.record(stamp.txn, Some(digest), rejection, stamp);
-    let record = Record::of(transaction?, decision)?;
-    add_record(state, stamp.txn, &record);
-    Some(decision)
-}
-
-fn add_record(state: &mut LedgerState, txn: TxnId, record: &Record) {
-    let checksum = state.history.add_record(txn, record, state.clock.level());
-    own::count_outcome(&mut state.shards, txn, checksum);
+    let (decision, level) = (Decision::of(rejection, stamp.date), state.clock.level());
+    let record = transaction.and_then(|it| Record::of(it, decision)).map(|it| EncodedRecord::of(&it, level));
+    record_with(state, stamp.txn, Some(digest), rejection, record.as_ref(), stamp);
+    record.map(|_| decision)
 }
 
 /// Cancels an id or a name that has no outcome, whatever its content. Returns the result for clients that wait for it.
 pub(super) fn cancel(state: &mut LedgerState, name: Option<TxnName>, stamp: Stamp) -> TransactionDone {
-    state.record(stamp.txn, None, Some(Reason::Cancelled.into()), stamp);
     let record = name.map(|name| Record::cancelled(name, stamp.date));
-    if let Some(record) = &record {
-        planted!(Bug::CancelWithoutRecord => {}, else add_record(state, stamp.txn, record));
-    }
+    let encoded = record.as_ref().map(|record| EncodedRecord::of(record, state.clock.level()));
+    let encoded = planted!(Bug::CancelWithoutRecord => None, else encoded);
+    record_with(state, stamp.txn, None, Some(Reason::Cancelled.into()), encoded.as_ref(), stamp);
     let result = TransferResult::Done(Outcome::Rejected(Reason::Cancelled));
     TransactionDone { decision: record.map(|record| record.decision), ..result.into() }
 }

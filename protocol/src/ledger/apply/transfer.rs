@@ -12,6 +12,7 @@ use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet,
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
 use crate::ledger::history::outcomes::assert_open;
+use crate::ledger::history::records::EncodedRecord;
 use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::moves::Closing;
@@ -190,12 +191,7 @@ impl LedgerState {
         rejection: Option<Rejection>,
         stamp: Stamp,
     ) {
-        if rejection.is_some() {
-            self.history.meter.count(|| Sample::at(txn.first));
-        }
-        let stamp = planted!(Bug::OutcomeStampedLocally => self.clock.stamp(stamp.by, stamp.txn), else stamp);
-        let checksum = self.history.record(txn, digest, rejection, stamp);
-        own::count_outcome(&mut self.shards, txn, checksum);
+        record_with(self, txn, digest, rejection, None, stamp);
     }
 
     /// Posts transfers that have passed all checks. They are posted together: each account obeys its rules before and
@@ -337,6 +333,23 @@ impl LedgerState {
             self.enqueue(PriorityClass::Read, (what, txn_age, Vec::new()), deadline, &effects.into());
         }
     }
+}
+
+/// Records the first outcome of an id, and with it the `record` of its name.
+pub(super) fn record_with(
+    state: &mut LedgerState,
+    txn: TxnId,
+    digest: Option<ContentDigest>,
+    rejection: Option<Rejection>,
+    record: Option<&EncodedRecord>,
+    stamp: Stamp,
+) {
+    if rejection.is_some() {
+        state.history.meter.count(|| Sample::at(txn.first));
+    }
+    let stamp = planted!(Bug::OutcomeStampedLocally => state.clock.stamp(stamp.by, stamp.txn), else stamp);
+    let checksum = state.history.record(txn, digest, rejection, record, stamp);
+    own::count_outcome(&mut state.shards, txn, checksum);
 }
 
 /// Removes an operation from the queue without an outcome, and tells it to come again.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::linked::Log;
 use super::posted::PostedRow;
 use super::prefetch::Lookup;
+use super::records::{self, EncodedRecord};
 use super::residents::{Origin, Residents};
 use super::{History, count_row_of};
 use crate::ids::TxnId;
@@ -164,19 +165,23 @@ impl History {
         compare(self, TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
     }
 
-    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id. Returns its
-    /// [checksum].
+    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id. A name also
+    /// gets its `record`. Returns the [checksum] of both.
     pub(crate) fn record(
         &mut self,
         txn: TxnId,
         digest: Option<ContentDigest>,
         rejection: Option<Rejection>,
+        record: Option<&EncodedRecord>,
         stamp: Stamp,
     ) -> u128 {
         assert_open(self, txn);
         let row = new_row(self, txn, digest, rejection, stamp);
         push(self, txn, row);
-        checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None))
+        let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None));
+        let Some(record) = record else { return sum };
+        records::push(self, txn, &row, record);
+        sum.wrapping_add(record.checksum)
     }
 
     /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only

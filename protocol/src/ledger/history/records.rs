@@ -124,11 +124,27 @@ impl Fragment {
     }
 }
 
-/// Encodes a record of the usual size without growing the buffer.
-fn encode(value: &impl Encode) -> Vec<u8> {
-    let mut out = Vec::with_capacity(2 * FRAGMENT);
-    value.encode(&mut out);
-    out
+/// A record that is ready to be stored. It depends on nothing but the record and the format level.
+pub(crate) struct EncodedRecord {
+    bytes: Bytes,
+    /// Its first ledger, or 0, and its facets; `None` at format level 1.
+    facets: Option<(u32, Facets)>,
+    /// Its [checksum].
+    pub(super) checksum: u128,
+}
+
+impl EncodedRecord {
+    pub(crate) fn of(record: &Record, level: u8) -> EncodedRecord {
+        // The record of a payment fits without growing the buffer.
+        let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT / 2);
+        record.encode(&mut bytes);
+        let (facets, checksum) = ((level >= SECOND).then(|| facets(record)), checksum::of_record(&bytes));
+        EncodedRecord { bytes: bytes.into(), facets, checksum }
+    }
+}
+
+fn facets(record: &Record) -> (u32, Facets) {
+    (record.ledgers.first().copied().unwrap_or(0), Facets::of(record))
 }
 
 /// A position in the log of outcomes from which on all records have tags.
@@ -159,17 +175,6 @@ pub(crate) fn gather(
 }
 
 impl History {
-    /// Stores the record of a name, and returns its [checksum].
-    ///
-    /// # Panics
-    /// Unless the last outcome is that of the name, recorded at its home, and has no record yet.
-    pub(crate) fn add_record(&mut self, txn: TxnId, record: &Record, level: u8) -> u128 {
-        let encoded = encode(record);
-        let sum = checksum::of_record(&encoded);
-        push(self, txn, encoded.into(), (level >= SECOND).then_some(record));
-        sum
-    }
-
     /// The record of a name whose home is here, and the user of its outcome.
     pub(crate) fn record_of(&self, txn: TxnId) -> Option<(Record, UserNumber)> {
         let (position, row) = self.outcomes.find_map(txn, |position, (_, row)| {
@@ -186,25 +191,36 @@ pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) ->
 }
 
 /// Adds the encoded record of the outcome that has just arrived.
-pub(crate) fn import(history: &mut History, txn: TxnId, encoded: Bytes, level: u8) {
-    let record = (level >= SECOND).then(|| from_slice::<Record>(&encoded).ok()).flatten();
-    push(history, txn, encoded, record.as_ref());
+///
+/// # Panics
+/// Unless the last outcome is that of the name, recorded at its home, and has no record yet.
+pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes, level: u8) {
+    let last = history.outcomes.len().checked_sub(1).and_then(|position| history.outcomes.at(position));
+    let (_, outcome) = last.filter(|(id, row)| *id == txn && !row.is_pinned).expect("a record follows its outcome");
+    let record = (level >= SECOND).then(|| from_slice::<Record>(&bytes).ok()).flatten();
+    let checksum = checksum::of_record(&bytes);
+    push(history, txn, &outcome, &EncodedRecord { bytes, facets: record.as_ref().map(facets), checksum });
 }
 
-/// Adds the rows of an encoded record, with the tags of `tagged`.
-fn push(history: &mut History, txn: TxnId, mut record: Bytes, tagged: Option<&Record>) {
-    let position = history.outcomes.len().checked_sub(1).expect("a record follows its outcome");
-    let is_its_own =
-        |(id, row): &(TxnId, OutcomeRow)| *id == txn && !row.is_pinned && row.records == history.records.len();
-    let (_, outcome) = history.outcomes.at(position).filter(is_its_own).expect("a record follows its outcome");
-    let Facets { mut tags, effective_at } = tagged.map(Facets::of).unwrap_or_default();
-    let ledger = tagged.map(|record| record.ledgers.first().copied().unwrap_or(0));
-    let (is_spread, rows) = (tags.len() > TAGS, record.len().div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS)));
+/// Adds the rows of a record. `outcome` is the last row of its log.
+pub(super) fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &EncodedRecord) {
+    assert_eq!(outcome.records, history.records.len(), "a record begins where its outcome says");
+    let (position, len) = (history.outcomes.len() - 1, record.bytes.len());
+    let tags = record.facets.as_ref().map_or(&[][..], |(_, facets)| &facets.tags[..]);
+    let (is_spread, rows) = (tags.len() > TAGS, len.div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS)));
+    let mut shares = tags.rchunks(TAGS);
     for number in 0..rows {
-        let bytes = record.split_to(record.len().min(FRAGMENT));
-        let tags = if tags.len() > TAGS { tags.split_off(tags.len() - TAGS) } else { std::mem::take(&mut tags) };
+        let bytes = record.bytes.slice(len.min(number * FRAGMENT)..len.min((number + 1) * FRAGMENT));
+        let tags = shares.next().unwrap_or_default().to_vec();
         let (at, is_first, is_last) = (outcome.at, number == 0, number + 1 == rows);
-        let tagging = ledger.map(|ledger| Tagging { at, effective_at, ledger, tags, is_first, is_spread });
+        let tagging = record.facets.as_ref().map(|&(ledger, Facets { effective_at, .. })| Tagging {
+            at,
+            effective_at,
+            ledger,
+            tags,
+            is_first,
+            is_spread,
+        });
         let row = Fragment { home: txn.first, outcome: (position, outcome.stay), bytes, is_last, tagging };
         // The count is for estimates of disk space.
         (0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES))

@@ -301,7 +301,10 @@ impl Shards {
 
     /// Looks up an id. Reserved accounts, such as homes of names, are [`NotFound`](Lookup::NotFound) in their group.
     pub(crate) fn lookup(&self, account: AccountId) -> Lookup {
-        if let Some(place) = self.place(account) {
+        // No home of names is in the index, and searching for one would wait for memory.
+        if !account.is_name_home()
+            && let Some(place) = self.place(account)
+        {
             return Lookup::Local(place);
         }
         // The home of an account's names is where that account is, or would be created.

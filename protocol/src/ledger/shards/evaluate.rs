@@ -65,8 +65,10 @@ pub(crate) fn evaluate_new(
         return Err(Rejection::new(Reason::Condition).or(Blame::Condition(index as u32)));
     }
     evaluate_operations(scope, transaction, examined)?;
-    if scope.shards.keys.sums.bytes + most_bytes(transaction) <= key_bytes {
-        return Ok(()); // The common case, without reading the keys again.
+    let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
+    let writes_no_keys = examined.writes.is_empty() && swaps == 0;
+    if writes_no_keys || scope.shards.keys.sums.bytes + most_bytes(transaction, swaps) <= key_bytes {
+        return Ok(()); // The common cases, without reading the keys again.
     }
     let bytes =
         |key: &Key, value: Option<&Value>| value.map_or(0, |value| key.as_bytes().len() + value.as_bytes().len());
@@ -190,9 +192,8 @@ pub(crate) fn nested_ids(scope: Scope<'_>, txn: TxnId, action: &Action) -> impl 
     action.transaction().map(|it| nested(scope, txn, it)).unwrap_or_default().into_iter().map(|(named, _)| named)
 }
 
-/// An upper limit for the bytes that a transaction can add to the keys and values of a group.
-fn most_bytes(transaction: &Transaction) -> u64 {
-    let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
+/// An upper limit for the bytes that a transaction with this many swaps can add to the keys and values of a group.
+fn most_bytes(transaction: &Transaction, swaps: usize) -> u64 {
     (transaction.encoded_len() + NUMBER_LIMIT * transaction.operations.len() + 2 * VALUE_LIMIT * swaps) as u64
 }
 
