@@ -23,7 +23,7 @@ use super::file::{PageWriter, Pages, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Dated, Timestamp};
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, wire_struct};
 
 /// Maximum number of rows in a run.
 pub(crate) const RUN: usize = 4096;
@@ -87,6 +87,14 @@ pub(crate) trait Indexed {
     /// The id whose outcome this row records, if any.
     fn id(&self) -> Option<TxnId> {
         None
+    }
+
+    /// The same from an encoded row. Flushing asks every row, so a type that can should not decode all of it.
+    fn id_in(row: &[u8]) -> Option<TxnId>
+    where
+        Self: Decode,
+    {
+        from_slice::<Self>(row).expect("rows in the log decode").id()
     }
 }
 

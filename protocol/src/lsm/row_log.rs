@@ -258,6 +258,7 @@ pub(super) struct FlushBatch {
     /// Decodes the id whose outcome a row records, if any.
     id: fn(&[u8]) -> Option<TxnId>,
     is_packed: bool,
+    may_have_gaps: bool,
 }
 
 /// A flushed batch, with its indexes.
@@ -273,8 +274,8 @@ impl Runnable for FlushBatch {
     type Output = FlushedRows;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<FlushedRows, D::Error> {
-        // Only a packed batch has gaps.
-        let is_kept = |chunk: usize, row| !self.is_packed || self.chunks[chunk].has_row(row);
+        // The index is not in the order of the rows, so looking at each of them would wait for memory.
+        let is_kept = |chunk: usize, row| !self.may_have_gaps || self.chunks[chunk].has_row(row);
         let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, self.is_packed)?)?;
         let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, self.is_packed)?)?;
         let rows = self.chunks.iter().flat_map(|chunk| chunk.rows());
@@ -388,7 +389,7 @@ pub(crate) struct RowLog<T> {
     sums_of_runs: Sums,
     pub(super) flush: Option<Arc<Job<FlushBatch>>>,
     pub(super) sweep: Option<Sweep>,
-    /// Batches that begin before this position are packed when they are flushed, whatever the log.
+    /// Batches that begin before this position are packed when they are flushed, whatever the log. Only they may have gaps.
     pub(super) packed_until: u64,
     pub(super) damage: Damage,
     /// For [`RowLog::push_hashed`].
@@ -706,10 +707,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         }
         let attributes = self.index.full()?;
         let first = self.kept.in_memory();
-        let id = |row: &[u8]| Stored::<T>::of(row).row()?.id();
+        let id = |row: &[u8]| if row[0] == NIL { None } else { T::id_in(row) };
         let chunks = full.iter().take(CHUNKS).cloned().collect();
-        let is_packed = T::IS_PACKED || first < self.packed_until;
-        let job = Job::new(FlushBatch { first, chunks, attributes, id, is_packed });
+        let may_have_gaps = first < self.packed_until;
+        let is_packed = T::IS_PACKED || may_have_gaps;
+        let job = Job::new(FlushBatch { first, chunks, attributes, id, is_packed, may_have_gaps });
         self.flush = Some(job.clone());
         Some(StorageTask(Work::FlushBatch(job)))
     }

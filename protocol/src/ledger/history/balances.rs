@@ -156,6 +156,10 @@ impl Indexed for BalanceRow {
     fn effective(&self) -> Date {
         effective(self.cause.effective_at, self.after.at)
     }
+
+    fn id_in(_: &[u8]) -> Option<TxnId> {
+        None
+    }
 }
 
 #[cfg(test)]

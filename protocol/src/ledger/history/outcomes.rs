@@ -24,7 +24,7 @@ use crate::lsm::readable;
 use crate::model::{Blame, ContentDigest, Decided, Decision, Outcome, Reason, Rejection, Transfer, checksum};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
-use crate::wire::codec::{to_vec, wire_struct};
+use crate::wire::codec::{Decode, Reader, to_vec, wire_struct};
 
 /// The recorded outcome of an id, compared with the content of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -117,6 +117,11 @@ impl Indexed for Named {
 
     fn id(&self) -> Option<TxnId> {
         Some(self.0)
+    }
+
+    fn id_in(row: &[u8]) -> Option<TxnId> {
+        let mut reader = Reader::new(row);
+        Some(reader.array_of(2).and_then(|()| TxnId::decode(&mut reader)).expect("rows in the log decode"))
     }
 }
 

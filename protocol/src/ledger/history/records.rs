@@ -87,6 +87,10 @@ impl Indexed for Fragment {
     fn ledger(&self) -> u32 {
         self.tagging.as_ref().map_or(0, |it| it.ledger)
     }
+
+    fn id_in(_: &[u8]) -> Option<TxnId> {
+        None
+    }
 }
 
 impl Fragment {
