@@ -225,6 +225,9 @@ pub(super) fn entries(path: &Path) -> Result<Vec<PathBuf>, StorageError> {
 
 /// Number of bytes written between two syncs.
 const STEP: usize = 1 << 20;
+/// Number of zeros in one write to a new segment. Linux sizes the folios of the page cache by the writes that create them, and each
+/// later sync of a few bytes takes more processor time in a large folio.
+const ZEROS: usize = 64 * 1024;
 
 /// Writes a large file and syncs it in steps. So a concurrent sync of the log waits for one step, and not for gigabytes
 /// in the page cache.
@@ -257,9 +260,9 @@ pub(super) fn make_segment(layout: &Layout, number: u32, size: u32) -> Result<Fi
     layout.make_directory(&layout.log())?;
     let unfinished = layout.unfinished();
     let file = make_file(&unfinished, |file| {
-        let (zeros, mut steps, mut left) = (vec![0; STEP], Steps::default(), size as usize);
+        let (zeros, mut steps, mut left) = (vec![0; ZEROS], Steps::default(), size as usize);
         while left > 0 {
-            let step = left.min(STEP);
+            let step = left.min(ZEROS);
             steps.write(file, &zeros[..step])?;
             left -= step;
         }
