@@ -18,7 +18,8 @@ thread_local! {
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a role's step, and returns false if it has panicked. The caller must then call [`end`].
+/// Runs a role's step, and returns false if it has panicked. The caller must then call [`end`], unless the work has changed nothing, and
+/// a role repeats it.
 pub(crate) fn survives(step: impl FnOnce()) -> bool {
     IS_CAUGHT.set(true);
     let result = catch_unwind(AssertUnwindSafe(step));

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::lsm::{RowDevice, RowFile, StorageTask};
+use drachma_protocol::lsm::{Priority, RowDevice, RowFile, StorageTask};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::fatal::{AbortOnPanic, fail};
 use super::files::{self, Layout, Steps};
 use super::{LogEvent, StorageError, private};
-use crate::{factory, memory};
+use crate::{factory, memory, panics};
 
 /// The history files of a data directory.
 #[derive(Clone)]
@@ -216,7 +216,8 @@ impl Drop for Written {
 
 /// How long the files of merged runs may remain when no other task arrives.
 const IDLE: Duration = Duration::from_secs(1);
-/// While no history is flushed, freed memory is given back after every this many periods of [`IDLE`]. A busy node reuses it instead.
+/// While no history is flushed, or no entry decoded, freed memory is given back after every this many periods of [`IDLE`]. A busy node
+/// reuses it instead.
 const GIVE_BACK_EVERY: u64 = 5;
 
 enum Work {
@@ -228,8 +229,8 @@ enum Work {
 /// Passes tasks to the threads. Never blocks.
 #[derive(Clone)]
 pub(super) struct HistoryHandle {
-    /// One for each [`Priority`](drachma_protocol::lsm::Priority).
-    queues: [Sender<Work>; 4],
+    /// One for each [`Priority`].
+    queues: [Sender<Work>; 5],
     closed: Arc<AtomicBool>,
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
@@ -272,7 +273,7 @@ pub(super) fn start(
     let mut start = |name: &str| {
         let (queue, work) = unbounded::<Work>();
         let (files, lock, sink) = (files.clone(), lock.clone(), sink.clone());
-        let flushes = name == "history";
+        let gives_back = matches!(name, "history" | "decode");
         threads.push(std::thread::Builder::new().name(name.into()).spawn(move || {
             let _guard = AbortOnPanic;
             let _lock = lock;
@@ -291,7 +292,7 @@ pub(super) fn start(
                     Err(RecvTimeoutError::Timeout) => {
                         _last = None;
                         idle += 1;
-                        if flushes && idle.is_multiple_of(GIVE_BACK_EVERY) {
+                        if gives_back && idle.is_multiple_of(GIVE_BACK_EVERY) {
                             memory::give_back();
                         }
                         continue;
@@ -299,17 +300,28 @@ pub(super) fn start(
                     Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 };
                 let mut files = files.clone();
+                idle = 0;
+                if task.priority() == Priority::Decode {
+                    // Ending the process here would bypass the quarantine. The replica decodes the entry again, and meets the
+                    // same panic if it is real.
+                    if panics::survives(|| drop(task.carry_out(&mut files))) {
+                        continue;
+                    }
+                    return tracing::error!(
+                        "decoding ahead has failed, so large batches are slower until the node restarts"
+                    );
+                }
                 match task.carry_out(&mut files) {
                     Ok(()) => sink(LogEvent::TaskDone(group)),
                     Err(_) if files.closed.load(Ordering::Relaxed) => return,
                     Err(error) => fail(&error),
                 }
                 _last = Some(task);
-                idle = 0;
             }
         })?);
         Ok::<_, Error>(queue)
     };
-    let queues = [start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?];
+    let queues =
+        [start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?, start("decode")?];
     Ok(HistoryHandle { queues, closed: files.closed.clone(), threads: Arc::new(Mutex::new(threads)) })
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use drachma_protocol::ids::{AccountId, Slot, TransferId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotName, SnapshotReader};
-use drachma_protocol::lsm::{Unreadable, readable};
+use drachma_protocol::lsm::{StorageTask, Unreadable, readable};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
 use drachma_protocol::model::{Grant, Outcome, Transfer};
 use drachma_protocol::time::{Date, LogTime, Span};
@@ -88,6 +88,22 @@ fn flushed_history_is_read_from_files_that_are_deleted_with_the_ledger() {
     drop(ledger);
     log.handle.close();
     assert_eq!(directory.files("history"), [""; 0]);
+}
+
+#[test]
+fn a_panic_while_decoding_ahead_is_left_to_the_replica() {
+    let directory = Directory::formatted();
+    let log = Log::start(directory.open().unwrap());
+    let (began, has_begun) = std::sync::mpsc::channel();
+    let fail = move || {
+        began.send(()).unwrap();
+        panic!("this entry cannot be decoded");
+    };
+    log.handle.run_task(G1, StorageTask::decode(fail));
+    has_begun.recv().unwrap();
+    let mut ledger = ledger();
+    assert_eq!(log.run_task(&mut ledger), 6, "the other threads go on");
+    log.handle.close();
 }
 
 #[test]

@@ -68,6 +68,7 @@ use crate::time::Date;
 use crate::wal::lineage::Lineage;
 use access::Access;
 use apply::batch::Buffers;
+use apply::decoded::Lookahead;
 use apply::entry::EntryCursor;
 use shards::accounts::Lookup;
 use snapshot::Snapshot;
@@ -102,6 +103,7 @@ const READ_WORK: usize = 16;
 pub struct Ledger {
     state: LedgerState,
     entry: Option<Box<EntryCursor>>,
+    lookahead: Lookahead,
     buffers: Buffers,
     last_work: usize,
     /// The highest cost of the last entries, halved with each further one.
@@ -119,13 +121,25 @@ impl Deref for Ledger {
 /// A ledger between two entries.
 impl From<LedgerState> for Ledger {
     fn from(state: LedgerState) -> Ledger {
-        Ledger { state, entry: None, buffers: Buffers::default(), last_work: 0, recent_cost: 0 }
+        let (lookahead, buffers) = Default::default();
+        Ledger { state, entry: None, lookahead, buffers, last_work: 0, recent_cost: 0 }
     }
 }
 
 /// Makes applying wait while more than `bytes` of the history wait behind a flush. No result depends on it.
 pub(crate) fn limit_backlog(ledger: &mut Ledger, bytes: u64) {
     ledger.state.history.backlog_limit = bytes;
+}
+
+/// The next task that decodes an entry before it begins, or frees what was decoded. Call it until it returns `None`. `entry_at` returns
+/// the entry of a slot, chosen or not. Those below `least` bytes are left to applying. No result depends on whether or when a task runs.
+pub(crate) fn decode_ahead<'a>(
+    ledger: &mut Ledger,
+    least: usize,
+    entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
+) -> Option<StorageTask> {
+    let (applied, begun) = (ledger.applied(), usize::from(ledger.is_busy()));
+    ledger.lookahead.free(applied).or_else(|| ledger.lookahead.decode(applied.plus(begun), least, entry_at))
 }
 
 /// The number of rows in the history.
@@ -165,7 +179,9 @@ impl Ledger {
         assert!(self.entry.is_none(), "entries are applied one after the other");
         let clock = &mut self.state.clock;
         assert_eq!(slot, clock.applied, "entries are applied in their order");
-        let entry = EntryCursor::new(slot, entry.into(), std::mem::take(&mut self.buffers));
+        let entry: Bytes = entry.into();
+        let decoded = self.lookahead.of(slot, &entry);
+        let entry = EntryCursor::new(slot, entry, decoded, std::mem::take(&mut self.buffers));
         clock.time = planted!(Bug::LogTimeBack => entry.time(), else clock.time.max(entry.time()));
         clock.date = clock.date.max(entry.date());
         self.entry = Some(Box::new(entry));

@@ -1,4 +1,5 @@
-//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, sweeping, scanning and repairing.
+//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, sweeping, scanning and repairing. Decoding entries
+//! ahead takes the same way to its thread.
 
 use std::any::Any;
 use std::fmt;
@@ -72,6 +73,8 @@ pub enum Priority {
     Background,
     /// Reads rows for a shard move or a new index of ids, which must neither delay flushing nor wait for a long merge.
     Scan,
+    /// Decodes an entry before it is applied. Nothing waits for such a task, so it may be dropped, and its end need not be reported.
+    Decode,
 }
 
 /// Where a task that only reads leaves its result.
@@ -121,6 +124,11 @@ impl StorageTask {
         (StorageTask(Work::Scan(priority, Arc::new(work))), result)
     }
 
+    /// A task that needs no disk, and whose result is optional.
+    pub fn decode(work: impl Fn() + Send + Sync + 'static) -> StorageTask {
+        StorageTask(Work::Scan(Priority::Decode, Arc::new(work)))
+    }
+
     /// Does the work. [`Ledger::collect_finished`](crate::ledger::Ledger::collect_finished) then uses the result.
     ///
     /// # Errors
@@ -164,6 +172,7 @@ impl fmt::Debug for StorageTask {
             Work::Compaction(_) => "StorageTask(ids)",
             Work::Sweep(_) => "StorageTask(sweep)",
             Work::Patch(_) | Work::Attributes(_) | Work::Run(_) => "StorageTask(repair)",
+            Work::Scan(Priority::Decode, _) => "StorageTask(decode)",
             Work::Scan(..) => "StorageTask(scan)",
             Work::NoUse { .. } => "StorageTask(of no use)",
         })

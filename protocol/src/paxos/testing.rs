@@ -217,8 +217,10 @@ impl Group {
                     return unread.push(task);
                 }
                 let Ok(()) = task.carry_out(&mut MemoryDevice::default());
-                self.step(me.node, me.role, Input::TaskDone);
-                self.step(me.node, me.role, Input::Turn);
+                if task.priority() != Priority::Decode {
+                    self.step(me.node, me.role, Input::TaskDone);
+                    self.step(me.node, me.role, Input::Turn);
+                }
             }
             Effect::ReadSnapshot { slot, offset } => {
                 let Some(node) = self.nodes.get_mut(&me.node) else { return };

@@ -58,7 +58,7 @@ pub enum Effect {
     },
     /// Run a task on the ledger's history in the background: flush, merge or read. Completed by
     /// [`TaskDone`](super::Input::TaskDone). Tasks of the same [priority](StorageTask::priority) run in the order of
-    /// the requests.
+    /// the requests. One that [decodes](crate::lsm::Priority::Decode) needs no completion.
     RunTask(StorageTask),
     /// Respond to a client.
     Reply {

@@ -1,9 +1,8 @@
 //! Batches of transfers, transactions or accounts, decoded and applied in steps.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
+use super::decoded::{Decoded, Position};
 use super::transfer::{AHEAD, Submitted};
 use super::{execute, prefetch};
 use crate::ids::{CommandRef, Session, TransferId, TxnId};
@@ -19,8 +18,7 @@ use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::message::output::{CommandResult, Output};
 use crate::model::{
-    BATCH_LIMIT, ContentDigest, CreateResult, ItemResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer,
-    TransferResult,
+    BATCH_LIMIT, CreateResult, ItemResult, NewAccount, Operation, Outcome, Reply, Transfer, TransferResult,
 };
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Reader};
@@ -96,7 +94,8 @@ pub(crate) struct TransactionBatch {
     session: Option<Session>,
     sequence: u64,
     deadline: LogTime,
-    body: Body<(Arc<Transaction>, ContentDigest)>,
+    body: Body<Decoded>,
+    end: Position,
     next: usize,
     /// The number of transactions whose pages of the history were prefetched.
     foreseen: usize,
@@ -109,8 +108,8 @@ pub(crate) struct TransactionBatch {
 
 impl TransactionBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
-    pub(crate) fn open(
-        place: CommandRef,
+    pub(super) fn open(
+        (place, end): (CommandRef, Position),
         command: &ClientCommand,
         by: Author,
         deadline: LogTime,
@@ -122,6 +121,7 @@ impl TransactionBatch {
             sequence: command.sequence,
             deadline,
             body: Body::open(command, Vec::new())?,
+            end,
             next: 0,
             foreseen: 0,
             steps: 0,
@@ -225,18 +225,6 @@ fn transfer_item(reader: &mut Reader<'_>, from: &[u8]) -> Result<(Transfer, u128
     Ok((transfer, xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()])))
 }
 
-fn transaction_item(
-    reader: &mut Reader<'_>,
-    from: &[u8],
-    level: u8,
-) -> Result<(Arc<Transaction>, ContentDigest), DecodeError> {
-    let transaction: Arc<Transaction> = Decode::decode(reader)?;
-    if transaction.level() > level {
-        return Err(DecodeError::Expected("a transaction of the group's format level"));
-    }
-    Ok((transaction, ContentDigest::of_encoded(&from[..from.len() - reader.remaining()])))
-}
-
 fn account_item(reader: &mut Reader<'_>, _from: &[u8]) -> Result<NewAccount, DecodeError> {
     NewAccount::decode(reader)
 }
@@ -306,12 +294,12 @@ impl LedgerState {
     ) -> Option<Box<TransactionBatch>> {
         // What could not run in this entry anyway is not even decoded.
         if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
-            let decoded = batch.body.items.len();
-            if batch.body.step(|reader, from| transaction_item(reader, from, self.clock.level())).is_err() {
+            let (decoded, end) = (batch.body.items.len(), &batch.end);
+            if batch.body.step(|reader, from| end.transaction(reader, from, self.clock.level())).is_err() {
                 outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                 return None;
             }
-            let steps = batch.body.items[decoded..].iter().map(|(transaction, _)| transaction.steps()).sum();
+            let steps = batch.body.items[decoded..].iter().map(|it| it.transaction.steps()).sum();
             batch.steps += steps;
             self.admission.budget.owe(steps);
             return Some(batch);
@@ -319,26 +307,26 @@ impl LedgerState {
         if batch.next == batch.foreseen {
             self.history.forget_pages();
             let mut operations = 0;
-            while let Some((transaction, _)) = batch.body.items.get(batch.foreseen).filter(|_| operations < AHEAD) {
-                operations += transaction.operations.len().max(1);
+            while let Some(it) = batch.body.items.get(batch.foreseen).filter(|_| operations < AHEAD) {
+                operations += it.transaction.operations.len().max(1);
                 batch.foreseen += 1;
             }
             let next = batch.body.items.get(batch.next..batch.foreseen).unwrap_or_default();
             if next.len() > 2 {
                 let mut ahead = prefetch::Ahead::default();
-                next.iter().for_each(|(it, _)| ahead.add(it.txn(self.shards.map()), Some(it)));
+                next.iter().for_each(|it| ahead.add(it.transaction.txn(self.shards.map()), Some(&it.transaction)));
                 ahead.fetch(self);
             }
-            next.iter().for_each(|(it, _)| prefetch::transaction(&mut self.history, &self.shards, it));
+            next.iter().for_each(|it| prefetch::transaction(&mut self.history, &self.shards, &it.transaction));
             if self.history.lacks_pages() {
                 return Some(batch);
             }
         }
-        if let Some((transaction, digest)) = batch.body.items.get(batch.next).cloned() {
+        if let Some(decoded) = batch.body.items.get(batch.next) {
             let requester =
                 Requester { command: batch.command, index: batch.next as u32, alone: false, session: batch.session };
             let result = match batch.bytes {
-                0..=YIELDS => self.transact(transaction, digest, requester, &batch.by, batch.deadline),
+                0..=YIELDS => self.transact(decoded, requester, &batch.by, batch.deadline),
                 _ => Some(TransferResult::Retry.into()),
             };
             batch.ended(result.unwrap_or(TransferResult::Waiting.into()));

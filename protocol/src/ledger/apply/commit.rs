@@ -380,7 +380,7 @@ impl LedgerState {
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
-            done.decision = names::settle(self, (digest, action.transaction()), verdict.rejection(), stamp);
+            done.decision = names::settle(self, (digest, action.transaction()), verdict.rejection(), None, stamp);
         }
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::arrival::{self, Importing};
 use super::batch::{AccountBatch, Buffers, TransactionBatch, TransferBatch};
 use super::bundle::{Ending, Preparing};
+use super::decoded::{Decoded, DecodedEntry, Position};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
 use crate::format::{FIRST, NEXT};
@@ -26,7 +27,7 @@ use crate::message::client::Why;
 use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use crate::message::moves::{MoveCommand, MoveOutput};
 use crate::message::output::{ClientOutput, CommandResult, Output};
-use crate::model::{Action, ContentDigest, Members, Transaction};
+use crate::model::{Action, Members};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 use crate::wal::entry;
@@ -41,8 +42,8 @@ pub(crate) struct EntryCursor {
     // The leader's log time and date.
     now: (LogTime, Date),
     entry: Bytes,
-    // The offset of the next command.
-    at: usize,
+    // The beginning of the next command.
+    position: Position,
     left: u32,
     // The rest of the last command, if that is a bundle of transactions.
     steps: Steps,
@@ -60,6 +61,7 @@ pub(crate) struct EntryCursor {
 #[derive(Clone)]
 struct NextCommand {
     place: CommandRef,
+    end: Position,
     command: Command,
     /// What it prepares; `None` also if that is malformed.
     action: Option<Action>,
@@ -93,21 +95,19 @@ pub(super) struct LoneTransaction {
     requester: Requester,
     sequence: u64,
     deadline: LogTime,
-    transaction: Arc<Transaction>,
-    /// The digest of its content.
-    digest: ContentDigest,
+    decoded: Decoded,
 }
 
 impl EntryCursor {
-    /// Reads the head of an entry.
+    /// Reads the head of an entry. `decoded` must be of the same entry.
     ///
     /// # Panics
     /// If the entry is malformed.
-    pub(crate) fn new(slot: Slot, entry: Bytes, buffers: Buffers) -> EntryCursor {
+    pub(crate) fn new(slot: Slot, entry: Bytes, decoded: Option<Arc<DecodedEntry>>, buffers: Buffers) -> EntryCursor {
         let mut work = EntryCursor {
             now: (LogTime(0), Date(0)),
             entry: Bytes::new(),
-            at: 0,
+            position: Position { at: 0, entry: decoded },
             left: 0,
             steps: Steps::default(),
             next: CommandRef { slot, index: 0 },
@@ -120,7 +120,7 @@ impl EntryCursor {
         };
         let mut reader = Reader::new(&entry);
         work.read_head(&mut reader).expect(MADE_BY_A_LEADER);
-        work.at = entry.len() - reader.remaining();
+        work.position.at = entry.len() - reader.remaining();
         work.entry = entry;
         work
     }
@@ -163,18 +163,18 @@ impl EntryCursor {
             Command::Prepare(prepare) => prepare.action.decode(),
             _ => None,
         };
-        Some(NextCommand { place, command, action })
+        Some(NextCommand { place, end: self.position.clone(), command, action })
     }
 
     /// Decodes the next command of the entry. The steps of a bundle follow it as commands of their own.
     fn decode_command(&mut self) -> Option<Command> {
         self.left = self.left.checked_sub(1)?;
-        let mut reader = Reader::sharing(&self.entry, self.at);
+        let mut reader = Reader::sharing(&self.entry, self.position.at);
         let command = Command::decode(&mut reader).expect(MADE_BY_A_LEADER);
         if self.left == 0 {
             reader.finish().expect(MADE_BY_A_LEADER);
         }
-        self.at = self.entry.len() - reader.remaining();
+        self.position.at = self.entry.len() - reader.remaining();
         self.next.index += 1;
         if let Command::TxnBundle(bundle) = &command {
             self.steps = bundle.clone().steps();
@@ -278,12 +278,12 @@ impl LedgerState {
     }
 
     fn carry_out(&mut self, next: NextCommand, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
-        let NextCommand { place, command, action } = next;
+        let NextCommand { place, end, command, action } = next;
         self.admission.budget.owe(action.as_ref().map_or(0, Action::steps));
         match command {
             Command::Client(Submission { command, by }) => {
                 let by = self.users.author(by);
-                match self.open(place, &command, by, buffers) {
+                match self.open((place, end), &command, by, buffers) {
                     Ok(Opened::Job(job @ Job::Transaction(_))) if self.history.lacks_pages() => return Some(job),
                     Ok(Opened::Job(job)) => return self.go_on(job, buffers, outputs),
                     Ok(Opened::Done(result)) => outputs.push(client(place, result)),
@@ -319,8 +319,8 @@ impl LedgerState {
     }
 
     fn carry_out_alone(&mut self, lone: LoneTransaction, outputs: &mut Vec<Output>) -> Option<Job> {
-        let LoneTransaction { by, requester, sequence, deadline, transaction, digest } = lone;
-        let result = self.transact(transaction, digest, requester, &by, deadline);
+        let LoneTransaction { by, requester, sequence, deadline, decoded } = lone;
+        let result = self.transact(&decoded, requester, &by, deadline);
         if let Some(session) = requester.session {
             self.sessions.touch(session, sequence, self.clock.time);
         }
@@ -333,7 +333,7 @@ impl LedgerState {
     /// Checks the envelope of a client's command, and opens its body.
     fn open(
         &mut self,
-        place: CommandRef,
+        (place, end): (CommandRef, Position),
         command: &ClientCommand,
         by: Author,
         buffers: &mut Buffers,
@@ -359,19 +359,17 @@ impl LedgerState {
             | CommandKind::TransactionsAcrossAtOnce => Err(Why::Malformed),
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
-                let transaction: Arc<Transaction> = from_slice(&command.body).map_err(|_| Why::Malformed)?;
-                if transaction.level() > self.clock.level() {
-                    return Err(Why::Malformed);
-                }
-                let digest = ContentDigest::of_encoded(&command.body);
+                let mut reader = Reader::new(&command.body);
+                let decoded = end.transaction(&mut reader, &command.body, self.clock.level());
+                let decoded = reader.finish().and(decoded).map_err(|_| Why::Malformed)?;
                 let requester = Requester { command: place, index: 0, alone: true, session: command.session };
-                prefetch::transaction(&mut self.history, &self.shards, &transaction);
-                let lone = LoneTransaction { by, requester, sequence: command.sequence, deadline, transaction, digest };
+                prefetch::transaction(&mut self.history, &self.shards, &decoded.transaction);
+                let lone = LoneTransaction { by, requester, sequence: command.sequence, deadline, decoded };
                 Ok(Opened::Job(Job::Transaction(Box::new(lone))))
             }
             CommandKind::TransactionsAtOnce => {
                 self.check_session(command.session, by.number)?;
-                let batch = TransactionBatch::open(place, command, by, deadline).ok_or(Why::Malformed)?;
+                let batch = TransactionBatch::open((place, end), command, by, deadline).ok_or(Why::Malformed)?;
                 Ok(Opened::Job(Job::Transactions(batch)))
             }
             CommandKind::CreateAccounts => {

@@ -6,6 +6,7 @@ pub(super) mod batch;
 mod bundle;
 mod close;
 mod commit;
+pub(super) mod decoded;
 mod departure;
 pub(super) mod entry;
 mod execute;

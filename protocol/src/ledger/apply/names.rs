@@ -13,16 +13,21 @@ use crate::model::{ContentDigest, Decision, Outcome, Reason, Record, Rejection, 
 use crate::planted::{Bug, planted};
 
 /// Gives a transaction its outcome at its home, and its name a record. Returns the decision if it has a name. `transaction` is
-/// `None` for other actions, `rejection` for a commit.
+/// `None` for other actions, `rejection` for a commit. `prepared` is a record of it that was made in advance, for a guessed
+/// decision.
 pub(super) fn settle(
     state: &mut LedgerState,
     (digest, transaction): (ContentDigest, Option<&Transaction>),
     rejection: Option<Rejection>,
+    prepared: Option<&EncodedRecord>,
     stamp: Stamp,
 ) -> Option<Decision> {
     let (decision, level) = (Decision::of(rejection, stamp.date), state.clock.level());
-    let record = transaction.and_then(|it| Record::of(it, decision)).map(|it| EncodedRecord::of(&it, level));
-    record_with(state, stamp.txn, Some(digest), rejection, record.as_ref(), stamp);
+    let prepared = prepared.filter(|record| record.is_for(decision, level));
+    let made = transaction.filter(|_| prepared.is_none()).and_then(|it| Record::of(it, decision));
+    let made = made.map(|record| EncodedRecord::of(&record, level));
+    let record = prepared.or(made.as_ref());
+    record_with(state, stamp.txn, Some(digest), rejection, record, stamp);
     record.map(|_| decision)
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::decoded::Decoded;
 use super::transfer::{OperationError, Submitted};
 use super::{holds, names};
 use crate::ids::{Age, TransferId, TxnId};
@@ -11,6 +12,7 @@ use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::ledger::apply::needs::LockSetBuilder;
+use crate::ledger::history::records::EncodedRecord;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{Evaluation, evaluate_new, replies_of};
 use crate::ledger::shards::moves::{Closing, closing_of};
@@ -19,7 +21,7 @@ use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
 use crate::message::client::TransactionDone;
 use crate::message::output::Output;
-use crate::model::{ContentDigest, Outcome, Reason, Reply, Transaction, TransferResult};
+use crate::model::{ContentDigest, Outcome, Reason, Reply, TransferResult};
 use crate::time::LogTime;
 
 /// The error for needs that an account refuses.
@@ -28,11 +30,10 @@ fn refused(state: &LedgerState, needs: &LockSet, reason: Reason) -> OperationErr
 }
 
 impl LedgerState {
-    /// Submits a transaction within this group; returns `None` if it waits. `digest` is that of its content.
+    /// Submits a transaction within this group; returns `None` if it waits.
     pub(crate) fn transact(
         &mut self,
-        transaction: Arc<Transaction>,
-        digest: ContentDigest,
+        &Decoded { ref transaction, digest, ref record }: &Decoded,
         requester: Requester,
         author: &Author,
         deadline: LogTime,
@@ -44,10 +45,10 @@ impl LedgerState {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return Some(TransferResult::Moved.into());
         }
-        if !self.admission.budget.admits(author.number, &transaction) {
+        if !self.admission.budget.admits(author.number, transaction) {
             return Some(TransferResult::Retry.into());
         }
-        if let Err(barred) = Access::whole(self, &author.grant).transaction(txn, &transaction) {
+        if let Err(barred) = Access::whole(self, &author.grant).transaction(txn, transaction) {
             return Some(TransferResult::from(barred).into());
         }
         if let Some(known) = self.known_result(txn, digest) {
@@ -63,7 +64,7 @@ impl LedgerState {
         if closing == Some(Closing::Frozen) {
             return Some(TransferResult::Retry.into());
         }
-        let it = QueuedTransaction { txn, transaction, digest, by: author.number };
+        let it = QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
         let scope = self.shards.scope(None).seen_by(viewer(self, &author.grant));
         let needs = match LockSetBuilder::of_transaction(self, &it.transaction, scope) {
             Ok(needs) if self.admission.affords(it.by, &needs) => needs,
@@ -72,7 +73,7 @@ impl LedgerState {
         };
         match self.admission.judge(&self.shards, &needs, Ahead::All) {
             Fit::Never(reason) => Some(self.in_trouble(&it, &refused(self, &needs, reason))),
-            Fit::Now => Some(self.carry_out_now(&it)),
+            Fit::Now => Some(self.carry_out_now(&it, record.as_deref())),
             Fit::Later => {
                 let queue = self.admission.queue();
                 let has_room = queue.has_room_for(&it) && queue.has_place_for(it.by, self.clock.level());
@@ -110,7 +111,7 @@ impl LedgerState {
             Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
                 Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &needs),
                 Fit::Never(reason) => self.in_trouble(&it, &refused(self, &needs, reason)),
-                Fit::Now if self.admission.budget.admits(it.by, &it.transaction) => self.carry_out_now(&it),
+                Fit::Now if self.admission.budget.admits(it.by, &it.transaction) => self.carry_out_now(&it, None),
                 Fit::Now => TransferResult::Retry.into(),
             },
         };
@@ -129,13 +130,13 @@ impl LedgerState {
         // Do not record rejections of read-only transactions: a retry runs them again.
         if it.transaction.writes() && done.result.is_outcome() {
             let stamp = self.clock.stamp(it.by, it.txn);
-            done.decision = names::settle(self, (it.digest, Some(&it.transaction)), Some(rejection), stamp);
+            done.decision = names::settle(self, (it.digest, Some(&it.transaction)), Some(rejection), None, stamp);
         }
         done
     }
 
-    /// Runs a transaction that has room and whose locks are free.
-    fn carry_out_now(&mut self, it: &QueuedTransaction) -> TransactionDone {
+    /// Runs a transaction that has room and whose locks are free. `prepared` may be its record.
+    fn carry_out_now(&mut self, it: &QueuedTransaction, prepared: Option<&EncodedRecord>) -> TransactionDone {
         let QueuedTransaction { txn, ref transaction, digest, by } = *it;
         let here = self.shards.scope(None);
         let mut examined = Evaluation::default();
@@ -151,7 +152,7 @@ impl LedgerState {
         let replies = replies_of(transaction, examined.answers);
         let mut decision = None;
         if transaction.writes() {
-            decision = names::settle(self, (digest, Some(transaction)), None, stamp);
+            decision = names::settle(self, (digest, Some(transaction)), None, prepared, stamp);
             self.replies.keep(txn, &replies);
         }
         let result = TransferResult::Done(Outcome::Committed);

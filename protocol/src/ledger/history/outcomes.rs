@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::linked::Log;
 use super::posted::PostedRow;
 use super::prefetch::Lookup;
-use super::records::{self, EncodedRecord};
+use super::records::EncodedRecord;
 use super::residents::{Origin, Residents};
 use super::{History, count_row_of};
 use crate::ids::TxnId;
@@ -184,9 +184,7 @@ impl History {
         let row = new_row(self, txn, digest, rejection, stamp);
         push(self, txn, row);
         let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None));
-        let Some(record) = record else { return sum };
-        records::push(self, txn, &row, record);
-        sum.wrapping_add(record.checksum)
+        sum.wrapping_add(record.map_or(0, |record| record.store(self, txn, &row)))
     }
 
     /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only

@@ -21,7 +21,7 @@ use crate::format::SECOND;
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{Indexed, LOOKS, Wanted};
-use crate::model::{Facets, Record, Tag, checksum};
+use crate::model::{Decision, Facets, Record, Tag, checksum};
 use crate::time::{Date, Dated, Moment, Timestamp};
 use crate::wire::codec::{Encode, encode_array_len, from_slice, wire_struct};
 
@@ -130,11 +130,12 @@ impl Fragment {
 
 /// A record that is ready to be stored. It depends on nothing but the record and the format level.
 pub(crate) struct EncodedRecord {
+    decision: Decision,
+    level: u8,
     bytes: Bytes,
     /// Its first ledger, or 0, and its facets; `None` at format level 1.
     facets: Option<(u32, Facets)>,
-    /// Its [checksum].
-    pub(super) checksum: u128,
+    checksum: u128,
 }
 
 impl EncodedRecord {
@@ -143,7 +144,18 @@ impl EncodedRecord {
         let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT / 2);
         record.encode(&mut bytes);
         let (facets, checksum) = ((level >= SECOND).then(|| facets(record)), checksum::of_record(&bytes));
-        EncodedRecord { bytes: bytes.into(), facets, checksum }
+        EncodedRecord { decision: record.decision, level, bytes: bytes.into(), facets, checksum }
+    }
+
+    /// Whether it was made for this decision and format level.
+    pub(crate) fn is_for(&self, decision: Decision, level: u8) -> bool {
+        self.decision == decision && self.level == level
+    }
+
+    /// Adds its rows. `outcome` is the last row of its log. Returns its [checksum].
+    pub(super) fn store(&self, history: &mut History, txn: TxnId, outcome: &OutcomeRow) -> u128 {
+        push(history, txn, outcome, &self.bytes, self.facets.as_ref());
+        self.checksum
     }
 }
 
@@ -202,22 +214,21 @@ pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes, level: u8)
     let last = history.outcomes.len().checked_sub(1).and_then(|position| history.outcomes.at(position));
     let (_, outcome) = last.filter(|(id, row)| *id == txn && !row.is_pinned).expect("a record follows its outcome");
     let record = (level >= SECOND).then(|| from_slice::<Record>(&bytes).ok()).flatten();
-    let checksum = checksum::of_record(&bytes);
-    push(history, txn, &outcome, &EncodedRecord { bytes, facets: record.as_ref().map(facets), checksum });
+    push(history, txn, &outcome, &bytes, record.as_ref().map(facets).as_ref());
 }
 
-/// Adds the rows of a record. `outcome` is the last row of its log.
-pub(super) fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &EncodedRecord) {
+/// Adds the rows of an encoded record. `outcome` is the last row of its log.
+fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &Bytes, facets: Option<&(u32, Facets)>) {
     assert_eq!(outcome.records, history.records.len(), "a record begins where its outcome says");
-    let (position, len) = (history.outcomes.len() - 1, record.bytes.len());
-    let tags = record.facets.as_ref().map_or(&[][..], |(_, facets)| &facets.tags[..]);
+    let (position, len) = (history.outcomes.len() - 1, record.len());
+    let tags = facets.map_or(&[][..], |(_, facets)| &facets.tags[..]);
     let (is_spread, rows) = (tags.len() > TAGS, len.div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS)));
     let mut shares = tags.rchunks(TAGS);
     for number in 0..rows {
-        let bytes = record.bytes.slice(len.min(number * FRAGMENT)..len.min((number + 1) * FRAGMENT));
+        let bytes = record.slice(len.min(number * FRAGMENT)..len.min((number + 1) * FRAGMENT));
         let tags = shares.next().unwrap_or_default().to_vec();
         let (at, is_first, is_last) = (outcome.at, number == 0, number + 1 == rows);
-        let tagging = record.facets.as_ref().map(|&(ledger, Facets { effective_at, .. })| Tagging {
+        let tagging = facets.map(|&(ledger, Facets { effective_at, .. })| Tagging {
             at,
             effective_at,
             ledger,

@@ -9,6 +9,7 @@ mod cleanup;
 mod closing;
 mod costs;
 mod creations;
+mod decoding;
 mod handover;
 mod hazards;
 mod holes;

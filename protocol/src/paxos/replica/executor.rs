@@ -9,7 +9,7 @@ use super::acceptor::Acceptor;
 use super::common::Context;
 use super::reads::Reads;
 use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, decode_ahead};
 use crate::lsm::{Priority, StorageTask};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
@@ -31,6 +31,9 @@ const SLICE: usize = 512;
 const LAG_SLOTS: usize = 16;
 /// The same in steps, for entries with costly operations: two entries in which a user spends its whole budget.
 const LAG_STEPS: usize = 8192;
+/// The size from which another thread decodes an entry, in bytes for each part of the ledger's tables. With the default number of parts
+/// that is 16 KiB, or about a millisecond of applying, beside which waking a thread costs little. Tests with small tables decode nearly all.
+const DECODED_FROM: usize = 16;
 
 /// The state machine, and the entries to apply.
 #[derive(Clone, Debug)]
@@ -109,6 +112,16 @@ impl Executor {
         }
         let ready = ledger.is_busy() || !self.backlog.is_empty();
         !self.is_quarantined() && (ready || ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some())
+    }
+
+    /// Has another thread decode the entries that are applied next, even before they are chosen.
+    fn decode_ahead(&mut self, acceptor: &Acceptor, parts: usize, effects: &mut Effects) {
+        if self.quarantine.is_some() {
+            return;
+        }
+        let (backlog, first) = (&self.backlog, self.ledger.applied().plus(usize::from(self.ledger.is_busy())));
+        let entry_at = |slot: Slot| backlog.get(slot.distance_from(first)).or_else(|| acceptor.log().get(slot));
+        run_tasks(|| decode_ahead(&mut self.ledger, parts * DECODED_FROM, entry_at), effects);
     }
 
     /// Frees the entries that are no longer needed in memory. A serving leader keeps those that it has yet to apply, which are few. At a
@@ -275,6 +288,7 @@ impl Replica {
         // Now the acknowledgements only include members of the group.
         self.memory.tell_leader(effects);
         self.apply(effects);
+        self.executor.decode_ahead(&self.acceptor, self.common.config.parts, effects);
         self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
         if self.executor.serving.is_some() && self.common.leader_node() == Some(self.common.config.node) {
             self.memory.neighbours.report(&self.executor.ledger, &mut self.common.with(effects));
@@ -413,13 +427,48 @@ impl Replica {
 /// Hands out all pending tasks on a history.
 pub(super) fn run_tasks(next: impl FnMut() -> Option<StorageTask>, effects: &mut Effects) {
     for task in std::iter::from_fn(next) {
-        let event = match task.priority() {
-            Priority::Urgent => Event::Prefetch,
-            Priority::Normal => Event::Flush,
-            Priority::Background => Event::Compact,
-            Priority::Scan => Event::Scan,
-        };
-        effects.trace(event, String::new);
+        match task.priority() {
+            Priority::Urgent => effects.trace(Event::Prefetch, String::new),
+            Priority::Normal => effects.trace(Event::Flush, String::new),
+            Priority::Background => effects.trace(Event::Compact, String::new),
+            Priority::Scan => effects.trace(Event::Scan, String::new),
+            Priority::Decode => {} // Two for most entries would drown the other events.
+        }
         effects.push(Effect::RunTask(task));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::FORMAT;
+    use crate::ids::NodeId;
+    use crate::message::address::Address;
+    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry};
+    use crate::model::Grant;
+    use crate::paxos::testing::{lone_config, lone_replica};
+    use crate::role::{Input, Role};
+    use crate::time::{Date, Span, Time};
+    use crate::wal::record::Recovered;
+    use crate::wire::codec::to_vec;
+
+    #[test]
+    fn a_large_entry_is_decoded_before_it_is_chosen_unless_the_replica_is_quarantined() {
+        let entry = |bytes: usize| {
+            let (kind, deadline, body) = (CommandKind::TransactionsAtOnce, Span(1), vec![0; bytes].into());
+            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+            let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+            Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }))
+        };
+        for (quarantine, tasks) in [(None, 1), (Some(Slot(1)), 0)] {
+            let tail = vec![entry(1), entry(lone_config().parts * DECODED_FROM)];
+            let mut replica = lone_replica(Recovered { tail, ..Recovered::default() });
+            let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+            for input in [Input::Quarantine(quarantine), Input::Turn, Input::Turn] {
+                replica.step(Time(0), input, &mut effects);
+            }
+            let decodes = |it: &Effect| matches!(it, Effect::RunTask(task) if task.priority() == Priority::Decode);
+            assert_eq!(std::iter::from_fn(|| effects.pop()).filter(decodes).count(), tasks);
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::lsm::Priority;
+use drachma_protocol::lsm::{MemoryDevice, Priority};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::bundle::bundled;
 use drachma_protocol::message::command::{Command, Entry};
@@ -191,6 +191,14 @@ impl World<'_> {
                     Priority::Urgent | Priority::Scan => !self.healed && permille(&mut self.rng, self.swarm.disk.slow),
                     // A good disk never hangs: see `Swarm::scripted`.
                     Priority::Normal | Priority::Background => self.rng.chance(10) && self.swarm.disk.slow > 0,
+                    // In time or never, so the replicas of a group differ in it, and the checkers compare them. It draws
+                    // no random number: a seed must give the same run either way.
+                    Priority::Decode => {
+                        if !(self.now + node as u64).is_multiple_of(3) {
+                            let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+                        }
+                        return;
+                    }
                 };
                 let longest = if is_slow { LONGEST_SNAPSHOT } else { LONGEST_FETCH };
                 let at = self.now + between(&mut self.rng, 1, longest);

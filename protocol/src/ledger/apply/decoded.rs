@@ -1,0 +1,229 @@
+//! Decodes and hashes the transactions of the next entries on another thread, while these are synced and earlier ones applied.
+//!
+//! That thread only fills a cache: for a position in an entry, what the bytes there decode to. Applying takes the same steps with and
+//! without it, and never waits for it. If it is late, applying decodes the rest of the command itself, and the thread goes on to the
+//! next one. So no result depends on which thread decoded a transaction, and little is decoded twice.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use crate::ids::Slot;
+use crate::ledger::history::records::EncodedRecord;
+use crate::lsm::StorageTask;
+use crate::message::command::{ClientCommand, Command, CommandKind, Entry, Submission};
+use crate::model::{ContentDigest, Decision, Record, Transaction};
+use crate::wal::entry;
+use crate::wire::codec::{Decode, DecodeError, Reader};
+
+/// The maximum number of entries that are decoded and not applied.
+const ENTRIES: usize = 16;
+/// Their size in bytes from which no further one is decoded. Of a larger entry, only this much counts for its memory.
+const BYTES: usize = 1024 * 1024;
+/// An entry's decoded transactions take at most about this many times its size. Payments need half of that.
+const EXPANSION: usize = 16;
+/// The memory of a decoded transaction, condition, operation or label in bytes, apart from its texts and values.
+const PART_MEMORY: usize = 256;
+/// The transactions that begin within this many bytes are handed over together.
+const PIECE: usize = 2048;
+/// An entry is only decoded ahead if one of this many first commands has transactions. Searching all would slow raw transfers.
+const FIRST_COMMANDS: usize = 8;
+
+/// A client's transaction, with what follows from its bytes.
+#[derive(Clone)]
+pub(crate) struct Decoded {
+    pub(super) transaction: Arc<Transaction>,
+    /// The digest of its content.
+    pub(super) digest: ContentDigest,
+    /// If it was decoded ahead: its record, for the case that it commits at the date of its entry.
+    pub(crate) record: Option<Arc<EncodedRecord>>,
+}
+
+impl Decoded {
+    /// Reads a transaction. `from` has the bytes that the reader has left.
+    fn read(reader: &mut Reader<'_>, from: &[u8]) -> Result<Decoded, DecodeError> {
+        let transaction = Decode::decode(reader)?;
+        let digest = ContentDigest::of_encoded(&from[..from.len() - reader.remaining()]);
+        Ok(Decoded { transaction, digest, record: None })
+    }
+}
+
+/// A transaction that was decoded ahead.
+struct Found {
+    /// The end of its command in the entry, less the bytes of the body from the transaction on. So it is unique, and grows.
+    key: usize,
+    /// Its size in the entry.
+    len: usize,
+    decoded: Decoded,
+}
+
+/// An entry, and the transactions that are decoded so far.
+pub(crate) struct DecodedEntry {
+    entry: Bytes,
+    /// The transactions, by their keys in units of [`PIECE`].
+    pieces: Box<[OnceLock<Vec<Found>>]>,
+    /// Commands that end at this offset or before are no longer wanted.
+    taken: AtomicUsize,
+}
+
+impl DecodedEntry {
+    fn new(entry: &Bytes) -> DecodedEntry {
+        let pieces = (0..=entry.len() / PIECE).map(|_| OnceLock::new()).collect();
+        DecodedEntry { entry: entry.clone(), pieces, taken: AtomicUsize::new(0) }
+    }
+
+    /// The work of the other thread.
+    fn fill(&self) {
+        let (mut piece, mut room) = (Vec::<Found>::new(), self.entry.len().min(BYTES) * EXPANSION);
+        let wanted = commands(&self.entry).take_while(|_| self.taken.load(Relaxed) < self.entry.len());
+        for found in wanted.filter_map(|(command, end)| self.transactions(&command, end)).flatten() {
+            let Some(left) = room.checked_sub(memory(&found)) else { break };
+            if piece.last().is_some_and(|last| last.key / PIECE != found.key / PIECE) {
+                self.hand_over(std::mem::take(&mut piece));
+            }
+            piece.push(found);
+            room = left;
+        }
+        self.hand_over(piece);
+    }
+
+    /// Decodes the transactions of a command that ends at `end`, until one is malformed or applying takes over.
+    fn transactions(&self, command: &Command, end: usize) -> Option<impl Iterator<Item = Found> + use<'_>> {
+        let ClientCommand { kind, body, .. } = with_transactions(command)?.clone();
+        let (level, decision) = (Entry::level(&self.entry)?, Decision::of(None, Entry::date(&self.entry)?));
+        let mut reader = Reader::new(&body);
+        let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().ok()? };
+        let mut left = reader.remaining();
+        Some((0..count).take_while(move |_| self.taken.load(Relaxed) < end).map_while(move |_| {
+            let (key, from) = (end - left, &body[body.len() - left..]);
+            let mut reader = Reader::new(from);
+            let mut decoded = Decoded::read(&mut reader, from).ok()?;
+            let record = Record::of(&decoded.transaction, decision);
+            decoded.record = record.map(|record| Arc::new(EncodedRecord::of(&record, level)));
+            left = reader.remaining();
+            Some(Found { key, len: from.len() - left, decoded })
+        }))
+    }
+
+    fn hand_over(&self, piece: Vec<Found>) {
+        if let Some(number) = piece.first().map(|first| first.key / PIECE) {
+            self.pieces[number].get_or_init(|| piece);
+        }
+    }
+
+    /// The transaction at which `left` bytes remain of a command that ends at `end`. If it is not there yet, the caller takes over.
+    fn find(&self, end: usize, left: usize) -> Option<&Found> {
+        let key = end - left;
+        let piece = self.pieces[key / PIECE].get().map_or(&[][..], Vec::as_slice);
+        let found = piece.binary_search_by_key(&key, |found| found.key).ok().map(|at| &piece[at]);
+        // One write for each command, because the other thread keeps reading it.
+        if found.is_none() && self.taken.load(Relaxed) < end {
+            self.taken.store(end, Relaxed);
+        }
+        found
+    }
+}
+
+/// An estimate in bytes. The transaction and its record each have a copy of the texts.
+fn memory(Found { len, decoded, .. }: &Found) -> usize {
+    let Transaction { conditions, operations, labels, .. } = &*decoded.transaction;
+    4 * len + PART_MEMORY * (1 + conditions.len() + operations.len() + labels.len())
+}
+
+/// The commands of an entry, each with the offset of its end.
+fn commands(entry: &Bytes) -> impl Iterator<Item = (Command, usize)> {
+    let mut reader = Reader::sharing(entry, 0);
+    let count = match entry::head(&mut reader) {
+        Ok((_, _, 2)) => reader.array_len().unwrap_or(0),
+        _ => 0,
+    };
+    (0..count).map_while(move |_| Some((Command::decode(&mut reader).ok()?, entry.len() - reader.remaining())))
+}
+
+fn with_transactions(command: &Command) -> Option<&ClientCommand> {
+    let Command::Client(Submission { command, .. }) = command else { return None };
+    matches!(command.kind, CommandKind::Transaction | CommandKind::TransactionsAtOnce).then_some(command)
+}
+
+/// The end of a command in the entry that is being applied.
+#[derive(Clone)]
+pub(super) struct Position {
+    /// Its offset.
+    pub(super) at: usize,
+    /// The entry, if another thread decodes it, too.
+    pub(super) entry: Option<Arc<DecodedEntry>>,
+}
+
+impl Position {
+    /// Reads the next transaction of the command. `from` has the bytes that the reader has left, up to the end of the body.
+    ///
+    /// # Errors
+    /// If it is malformed at this format level.
+    pub(super) fn transaction(&self, reader: &mut Reader<'_>, from: &[u8], level: u8) -> Result<Decoded, DecodeError> {
+        let decoded = match self.entry.as_ref().and_then(|entry| entry.find(self.at, from.len())) {
+            Some(found) => reader.take(found.len).map(|_| found.decoded.clone())?,
+            None => Decoded::read(reader, from)?,
+        };
+        if decoded.transaction.level() > level {
+            return Err(DecodeError::Expected("a transaction of the group's format level"));
+        }
+        Ok(decoded)
+    }
+}
+
+/// The entries that another thread decodes, until they are applied.
+#[derive(Clone, Default)]
+pub(crate) struct Lookahead {
+    entries: VecDeque<(Slot, Arc<DecodedEntry>)>,
+    /// The first slot that was not considered yet.
+    next: Slot,
+}
+
+impl Lookahead {
+    /// What is decoded of a chosen entry. The slot may have had another one when it was considered.
+    pub(crate) fn of(&self, slot: Slot, entry: &Bytes) -> Option<Arc<DecodedEntry>> {
+        self.entries.iter().find(|(at, it)| *at == slot && it.entry == *entry).map(|(_, it)| Arc::clone(it))
+    }
+
+    /// A task that frees the transactions of an applied entry. That is cheapest on the thread that has allocated them.
+    pub(crate) fn free(&mut self, applied: Slot) -> Option<StorageTask> {
+        let (_, spent) = self.entries.pop_front_if(|(slot, _)| *slot < applied)?;
+        spent.taken.store(usize::MAX, Relaxed);
+        // The task only holds the last reference, until its thread drops it.
+        Some(StorageTask::decode(move || drop(Arc::clone(&spent))))
+    }
+
+    /// A task that decodes the next entry from `first` on that has transactions, and `least` bytes or more.
+    pub(crate) fn decode<'a>(
+        &mut self,
+        first: Slot,
+        least: usize,
+        entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
+    ) -> Option<StorageTask> {
+        if self.entries.len() >= ENTRIES || self.entries.iter().map(|(_, it)| it.entry.len()).sum::<usize>() >= BYTES {
+            return None;
+        }
+        loop {
+            let slot = self.next.max(first);
+            let entry = entry_at(slot)?;
+            self.next = slot.next();
+            let has_transactions = |(command, _): (Command, usize)| with_transactions(&command).is_some();
+            if entry.len() >= least && commands(entry).take(FIRST_COMMANDS).any(has_transactions) {
+                let decoded = Arc::new(DecodedEntry::new(entry));
+                self.entries.push_back((slot, Arc::clone(&decoded)));
+                return Some(StorageTask::decode(move || decoded.fill()));
+            }
+        }
+    }
+
+    /// The transactions that were decoded ahead, and whether applying has had to decode any of these entries' itself.
+    #[cfg(test)]
+    pub(crate) fn found(&self) -> (Vec<Decoded>, bool) {
+        let pieces = self.entries.iter().flat_map(|(_, it)| it.pieces.iter().filter_map(OnceLock::get));
+        let is_taken = self.entries.iter().any(|(_, it)| it.taken.load(Relaxed) > 0);
+        (pieces.flatten().map(|found| found.decoded.clone()).collect(), is_taken)
+    }
+}

@@ -1,0 +1,162 @@
+//! Tests that no result depends on which thread has decoded an entry, or when.
+
+use super::keys::{all_done, at_once, command, key_of, of, pay, put};
+use super::names::named;
+use super::*;
+use crate::format::{FIRST, SECOND};
+use crate::ledger::admission::budget::STEPS_PER_USER;
+use crate::ledger::decode_ahead;
+use crate::lsm::{MemoryDevice, StorageTask};
+use crate::message::client::Why;
+use crate::message::operator::Totals;
+use crate::model::{Condition, HeldIs, Operation, Transaction};
+
+fn payment(number: usize, conditions: &[Condition], operations: &[Operation]) -> Transaction {
+    named(&format!("payment-{number}@~1").parse().unwrap(), conditions, operations)
+}
+
+/// Payments that all commit.
+fn payments(numbers: std::ops::Range<usize>) -> Vec<Transaction> {
+    numbers.map(|number| payment(number, &[], &[if number % 2 == 0 { pay(1, 2, 1) } else { pay(2, 1, 1) }])).collect()
+}
+
+fn with_body(command: Command, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Command {
+    let Command::Client(Submission { command, by }) = command else { unreachable!("it is a client's") };
+    Command::client(ClientCommand { body: change(&command.body).into(), ..command }, by)
+}
+
+fn encoded(format: u8, date: u64, commands: Vec<Command>) -> Bytes {
+    to_vec(&Entry { format, time: LogTime(date), date: Date(date), content: Content::Commands(commands) }).into()
+}
+
+/// Commands that end in every way.
+fn mixed() -> Vec<Command> {
+    let held = Condition::PendingDebitsAtMost(HeldIs { account: AccountId(1), amount: 5 });
+    let (poor, other) = (payment(900, &[], &[pay(3, 4, 99)]), payment(0, &[], &[pay(3, 4, 1)]));
+    vec![
+        transfers(&[move_money(1, 5, 6, 1)]),
+        at_once(&payments(0..60)),
+        // A repeat, a conflict, a rejection, and one without a name.
+        at_once(&[payments(0..1).remove(0), other, poor, of(2, &[put(&key_of(G1, 0), "value")])]),
+        command(&payment(901, &[], &[pay(3, 4, 1)])),
+        // Malformed at level 1.
+        at_once(&[payment(902, &[], &[pay(3, 4, 1)]), payment(903, &[held], &[pay(3, 4, 1)])]),
+        with_body(at_once(&payments(60..66)), |body| body[..body.len() - 1].to_vec()),
+        with_body(at_once(&payments(66..72)), |body| [body, &[0]].concat()),
+        with_body(command(&payment(904, &[], &[pay(3, 4, 1)])), |body| [body, &[0]].concat()),
+        with_body(command(&payment(905, &[], &[])), |_| Vec::new()),
+        at_once(&payments(60..80)),
+    ]
+}
+
+/// The task that decodes an entry for the next slot.
+fn task_for(ledger: &mut Ledger, entry: &Bytes) -> StorageTask {
+    let next = ledger.applied();
+    decode_ahead(ledger, 0, |slot| (slot == next).then_some(entry)).expect("it has transactions")
+}
+
+fn carry_out(task: &StorageTask) {
+    let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+}
+
+/// Applies an entry step by step, and runs a task before the step with its number. Returns all that could differ.
+fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>) -> (Vec<Output>, Totals, usize) {
+    let mut outputs = Vec::new();
+    ledger.begin(ledger.applied(), entry.clone());
+    let steps = (0..usize::MAX).position(|step| {
+        task.iter().filter(|(at, _)| *at == step).for_each(|(_, task)| carry_out(task));
+        ledger.apply(1, &mut outputs)
+    });
+    (outputs, ledger.view().totals(), steps.unwrap())
+}
+
+fn founded(level: u8) -> Ledger {
+    let mut world = World::found(level, Ledger::with_parts(3, &genesis(G1, Limits::default()), 1));
+    world.time = 50;
+    world.entry_at(level, Content::Commands(Vec::new()));
+    world.ledger
+}
+
+#[test]
+fn results_do_not_depend_on_which_thread_decodes_an_entry() {
+    // The records that are prepared for an entry with an old date, or for another level, must not be used.
+    for (level, format, date) in [(FIRST, FIRST, 60), (SECOND, SECOND, 60), (SECOND, SECOND, 40), (SECOND, FIRST, 60)] {
+        let (start, entry) = (founded(level), encoded(format, date, mixed()));
+        let expected = apply(&mut start.clone(), &entry, None);
+        let is_malformed = |output: &&Output| matches!(output, Output::Client(it) if it.result == CommandResult::Refused(Why::Malformed));
+        assert_eq!(expected.0.iter().filter(is_malformed).count(), if level == FIRST { 5 } else { 4 });
+        assert_eq!(expected.1.posted, if level == FIRST { 82 } else { 84 });
+        // In time, amid decoding and running each of the first batches, and never.
+        for at in (0..30).step_by(3).chain([60, 90, usize::MAX]) {
+            let mut ledger = start.clone();
+            let task = task_for(&mut ledger, &entry);
+            let results = apply(&mut ledger, &entry, Some((at, &task)));
+            assert_eq!(results, expected, "level {level}, date {date}, at step {at}");
+        }
+        let mut ledger = start.clone();
+        let task = task_for(&mut ledger, &entry);
+        std::thread::scope(|scope| {
+            scope.spawn(|| carry_out(&task));
+            assert_eq!(apply(&mut ledger, &entry, None), expected, "level {level}, date {date}, side by side");
+        });
+    }
+}
+
+#[test]
+fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_taken() {
+    let entry = encoded(SECOND, 60, vec![at_once(&payments(0..60)), command(&payments(60..61)[0])]);
+    let mut ledger = founded(SECOND);
+    carry_out(&task_for(&mut ledger, &entry));
+    let (outputs, ..) = apply(&mut ledger, &entry, None);
+    let (found, is_taken) = ledger.lookahead.found();
+    assert_eq!((found.len(), is_taken), (61, false));
+    let decision = all_done(&outputs)[0].done.decision.unwrap();
+    assert!(found.iter().all(|it| it.record.as_ref().is_some_and(|record| record.is_for(decision, SECOND))));
+    assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.found().0.is_empty(), "it is freed");
+
+    let mut ledger = founded(SECOND);
+    let task = task_for(&mut ledger, &entry);
+    apply(&mut ledger, &entry, Some((5, &task)));
+    let (found, is_taken) = ledger.lookahead.found();
+    assert_eq!((found.len(), is_taken), (1, true));
+}
+
+#[test]
+fn what_was_decoded_for_another_entry_of_the_slot_is_not_used() {
+    let [accepted, chosen] =
+        [2, 3].map(|amount| encoded(SECOND, 60, vec![command(&payment(0, &[], &[pay(1, 2, amount)]))]));
+    let mut ledger = founded(SECOND);
+    carry_out(&task_for(&mut ledger, &accepted));
+    assert_eq!(apply(&mut ledger, &chosen, None), apply(&mut founded(SECOND), &chosen, None));
+}
+
+#[test]
+fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
+    // A read has three bytes, and takes far more once it is decoded.
+    let (key, text) = (key_of(G1, 0), "v".repeat(24));
+    for (operation, is_all_ahead) in [(put(&key, &text), true), (Operation::Read(AccountId(1)), false)] {
+        let count = STEPS_PER_USER / 256 + 8;
+        let batch = Vec::from_iter((1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])));
+        // Applying never gets to the malformed end.
+        let entry = encoded(SECOND, 60, vec![with_body(at_once(&batch), |body| [body, &[0]].concat())]);
+        let mut ledger = founded(SECOND);
+        carry_out(&task_for(&mut ledger, &entry));
+        let ahead = ledger.lookahead.found().0.len();
+        assert!(ahead > 0 && (ahead == count) == is_all_ahead, "{ahead} of {count}");
+        let results = apply(&mut ledger, &entry, None);
+        assert_eq!(all_done(&results.0).last().map(|item| item.done.result), Some(TransferResult::Retry));
+        assert_eq!(results, apply(&mut founded(SECOND), &entry, None));
+    }
+}
+
+#[test]
+fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
+    let tasks = |least, entry: Bytes| {
+        let mut ledger = founded(SECOND);
+        std::iter::from_fn(|| decode_ahead(&mut ledger, least, |slot| (slot < Slot(100)).then_some(&entry))).count()
+    };
+    let small = encoded(SECOND, 60, vec![at_once(&payments(0..2))]);
+    assert_eq!([small.len(), small.len() + 1].map(|least| tasks(least, small.clone())), [16, 0]);
+    assert_eq!(tasks(0, encoded(SECOND, 60, vec![transfers(&[move_money(1, 1, 2, 1)])])), 0);
+    assert_eq!(tasks(0, encoded(SECOND, 60, vec![with_body(at_once(&payments(0..1)), |_| vec![0; 600_000])])), 2);
+}
