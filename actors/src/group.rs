@@ -33,7 +33,7 @@ pub(crate) struct Environment {
     pub(crate) factory: Arc<dyn RoleFactory>,
     /// The node's identity.
     pub(crate) identity: Identity,
-    /// Maximum number of bytes that wait for one peer.
+    /// Maximum number of bytes that wait for one peer, per group.
     pub(crate) link_bytes: usize,
     pub(crate) mailbox_bytes: usize,
     pub(crate) memory: Arc<MemoryWatch>,

@@ -5,7 +5,7 @@
 //! if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own state has no shard.
 //!
 //! The only data group of a node runs on the main thread, and shares its links. So does the placement group, which has little to
-//! do. Any further data group has its own thread.
+//! do. Any further data group has its own thread, unless the node has too few cores for that.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,7 @@ pub(crate) struct Host {
     running: BTreeMap<GroupId, Running>,
     /// The groups as the roles last got them.
     announced: Vec<GroupFact>,
+    has_thread_per_group: bool,
 }
 
 struct Running {
@@ -95,6 +96,7 @@ impl Host {
         gateway: Addr<GatewayActor>,
         links: Rc<Links>,
         keeper: Rc<MapKeeper>,
+        has_thread_per_group: bool,
     ) -> Host {
         let observer = Rc::new(MainObserver {
             keeper: keeper.clone(),
@@ -102,7 +104,16 @@ impl Host {
             groups: RefCell::default(),
         });
         let announced = environment.identity.view.map().groups.clone();
-        Host { environment, gateway, links, observer, keeper, running: BTreeMap::new(), announced }
+        Host {
+            environment,
+            gateway,
+            links,
+            observer,
+            keeper,
+            running: BTreeMap::new(),
+            announced,
+            has_thread_per_group,
+        }
     }
 
     /// Starts the recovered groups that the map still names, and the main thread's links. Then does what is left to do.
@@ -213,7 +224,7 @@ impl Host {
         let (mut started, mut quarantines) = (Vec::new(), Vec::new());
         for init in groups {
             let group = init.group;
-            let (parts, thread) = match alone || map.is_placement(group) {
+            let (parts, thread) = match alone || !self.has_thread_per_group || map.is_placement(group) {
                 true => (group::start(&self.environment, init, Some(self.links.clone())), None),
                 false => start_apart(self.environment.clone(), init).await,
             };
@@ -227,6 +238,7 @@ impl Host {
             begins.push((group, thread.is_none(), begin));
             self.running.insert(group, Running { halts, thread });
         }
+        self.share_links();
         for (group, slot) in quarantines {
             self.environment.registry.quarantine(group, Some(slot));
         }
@@ -257,7 +269,15 @@ impl Host {
             }
             None => drop(self.observer.groups.borrow_mut().remove(&group)),
         }
+        self.share_links();
         owns_shards
+    }
+
+    /// Tells the main thread's links how many data groups use them.
+    fn share_links(&self) {
+        let map = self.environment.identity.view.map();
+        let here = self.running.iter().filter(|(group, it)| it.thread.is_none() && !map.is_placement(**group));
+        self.links.share(here.count());
     }
 }
 

@@ -1,7 +1,7 @@
 //! A node: its listener, groups and log.
 //!
 //! With one data group everything runs on one thread: roles, links, gateway and connections. So requests cross threads only
-//! for the log. With several groups each one has its own thread, and the gateway has the main thread. The log always
+//! for the log. With several groups and enough cores, each group has its own thread, and the gateway the main one. The log always
 //! has its own, and so have TLS handshakes and the HTTP API.
 //!
 //! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread, starts
@@ -231,8 +231,7 @@ pub(crate) fn serve(
         if let (Some((listen, http)), Some(api), Some(security)) =
             (web.zip(config.http.as_ref()), api, node.server.security.clone())
         {
-            let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            let threads = http.threads(cores, config.memory.bytes());
+            let threads = http.threads(cores(), config.memory.bytes());
             arbiters.push(
                 doors::open_api(listen()?, threads, api, &node.server, security, node.is_cut_off.clone())
                     .map_err(cannot_listen)?,
@@ -257,6 +256,10 @@ pub(crate) fn serve(
         let _ = arbiter.join();
     }
     outcome
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 // Waits until the node is asked to stop, or learns that it was removed.
@@ -345,7 +348,8 @@ async fn assemble(
         gateway.clone(),
         log.clone(),
     ));
-    let mut host = Host::new(environment, gateway.clone(), links.clone(), keeper.clone());
+    let mut host =
+        Host::new(environment, gateway.clone(), links.clone(), keeper.clone(), config.has_thread_per_group(cores()));
     host.begin(disk.groups, disk.ledgers).await;
     // Only now may the map change: the snapshots were loaded for the one on disk.
     tasks.spawn(keeper.clone().run(log.clone()));

@@ -216,6 +216,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
             known_level: FORMAT,
         },
         memory: drachma_config::MemorySettings::default(),
+        thread_per_group: Some(true),
         metrics: None,
         http: None,
         tls: None,

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
-use drachma_config::NodeLimits;
+use drachma_config::{NodeConfig, NodeLimits};
 use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, ShardId, Term};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, MapCall, Response, Why};
@@ -16,7 +16,7 @@ use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame::Kind;
 
 use crate::testing::{
-    Builds, Heard, Line, TestNode, acts, at, config, directory, map, parrot, peer_hello, read, sized,
+    Builds, Heard, Line, TestNode, acts, at, config, directory, idle, map, parrot, peer_hello, read, sized,
 };
 
 /// This node, and a peer that does not run.
@@ -72,9 +72,10 @@ fn await_group(node: &TestNode, group: u16) {
 
 #[test]
 fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
-    // The group is on the main thread, or on its own.
-    for groups in [&[1][..], &[1, 2]] {
-        let node = TestNode::start_in(groups, config(1, &nodes()), NodeLimits::default(), parrot());
+    // The group is on the main thread, on its own, or beside another group.
+    for (groups, is_apart) in [(&[1][..], true), (&[1, 2], true), (&[1, 2], false)] {
+        let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
+        let node = TestNode::start_in(groups, config, NodeLimits::default(), parrot());
         let (mut client, mut peer) = (node.client(), peer(&node, 2));
         for round in 1..=2 {
             client.read(1, 0);
@@ -133,6 +134,20 @@ fn coordinators_and_clients_get_announced_owners() {
     assert_eq!(told.recv().unwrap(), owners);
     let Response::Map(done) = ask(&node, Call::Map(MapCall::default())) else { panic!() };
     assert_eq!(done.map.moved(), owners);
+}
+
+#[test]
+fn groups_share_the_main_thread_or_have_their_own() {
+    for is_apart in [false, true] {
+        let (tell, told) = mpsc::channel();
+        let factory = Builds(move |_| {
+            let _ = tell.send(std::thread::current().id());
+            at(RoleKind::Leader, idle())
+        });
+        let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
+        let _node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), Arc::new(factory));
+        assert_eq!(told.recv().unwrap() != told.recv().unwrap(), is_apart);
+    }
 }
 
 #[test]

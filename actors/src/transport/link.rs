@@ -58,7 +58,9 @@ const SILENCE_MILLIS: u32 = 5_000;
 
 /// The links of one thread.
 pub(crate) struct Links {
-    budget: usize,
+    // The bytes that may wait for a peer for each data group, and the number of those on this thread; at least 1.
+    group_budget: usize,
+    groups: Cell<usize>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     // The frames for links that are being opened on demand, and the signal that another one is needed.
     early: RefCell<BTreeMap<NodeId, Early>>,
@@ -121,21 +123,31 @@ impl Bells {
 }
 
 impl Links {
-    /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each.
+    /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per group.
     pub(crate) fn new(budget: usize, bells: Bells, counters: Arc<Counters>) -> Links {
         let (peers, early, demand, dirty) = Default::default();
-        Links { budget, peers, early, demand, bells, dirty, counters, injector: None, security: None }
+        let (group_budget, groups) = (budget, Cell::new(1));
+        Links { group_budget, groups, peers, early, demand, bells, dirty, counters, injector: None, security: None }
     }
 
     /// The same links with fault injection.
     pub(crate) fn with_faults(self, faults: Option<Arc<Faults>>, seed: u64) -> Links {
-        let budget = self.budget;
+        let budget = self.group_budget;
         Links { injector: faults.map(|faults| FaultInjector::new(faults, seed, budget)), ..self }
     }
 
     /// The same links with TLS.
     pub(crate) fn with_security(self, security: Option<Arc<Security>>) -> Links {
         Links { security, ..self }
+    }
+
+    /// Sets the number of data groups that use these links. Each has a window of entries to send, so each adds to the budget.
+    pub(crate) fn share(&self, groups: usize) {
+        self.groups.set(groups.max(1));
+    }
+
+    fn budget(&self) -> usize {
+        self.group_budget.saturating_mul(self.groups.get())
     }
 
     /// Appends a message to the outbox of its node. Drops it if that node's version of the protocol lacks it.
@@ -149,7 +161,7 @@ impl Links {
             return;
         };
         peer.is_used.set(true);
-        if peer.outbox.waiting() >= self.budget {
+        if peer.outbox.waiting() >= self.budget() {
             return self.counters.link_full_dropped.bump();
         }
         let version = peer.outbox.version();
@@ -207,7 +219,7 @@ impl Links {
 
     fn put(&self, node: NodeId, Peer { outbox, is_used, .. }: &Peer, encode: impl Fn(&mut Vec<u8>)) {
         is_used.set(true);
-        if outbox.waiting() >= self.budget {
+        if outbox.waiting() >= self.budget() {
             return self.counters.link_full_dropped.bump();
         }
         if !self.injector.as_ref().is_some_and(|injector| injector.takes(node, outbox, &encode)) {
@@ -225,7 +237,7 @@ impl Links {
             early.entry(node).or_default();
             self.demand.notify_one();
         }
-        let Some(waiting) = early.get_mut(&node).filter(|waiting| waiting.bytes < self.budget) else { return false };
+        let Some(waiting) = early.get_mut(&node).filter(|waiting| waiting.bytes < self.budget()) else { return false };
         for version in since..=frame::NEWEST {
             let mut frame = Vec::new();
             encode(&mut frame, version);

@@ -128,6 +128,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         storage: storage(source, &raw.storage)?,
         limits: limits(source, &raw.limits)?,
         memory: memory(source, &raw.limits)?,
+        thread_per_group: raw.limits.thread_per_group,
         accounts,
         initial_balance,
         restore: super::restore::check(source, &raw)?,

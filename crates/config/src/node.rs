@@ -41,6 +41,8 @@ pub struct NodeConfig {
     pub storage: StorageConfig,
     /// The memory budget, and the limits of a group while this node leads it.
     pub memory: MemorySettings,
+    /// Whether each of several groups gets its own thread; `None` leaves that to the number of cores.
+    pub thread_per_group: Option<bool>,
     /// The address on which metrics are served, as `host:port`; `None` for no metrics.
     pub metrics: Option<String>,
     /// The HTTP API; `None` if it is not served.
@@ -54,6 +56,14 @@ pub struct NodeConfig {
     /// The number of parts of a ledger's tables, which sets the size of its history files. Only tests change it, to get
     /// such files after 64 rows instead of a million.
     pub table_parts: usize,
+}
+
+impl NodeConfig {
+    /// Whether each of several groups gets its own thread on a machine with so many cores. With fewer than four, the log, the history
+    /// and the HTTP API need the other cores, and further threads would mostly wake each other.
+    pub fn has_thread_per_group(&self, cores: usize) -> bool {
+        self.thread_per_group.unwrap_or(cores >= 4)
+    }
 }
 
 /// The TLS settings of a node.
@@ -152,7 +162,7 @@ pub struct NodeLimits {
     pub answer_bytes_reserved: usize,
     /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are dropped.
     pub mailbox_bytes: usize,
-    /// Maximum number of bytes that wait for a peer's socket. Further frames are dropped and counted.
+    /// Maximum number of bytes that wait for a peer's socket, per group. Further frames are dropped and counted.
     pub link_bytes: usize,
     /// Minimum time without a frame after which a link that was opened on demand is closed.
     pub link_idle: Span,

@@ -136,6 +136,7 @@ pub(super) struct Limits {
     pub(super) key_change_bytes: Value<Number>,
     pub(super) holds: Value<Number>,
     pub(super) memory: Value<Number>,
+    pub(super) thread_per_group: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]

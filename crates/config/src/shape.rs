@@ -118,6 +118,7 @@ fn write_founding(
     writeln!(out, "in_doubt_per_group = {}", limits.in_doubt_per_group)?;
     if whole {
         settings.memory.write(out)?;
+        settings.thread_per_group.map_or(Ok(()), |is_set| writeln!(out, "thread_per_group = {is_set}"))?;
     }
     Ok(())
 }

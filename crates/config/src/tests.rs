@@ -297,6 +297,19 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
 }
 
 #[test]
+fn groups_have_their_own_threads_from_four_cores_on_unless_that_is_set() {
+    let by_cores = |more: &str| {
+        let written = small(more).unwrap().to_toml();
+        assert_eq!(written.contains("thread_per_group"), !more.is_empty(), "earlier versions refuse the key");
+        let config = Settings::parse(&written, "written").unwrap().node_config(NodeId(1), "data/n1".into()).unwrap();
+        [3, 4].map(|cores| config.has_thread_per_group(cores))
+    };
+    assert_eq!(by_cores(""), [false, true]);
+    assert_eq!(by_cores("[limits]\nthread_per_group = true\n"), [true; 2]);
+    assert_eq!(by_cores("[limits]\nthread_per_group = false\n"), [false; 2]);
+}
+
+#[test]
 fn small_tables_are_only_for_tests() {
     let parts = |settings: &Settings| settings.node_config(NodeId(1), "data/n1".into()).unwrap().table_parts;
     assert_eq!(parts(&small("[chaos]\nsmall_tables = false\n").unwrap()), 1024);

@@ -88,8 +88,9 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 
 #[test]
 fn b31_a_reader_leaves_a_replica_that_is_cut_off() {
-    let mut rig =
-        Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[chaos]\nallowed = true\n"));
+    // On a small machine, other clusters have no thread per group.
+    let more = "[limits]\nthread_per_group = true\n[chaos]\nallowed = true\n";
+    let mut rig = Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));
     let leaders = [rig.leader(1), rig.leader(2)];
     let (others, alone): (Vec<_>, Vec<_>) = rig.nodes().into_iter().partition(|node| leaders.contains(node));
     let (alone, others) = (alone[0], [&others[..], &alone[1..]].concat());

@@ -12,7 +12,8 @@ use drachma_tls::{Authority, Credentials, Domain, files};
 
 use super::{N1, Payer, assert_refused};
 use crate::rig::company::{Company, unchecked};
-use crate::rig::{Heard, Line, PATIENCE, Rig, hello_frame, transfer, until};
+use crate::rig::tls::TLS;
+use crate::rig::{Heard, Line, PATIENCE, Rig, configuration, hello_frame, transfer, until};
 
 fn serial(rig: &Rig, name: &str) -> String {
     Credentials::load(&rig.identity(name)).unwrap().certificate().serial.clone()
@@ -53,7 +54,10 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
 
 #[test]
 fn a_revoked_node_neither_sends_nor_receives() {
-    let rig = Rig::secure("revoked-node", &[]);
+    // Each thread has its own links, and all of them must close.
+    let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
+    let rig = Rig::start("revoked-node", &text);
+    rig.add_users(&[]);
     let mut line = rig.line_as("n3", N1);
     line.say(&hello_frame(&rig.hello_of(NodeId(3))));
     assert!(matches!(line.hear(), Heard::Welcome));
