@@ -2,7 +2,7 @@
 //!
 //! The shell makes no decisions and never blocks. Messages of a handler run to other roles of the node and to the
 //! gateway are collected and sent at its end, one per recipient. Then the links are flushed, so all messages of a turn
-//! to other nodes are sent before the next turn applies anything.
+//! to other nodes are sent before the next turn applies anything. Links of several groups [wait](Links::flush_soon) for all of them.
 //!
 //! **The log's credit.** Entries from other nodes reach a replica only while the log has room for them in addition to
 //! [`LOG_RESERVE`]. Otherwise they are dropped and counted, and the protocol resends them. All other records of a
@@ -389,7 +389,7 @@ impl Shell {
     /// Ends a handler run: sends the collected messages. Returns whether the role requests another turn.
     pub(crate) fn finish(&mut self) -> bool {
         self.offer_backlog();
-        self.wiring.links.flush();
+        self.wiring.links.flush_soon();
         for (group, role, mut inputs) in self.local.drain(..) {
             if self.me.role == RoleKind::Placer && role == RoleKind::Placer {
                 // It only sends calls there, and repeats those that are dropped.

@@ -68,6 +68,7 @@ pub(crate) struct Links {
     bells: Bells,
     // Links with data to flush.
     dirty: RefCell<Vec<NodeId>>,
+    is_flush_due: Cell<bool>,
     counters: Arc<Counters>,
     injector: Option<FaultInjector>,
     security: Option<Arc<Security>>,
@@ -125,9 +126,21 @@ impl Bells {
 impl Links {
     /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per group.
     pub(crate) fn new(budget: usize, bells: Bells, counters: Arc<Counters>) -> Links {
-        let (peers, early, demand, dirty) = Default::default();
+        let (peers, early, demand, dirty, is_flush_due) = Default::default();
         let (group_budget, groups) = (budget, Cell::new(1));
-        Links { group_budget, groups, peers, early, demand, bells, dirty, counters, injector: None, security: None }
+        Links {
+            group_budget,
+            groups,
+            peers,
+            early,
+            demand,
+            bells,
+            dirty,
+            is_flush_due,
+            counters,
+            injector: None,
+            security: None,
+        }
     }
 
     /// The same links with fault injection.
@@ -204,6 +217,22 @@ impl Links {
             if let Some(peer) = self.peers.borrow().get(&node) {
                 peer.outbox.flush();
             }
+        }
+    }
+
+    /// Flushes after a handler run. If several groups share the links, the others that are ready run first, so that a peer gets
+    /// their messages with one write, and syncs their entries together.
+    pub(crate) fn flush_soon(self: &Rc<Self>) {
+        if self.groups.get() == 1 {
+            self.flush();
+        } else if !self.dirty.borrow().is_empty() && !self.is_flush_due.replace(true) {
+            let links = self.clone();
+            actix_rt::spawn(async move {
+                // Actors that the log thread has woken are queued behind a new task.
+                tokio::task::yield_now().await;
+                links.is_flush_due.set(false);
+                links.flush();
+            });
         }
     }
 
@@ -618,5 +647,45 @@ impl Link {
             None => tracing::debug!(%node, %peer, "link up"),
         }
         self.observer.on_link(self.node, up);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::{GroupId, Slot};
+    use drachma_protocol::message::PaxosMessage;
+    use drachma_protocol::message::address::RoleKind;
+    use drachma_protocol::message::paxos::FetchChosen;
+
+    use super::*;
+
+    /// The writes to a peer after each of `groups` groups has had two handler runs: at once, and in the end.
+    async fn writes(groups: u16) -> (u64, u64) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (_input, output) = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap().into_split();
+        let (links, outbox) = (Rc::new(Links::new(KEEP, Bells::default(), Arc::default())), Rc::new(Outbox::new(KEEP)));
+        outbox.attach(output, None);
+        outbox.agree(frame::NEWEST);
+        let (address, up, is_used) = Default::default();
+        let peer = Peer { address, outbox: outbox.clone(), up, is_used, _task: CancellationToken::new().drop_guard() };
+        links.peers.borrow_mut().insert(NodeId(2), peer);
+        links.share(groups.into());
+        let message = Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(0), mark: None }));
+        for group in (1..=groups).chain(1..=groups).map(GroupId) {
+            let [from, to] = [1, 2].map(|node| Address { node: NodeId(node), group, role: RoleKind::Replica });
+            links.send(from, to, &message);
+            links.flush_soon();
+        }
+        let at_once = outbox.progress();
+        while links.is_flush_due.get() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(outbox.waiting(), 0);
+        (at_once, outbox.progress())
+    }
+
+    #[test]
+    fn groups_that_share_a_link_share_its_writes_and_a_single_one_never_waits() {
+        actix_rt::System::new().block_on(async { assert_eq!([writes(1).await, writes(3).await], [(2, 2), (0, 1)]) });
     }
 }
