@@ -15,6 +15,7 @@ use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, Replic
 use crate::ledger::{Genesis, Ledger, Limits};
 use crate::lsm::{MemoryDevice, Priority};
 use crate::message::address::{Address, RoleKind};
+use crate::message::bundle::bundled;
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{Capacity, Command};
 use crate::message::local::AppliedTo;
@@ -293,10 +294,10 @@ impl Group {
         self.step(node, RoleKind::Leader, Input::Message { from, message });
     }
 
-    /// Proposes a command as the node's participant.
-    fn propose(&mut self, node: NodeId, command: Command) {
+    /// Proposes steps of transactions as the node's participant, in one turn.
+    fn propose(&mut self, node: NodeId, steps: impl Iterator<Item = Command>) {
         let at = |role| Address { node, group: GROUP, role };
-        let message = Message::Local(LocalMessage::Propose(vec![command]));
+        let message = Message::Local(LocalMessage::Propose(bundled(steps, GROUP)));
         self.local(at(RoleKind::Participant), at(RoleKind::Leader), message);
     }
 

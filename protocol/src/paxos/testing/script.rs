@@ -41,7 +41,7 @@
 //! | `transfer NODE ID [LAST]` | a client sends a transfer of 1 from account 1 to that node; one for each id up to `LAST` |
 //! | `read NODE ACCOUNT` | a client reads at that node |
 //! | `write NODE ID LEVEL` | a client sends a transfer to that node, with a consistency level |
-//! | `prepare NODE ID`, `commit NODE ID` | prepares, or commits, a transfer of 1 from another group to account 1 |
+//! | `prepare NODE ID [LAST]`, `commit NODE ID [LAST]` | prepares, or commits, a transfer of 1 from another group to account 1; several in a bundle |
 //! | `position NODE [everywhere]` | a client requests the position of the group's log |
 //! | `look NODE ACCOUNT SLOT`, `look NODE ACCOUNT any` | a client reads from that replica: once it has applied so much, or at once |
 //! | `move NODE [NODE]` | an operator requests the first node to transfer leadership to the second, or to any other |
@@ -99,6 +99,11 @@ impl<'a> Words<'a> {
         self.get(index)
     }
 
+    /// The ids of `NODE ID [LAST]`.
+    fn ids(&self) -> RangeInclusive<u64> {
+        self.get(2)..=self.get(self.0.len() - 1)
+    }
+
     /// The messages named by `[FROM] [TO] [KIND]`.
     fn filter(&self) -> Filter<'a> {
         let word = |index: usize| self.0.get(index).copied().filter(|word| *word != "*");
@@ -145,8 +150,8 @@ impl Group {
             "flip" => self.node(words.node(1)).replica.corrupt(),
             "unsnap" => self.node(words.node(1)).disk.snapshots.clear(),
             "link" => self.link(words.node(1), words.is(2, "up")),
-            "prepare" => self.propose(words.node(1), prepare(words.get(2))),
-            "commit" => self.propose(words.node(1), commit(words.get(2))),
+            "prepare" => self.propose(words.node(1), words.ids().map(prepare)),
+            "commit" => self.propose(words.node(1), words.ids().map(commit)),
             "snapshots" => self.set_snapshots(words.get(1)),
             "create" => self.create(words.node(1), words.is(2, "witness")),
             "members" => {
@@ -250,7 +255,7 @@ fn call(words: &Words<'_>) -> Call {
     let (deadline, epoch) = (DEADLINE, Epoch(1));
     let account = || AccountId(words.get(2));
     match words.0[0] {
-        "transfer" => Call::Command(commands(words.get(2)..=words.get(words.0.len() - 1))),
+        "transfer" => Call::Command(commands(words.ids())),
         "write" => Call::Write(WriteCall { level: words.get(3), command: commands(words.get(2)..=words.get(2)) }),
         "position" => Call::Position(PositionCall { everywhere: words.is(2, "everywhere"), deadline, epoch }),
         "look" => {

@@ -1,6 +1,6 @@
 //! Buffers commands until the next proposal.
 //!
-//! There is no timer: a batch is closed when the pipeline has room. Commands of this node's roles come first, because
+//! A batch is closed when the pipeline has room, unless it is [gathering](super::gathering). Commands of this node's roles come first, because
 //! they relieve other groups, but they never keep clients out of two entries in a row.
 //! Users take turns, and so do the connections of each. So large batches do not starve
 //! single transfers, and a user gains nothing by opening many connections.
@@ -100,6 +100,13 @@ impl Batch {
 
     pub(super) fn has_clients(&self) -> bool {
         self.users.len() > 0
+    }
+
+    /// Whether the commands take at least this much room, in bytes.
+    pub(super) fn has_bytes(&self, least: usize) -> bool {
+        // Each takes at least `SMALLEST`, so a long queue need not be added up.
+        let internal = self.internal.iter().chain(&self.parked).take(least.div_ceil(SMALLEST));
+        self.bytes + internal.map(|(_, bytes)| bytes).sum::<usize>() >= least
     }
 
     /// Adds a command of this node's roles; returns false if it fits no frame.

@@ -23,6 +23,7 @@ use crate::wire::codec::{Encode, Nothing};
 use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, Pending};
 use super::door::Door;
+use super::gathering::{ENOUGH_BYTES, Gathering};
 use super::relief::{self, Passing, Thinned};
 use super::shares::Shares;
 
@@ -56,6 +57,7 @@ pub(super) struct Commands {
     pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
     pub(super) shares: Shares,
+    pub(super) gathering: Gathering,
 }
 
 /// A client that waits for the response to a command in the log.
@@ -210,9 +212,12 @@ impl Commands {
         cx.common.answers.tell(self.batch.take_clients().into_origins().map(refused), cx.effects);
     }
 
-    /// The commands of the entry at `slot`; `None` if there are none. Refuses clients' commands that have expired, or for
+    /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands that have expired, or for
     /// which there is no memory.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
+        if self.gathering.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
+            return None;
+        }
         let (mut commands, blocked) = (Vec::new(), self.shares.blocked(now));
         let (mut bytes, mut refused) = (0, 0);
         let room = |commands: &[Command], bytes| match commands {
@@ -264,6 +269,7 @@ impl Commands {
         if bytes >= LARGE_ENTRY {
             self.shares.on_proposed(slot, &commands, now);
         }
+        self.gathering.on_proposed(slot, &commands, now);
         if commands.is_empty() { None } else { Some(commands) }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
-//! time. [`clients`] converts requests, [`batch`] collects commands, [`shares`] paces large ones, [`door`] guards level 1, [`relief`] full memory,
+//! time. [`clients`] converts requests, [`batch`] collects commands, [`gathering`] lets small ones wait, [`shares`] paces large ones, [`door`] guards level 1, [`relief`] full memory,
 //! [`commands`] responds to them, [`reads`] confirms reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
 //! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`] and [`raise`], and [`digests`] compares the
 //! replicas' states.
@@ -14,6 +14,7 @@ mod commands;
 mod digests;
 mod door;
 mod followers;
+mod gathering;
 mod health;
 mod leader_transfer;
 mod log_clock;
@@ -231,11 +232,13 @@ impl Leading {
         self.start_read_round(cx);
         self.propose(cx);
         self.expire(cx);
+        self.commands.gathering.after_turn(self.replication.log().chosen(), cx.effects);
     }
 
     pub(super) fn next_deadline(&self) -> Time {
         let expiry = self.replication.clock.deadline().filter(|_| self.has_room());
-        [self.replication.deadline(), expiry, self.transfers.deadline(), self.acks.deadline()]
+        let gathering = self.commands.gathering.deadline();
+        [self.replication.deadline(), expiry, gathering, self.transfers.deadline(), self.acks.deadline()]
             .into_iter()
             .flatten()
             .fold(self.rounds.deadline().min(self.health.deadline()), Time::min)
@@ -243,6 +246,9 @@ impl Leading {
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> Next {
         let now = cx.common.now;
+        if self.commands.gathering.on_timer(now) {
+            self.propose(cx);
+        }
         self.replication.on_timer(cx);
         self.acks.on_timer(now, cx.effects);
         self.expire(cx);
