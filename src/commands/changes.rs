@@ -137,7 +137,10 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     let mut stream = loop {
         let opened = match args.named {
             true => context.books.events(from, filter.clone(), deadline).await.map(|it| Stream::Events(Box::new(it))),
-            false => context.client.changes(from, filter.clone(), deadline).await.map(|it| Stream::Rows(Box::new(it))),
+            false => {
+                let changes = context.client.changes(from, filter.clone(), deadline).await;
+                changes.map(|it| Stream::Rows(Box::new(it.read_ahead())))
+            }
         };
         match opened {
             Ok(stream) => break stream,

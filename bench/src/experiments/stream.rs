@@ -164,7 +164,8 @@ impl Bench<'_> {
     /// Reads the stream from the founding; returns the number of changes. The opening accounts are in no log, so they do not count.
     async fn catch_up(&self, name: &str) -> Result<usize, Failure> {
         let from = ChangeCursor::before(self.client.cluster(), FIRST);
-        let mut changes = self.client.changes(from, ChangeFilter::LEDGER, None).await.map_err(Failure::failed)?;
+        let changes = self.client.changes(from, ChangeFilter::LEDGER, None).await;
+        let mut changes = changes.map_err(Failure::failed)?.read_ahead();
         changes.stop_at(Some(now(&self.client).await?));
         let (before, begun, mut count) = (Spent::now(&self.client).await, Instant::now(), 0);
         while let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)? {

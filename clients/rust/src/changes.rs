@@ -1,5 +1,6 @@
 //! The change stream: proves a reader's cursor, and has the leaders confirm that it has caught up.
 
+mod ahead;
 mod fetch;
 
 use std::time::{Duration, SystemTime};
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use crate::backoff::random;
 use crate::race::within;
 use crate::{Client, Inner};
+use ahead::Ahead;
 pub(crate) use fetch::Sighting;
 use fetch::{Fetcher, Reading, data_groups, insist};
 
@@ -72,7 +74,7 @@ fn names(groups: &[GroupId]) -> String {
 /// ```no_run
 /// # use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client};
 /// # async fn follow(client: Client) -> Result<(), ChangesError> {
-/// let mut changes = client.changes(ChangeCursor::start(client.cluster()), ChangeFilter::LEDGER, None).await?;
+/// let mut changes = client.changes(ChangeCursor::start(client.cluster()), ChangeFilter::LEDGER, None).await?.read_ahead();
 /// while let Some(window) = changes.next(None).await? {
 ///     window.transactions().for_each(|rows| println!("{rows:?}"));
 ///     println!("continue with {}", changes.cursor());
@@ -92,6 +94,8 @@ pub struct Changes {
     opening: Opening,
     /// A window that has been read, but not yet checked.
     held: Option<Window>,
+    reads_ahead: bool,
+    ahead: Ahead,
     allows_gaps: bool,
     /// The gap at which it has stopped.
     trimmed: Option<Timestamp>,
@@ -138,6 +142,8 @@ impl Client {
             begun: Instant::now(),
             filter,
             held: None,
+            reads_ahead: false,
+            ahead: Ahead::default(),
             allows_gaps: false,
             trimmed: None,
         })
@@ -218,6 +224,13 @@ impl Changes {
         self
     }
 
+    /// Fetches the next two windows in the background while the stream is far behind. It then catches up faster, and takes the memory
+    /// of three windows.
+    #[must_use]
+    pub fn read_ahead(self) -> Changes {
+        Changes { reads_ahead: true, ..self }
+    }
+
     /// Fails with `Denied` as soon as the user may not read everything, instead of leaving out rows.
     #[must_use]
     pub fn with_all_rights(mut self) -> Changes {
@@ -286,7 +299,7 @@ impl Changes {
         while self.held.is_none() {
             // The cluster may have restarted on older disks (hazard B30).
             if self.reading.restart_if_disconnected(&self.fetcher.client) {
-                (self.is_proved, self.begun) = (false, Instant::now());
+                (self.is_proved, self.begun, self.ahead) = (false, Instant::now(), Ahead::default());
             }
             let has_ended = self.reading.reader.has_ended();
             // A new reader's first window mostly has the proof.
@@ -297,7 +310,13 @@ impl Changes {
             if has_ended {
                 return Ok(None);
             }
-            self.held = self.fetcher.read(&mut self.reading).await?;
+            self.held = match self.ahead.next(&mut self.reading, &mut self.fetcher).await {
+                Some(window) => Some(window),
+                None => self.fetcher.read(&mut self.reading).await?,
+            };
+            if self.reads_ahead && self.held.is_some() {
+                self.ahead.begin(&self.reading.reader, &self.fetcher);
+            }
         }
         let Some(window) = &mut self.held else { return Ok(None) };
         if !self.is_proved && !self.cursor.is_proved_by(window) {

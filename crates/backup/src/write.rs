@@ -398,7 +398,12 @@ impl Backup {
         loop {
             let asked = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
             if let Some(changes) = self.streamed(asked.await)? {
-                return Ok(changes.window_bytes(WINDOW_BYTES).across_gaps().with_all_rights().after(newest));
+                return Ok(changes
+                    .window_bytes(WINDOW_BYTES)
+                    .read_ahead()
+                    .across_gaps()
+                    .with_all_rights()
+                    .after(newest));
             }
         }
     }

@@ -305,7 +305,8 @@ impl<'a> Source<'a> {
             }
             Place::Cluster(context) => {
                 let (timeout, mut current_since) = (Some(context.timeout), None);
-                let mut changes = context.client.changes(self.start, filter, timeout).await.map_err(failure)?;
+                let mut changes =
+                    context.client.changes(self.start, filter, timeout).await.map_err(failure)?.read_ahead();
                 changes.stop_at(Some(self.limit));
                 while let Some(window) = changes.next(timeout).await.map_err(failure)? {
                     if take(&window)? && window.until > Timestamp(0) {

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, channel};
 
-use drachma_client::{ChangeCursor, ClusterId, GroupId, Status};
+use drachma_client::{ChangeCursor, ChangeFilter, Changes, ClusterId, GroupId, Status};
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::operator::OperatorCall;
 use serde_json::Value;
@@ -82,6 +82,7 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
     rig.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
     rig.expect(2, &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX), "not a cursor");
 
+    reading_ahead_gives_the_same_rows(&rig);
     a_closed_pipe_ends_it_quietly(&rig);
     it_waits_for_a_group_that_is_down(&mut rig, &whole[opening..]);
 }
@@ -112,6 +113,17 @@ fn b31_a_reader_leaves_a_replica_that_is_cut_off() {
     // Now that replica also has the shards of an earlier epoch.
     rig.says(0, &format!("shard move s0 g2 --endpoints {}", rig.address(others[0])));
     pay(3);
+}
+
+fn reading_ahead_gives_the_same_rows(rig: &Rig) {
+    let (start, end) = (ChangeCursor::start(rig.client.cluster()), rig.block_on(rig.client.cut(None, Some(PATIENCE))));
+    let rows = |prepare: fn(Changes) -> Changes| {
+        let mut changes = prepare(rig.block_on(rig.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
+        changes.stop_at(Some(end.unwrap()));
+        let windows = std::iter::from_fn(|| rig.block_on(changes.next(Some(PATIENCE))).unwrap());
+        Vec::from_iter(windows.flat_map(|window| window.rows))
+    };
+    assert!(rows(|changes| changes.window_bytes(32 << 10).read_ahead()) == rows(|changes| changes));
 }
 
 fn a_closed_pipe_ends_it_quietly(rig: &Rig) {

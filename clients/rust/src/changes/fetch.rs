@@ -61,7 +61,7 @@ impl Reading {
         self.unanswered = None; // Their window may reach beyond the end.
     }
 
-    fn is_disconnected(&self, client: &Client) -> bool {
+    pub(super) fn is_disconnected(&self, client: &Client) -> bool {
         self.disconnections.is_some_and(|known| known != client.inner.router.disconnections())
     }
 
@@ -138,6 +138,31 @@ impl Fetcher {
                 }
             };
         }
+    }
+
+    /// The next window of a reader that is far behind, with the reader after it; `None` after anything unusual.
+    pub(super) async fn read_once(mut self, mut reader: Reader) -> Option<(Reader, Window)> {
+        let mut step = reader.begin(&data_groups(&self.client.inner));
+        loop {
+            let answers = match step {
+                Step::Ask(questions) if matches!(questions.first(), Some((_, Question::Replica(_)))) => {
+                    self.ask_all(&questions, false).await.ok()?
+                }
+                Step::Deliver(window) => return Some((reader, window)),
+                Step::Ask(_) | Step::Wait | Step::Remap => return None,
+            };
+            // Sorting takes milliseconds, in which the runtime must go on with other windows.
+            let take = move || reader.on_answers(answers).ok().map(|step| (reader, step));
+            (reader, step) = tokio::task::spawn_blocking(take).await.ok()??;
+        }
+    }
+
+    /// Waits for work that needs all groups.
+    pub(super) async fn await_all<T>(&mut self, work: impl Future<Output = T>) -> T {
+        self.awaited = data_groups(&self.client.inner);
+        let done = work.await;
+        self.awaited.clear();
+        done
     }
 
     /// A page of a list of transactions.

@@ -189,6 +189,30 @@ impl Reader {
         Window { since, until: since, complete: self.complete, is_current, ..Window::default() }
     }
 
+    /// A second reader for the window that will begin at `since`, and where that will end unless it is too large. `None` unless all
+    /// groups are known to be past that end. Pass its first window to [`Reader::adopt`].
+    pub fn ahead(&self, since: Timestamp) -> Option<(Reader, Timestamp)> {
+        let until = Timestamp(since.0.checked_add(self.width)?);
+        let reached = self.marks().map(|(_, it)| it.mark.timestamp).min()?.min(self.newest());
+        // Bookmarks only hold from the own position on.
+        let is_known = self.since <= since && until <= self.end.map_or(reached, |end| end.min(reached));
+        is_known.then(|| {
+            let (filter, groups) = (self.filter.clone(), self.groups.clone());
+            (Reader { filter, since, groups, phase: Phase::Marks, ..*self }, until)
+        })
+    }
+
+    /// Takes the window of a reader [ahead](Reader::ahead) as its own next one; `None` if it does not begin at the position, or passes the
+    /// end. Call [`Reader::begin`] next.
+    pub fn adopt(&mut self, ahead: Reader, window: Window) -> Option<Window> {
+        if window.since != self.since || self.end.is_some_and(|end| window.until > end) {
+            return None;
+        }
+        (self.groups, self.width, self.skipped) = (ahead.groups, ahead.width, ahead.skipped);
+        self.completing = self.completing.or(ahead.completing);
+        Some(self.pass(window))
+    }
+
     /// Begins the next window, and drops an unfinished one. `groups` are those that own shards, as far as the driver knows.
     pub fn begin(&mut self, groups: &[GroupId]) -> Step {
         self.groups =
@@ -341,10 +365,14 @@ impl Reader {
         let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(GROWTH)).max(1);
         self.width = if bytes > aim / 2 { fitting } else { self.width.max(fitting) };
+        Ok(Step::Deliver(self.pass(window)))
+    }
+
+    /// Moves past a window, and notes in it how far the stream is then.
+    fn pass(&mut self, window: Window) -> Window {
         self.since = window.until;
         self.note_complete(None);
-        (window.complete, window.is_current) = (self.complete, self.newest() < self.since);
-        Ok(Step::Deliver(window))
+        Window { complete: self.complete, is_current: self.newest() < self.since, ..window }
     }
 
     /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the stream fails, and

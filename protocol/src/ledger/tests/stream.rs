@@ -33,14 +33,12 @@ fn origin(cluster: &Cluster) -> StreamOrigin {
     }
 }
 
-/// Reads until the reader has nothing to do. `alter` may change each answer.
-fn read_with(
+/// The next window; `None` if the reader has nothing to do. `alter` may change each answer.
+fn next_window(
     cluster: &mut Cluster,
-    (filter, by): (ChangeFilter, &Grant),
-    bytes: usize,
+    (reader, by): (&mut Reader, &Grant),
     mut alter: impl FnMut(&mut ChangesAnswer),
-) -> Result<Vec<Window>, StreamError> {
-    let (mut reader, mut windows) = (Reader::new(&names::map().layout, Timestamp(1), filter, bytes), Vec::new());
+) -> Result<Option<Window>, StreamError> {
     let mut step = reader.begin(&[G1, G2]);
     loop {
         let answer = |(group, question): (GroupId, Question)| {
@@ -60,13 +58,21 @@ fn read_with(
         };
         step = match step {
             Step::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect())?,
-            Step::Deliver(window) => {
-                windows.push(window);
-                reader.begin(&[G1, G2])
-            }
-            Step::Wait | Step::Remap => return Ok(windows),
+            Step::Deliver(window) => return Ok(Some(window)),
+            Step::Wait | Step::Remap => return Ok(None),
         };
     }
+}
+
+/// Reads until the reader has nothing to do.
+fn read_with(
+    cluster: &mut Cluster,
+    (filter, by): (ChangeFilter, &Grant),
+    bytes: usize,
+    mut alter: impl FnMut(&mut ChangesAnswer),
+) -> Result<Vec<Window>, StreamError> {
+    let mut reader = Reader::new(&names::map().layout, Timestamp(1), filter, bytes);
+    std::iter::from_fn(|| next_window(cluster, (&mut reader, by), &mut alter).transpose()).collect()
 }
 
 fn rows(cluster: &mut Cluster, filter: ChangeFilter, by: &Grant, bytes: usize) -> Vec<Change> {
@@ -133,6 +139,36 @@ fn b6_b7_b8_the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
     assert_eq!(all_rows(&mut cluster), all);
     cluster[0] = story().into_iter().next().unwrap();
     assert_eq!(all_rows(&mut cluster), [], "a stale replica still has the shard, so the marks do not count");
+}
+
+#[test]
+fn windows_that_are_read_ahead_give_the_same_sequence() {
+    let mut cluster = story();
+    let all = all_rows(&mut cluster);
+    let mut read = |reader: &mut Reader| next_window(&mut cluster, (reader, &Grant::UNRESTRICTED), |_| {}).unwrap();
+    let mut reader = Reader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
+    let (mut rows, mut adopted) = (Vec::new(), [0, 0]);
+    while let Some(window) = read(&mut reader) {
+        rows.extend(window.rows);
+        assert!(reader.ahead(window.since).is_none(), "its bookmarks may be past those rows");
+        let first = reader.ahead(reader.position());
+        let second = first.as_ref().and_then(|(_, until)| reader.ahead(*until));
+        for (count, ahead) in adopted.iter_mut().zip([first, second]) {
+            let Some((mut ahead, until)) = ahead else { continue };
+            let window = read(&mut ahead).expect("all groups are past it");
+            assert!(window.until <= until);
+            let mut stopped = reader.clone();
+            stopped.stop_at(Some(window.since));
+            assert_eq!(stopped.adopt(ahead.clone(), window.clone()), None);
+            // The second one leaves a gap if the first was shortened.
+            let Some(window) = reader.adopt(ahead, window) else { continue };
+            assert!(!window.is_current);
+            rows.extend(window.rows);
+            *count += 1;
+        }
+    }
+    assert_eq!(rows, all);
+    assert!(adopted[0] > adopted[1] && adopted[1] > 0, "{adopted:?}");
 }
 
 #[test]
