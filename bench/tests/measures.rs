@@ -137,7 +137,7 @@ fn the_planner_the_application_of_its_plan_and_backups_are_measured() {
         ("plan communities", "communities"),
         ("reshard --communities 6 --replicas 1 --clients 4 --duration 1s", "applying"),
         (
-            "stream --groups 2 --replicas 1 --accounts 100 --transfers 5000 --clients 4 --rate 200 --duration 300ms",
+            "stream --groups 2 --replicas 1 --shards 256 --accounts 100 --transfers 5000 --clients 4 --rate 200 --duration 300ms",
             "restored",
         ),
     ] {

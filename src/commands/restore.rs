@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma_admin::Admin;
 use drachma_backup::{Backup, moment};
+use drachma_client::ClientError;
 use drachma_formats::date;
 use drachma_formats::literals::not_an_option;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
@@ -26,7 +27,7 @@ use crate::globals::Globals;
 use crate::output::{self, Cell};
 use crate::progress::Progress;
 
-/// Messages that are sent at once.
+/// Messages that are sent at once. Two waves of pieces may be under way.
 const WAVE: usize = 64;
 /// The least timeout of a message. A wave has 2 MiB, which every replica writes and applies.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -190,6 +191,8 @@ async fn replay(
             if began.elapsed() >= QUIET {
                 bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
             }
+            // Replaying never waits, and a wave that is under way needs this thread to be sent.
+            tokio::task::yield_now().await;
         }
         each(transaction, books).await.map_err(Stopped)
     };
@@ -314,6 +317,15 @@ struct Sender {
     leaders: BTreeMap<GroupId, NodeId>,
     copies: Copies,
     queue: Vec<ShardMessage>,
+    /// The last wave of pieces, whose responses are not awaited yet.
+    under_way: Option<Attempt>,
+}
+
+/// Messages that were sent once. Calls and failures have the positions of their messages.
+struct Attempt {
+    messages: Vec<ShardMessage>,
+    calls: JoinSet<(usize, NodeId, Result<Response, ClientError>)>,
+    failed: BTreeMap<usize, String>,
 }
 
 impl Sender {
@@ -321,8 +333,8 @@ impl Sender {
     async fn open(url: &str, context: &Context) -> Result<Sender, Failure> {
         let (timeout, owners) = (context.timeout.max(TIMEOUT), context.client.map().map.owners);
         let offers = Copies::offers(owners.len());
-        let (leaders, copies, queue) = Default::default();
-        let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue };
+        let (leaders, copies, queue, under_way) = Default::default();
+        let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue, under_way };
         sender.send(offers).await?;
         if sender.copies.is_empty() {
             return Err(Failure::usage("this cluster is already restored, and a restore never replaces data")
@@ -334,15 +346,29 @@ impl Sender {
     /// Queues the pieces that the cluster lacks, and sends them once they fill a wave.
     async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
         self.queue.extend(self.copies.lacking(restore).map_err(hindered)?);
-        if self.queue.len() < WAVE {
-            return Ok(());
+        while self.queue.len() >= WAVE {
+            let wave = Vec::from_iter(self.queue.drain(..WAVE));
+            let next = self.attempt(wave).await;
+            self.complete_before(Some(next)).await?;
         }
-        let queue = std::mem::take(&mut self.queue);
-        self.send(queue).await
+        Ok(())
+    }
+
+    /// Waits until the wave before `next` has taken effect. The cluster then works on `next` while the command makes another.
+    async fn complete_before(&mut self, next: Option<Attempt>) -> Result<(), Failure> {
+        let Some(earlier) = std::mem::replace(&mut self.under_way, next) else { return Ok(()) };
+        let mut again = Vec::from_iter(self.failures(earlier).await?.into_iter().map(|(message, _)| message));
+        if !again.is_empty() {
+            // A piece has no effect before its predecessor, and would only time out.
+            again.extend(self.under_way.take().into_iter().flat_map(|next| next.messages));
+            self.leaders.clear();
+        }
+        self.send(again).await
     }
 
     /// Sends the rest, and makes the shards serve.
     async fn finish(&mut self, restore: &Restore) -> Result<(), Failure> {
+        self.complete_before(None).await?;
         let queue = std::mem::take(&mut self.queue);
         self.send(queue).await?;
         let again = self.copies.seals_again().map_err(hindered)?;
@@ -354,13 +380,14 @@ impl Sender {
     /// Repeats the messages until each has taken effect. Those of a shard are in order.
     async fn send(&mut self, messages: Vec<ShardMessage>) -> Result<(), Failure> {
         for wave in messages.chunks(WAVE) {
-            let (mut left, mut since) = (Vec::from_iter(wave), Instant::now());
+            let (mut left, mut since) = (wave.to_vec(), Instant::now());
             while !left.is_empty() {
-                let failed = self.attempt(&left).await?;
-                if failed.len() < left.len() {
+                let (count, attempt) = (left.len(), self.attempt(left).await);
+                let failed = self.failures(attempt).await?;
+                if failed.len() < count {
                     since = Instant::now();
                 }
-                if let Some((_, why)) = failed.first_key_value() {
+                if let Some((_, why)) = failed.first() {
                     if since.elapsed() > PATIENCE {
                         let hint = "`drachma status` shows why. Run the command again to continue the restore";
                         return Err(Failure::unavailable(why).hint(hint));
@@ -368,14 +395,14 @@ impl Sender {
                     self.leaders.clear();
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                left = failed.keys().map(|index| left[*index]).collect();
+                left = failed.into_iter().map(|(message, _)| message).collect();
             }
         }
         Ok(())
     }
 
-    /// Sends each message once. Returns the positions of those that must be repeated, with the reasons.
-    async fn attempt(&mut self, messages: &[&ShardMessage]) -> Result<BTreeMap<usize, String>, Failure> {
+    /// Sends each message once.
+    async fn attempt(&mut self, messages: Vec<ShardMessage>) -> Attempt {
         let (mut calls, mut failed, mut asked) = (JoinSet::new(), BTreeMap::new(), Vec::new());
         for (index, (shard, message)) in messages.iter().enumerate() {
             let group = self.owners[usize::from(shard.0)];
@@ -391,6 +418,12 @@ impl Sender {
             let (client, timeout) = (self.admin.client().clone(), self.timeout);
             calls.spawn(async move { (index, node, client.request(node, &request, timeout).await) });
         }
+        Attempt { messages, calls, failed }
+    }
+
+    /// Takes the responses. Returns the messages that must be repeated, in order and with the reasons.
+    async fn failures(&mut self, attempt: Attempt) -> Result<Vec<(ShardMessage, String)>, Failure> {
+        let Attempt { messages, calls, mut failed } = attempt;
         for (index, node, response) in calls.join_all().await {
             match response {
                 Ok(Response::Operator(OperatorAnswer::Restore(done))) => {
@@ -410,7 +443,7 @@ impl Sender {
                 Err(error) => drop(failed.insert(index, error.to_string())),
             }
         }
-        Ok(failed)
+        Ok(failed.into_iter().map(|(index, why)| (messages[index].clone(), why)).collect())
     }
 }
 
