@@ -2,6 +2,7 @@
 //! commands, each in its own process.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -18,8 +19,10 @@ use drachma_formats::units;
 use drachma_protocol::stream::chain::FIRST;
 use drachma_protocol::time::Timestamp;
 use hdrhistogram::Histogram;
+use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
+use super::figures::spread;
 use super::transfers::{HEADER, row};
 use crate::clients::{Clients, play};
 use crate::cluster::{Cluster, configuration, output};
@@ -33,6 +36,9 @@ const LOOK: Duration = Duration::from_millis(50);
 const LOOK_AT_BACKUP: Duration = Duration::from_millis(250);
 /// The timeout of a request.
 const ANSWER: Duration = Duration::from_secs(60);
+
+/// The steps that two builds are compared by, as their lines begin.
+const COMPARED: [&str; 5] = ["catching up", "backup", "backup verify", "restore --prepare", "restore"];
 
 /// The options of `drachma-bench stream`.
 #[derive(Args, Clone, Debug)]
@@ -67,6 +73,12 @@ pub(crate) struct StreamOptions {
     /// Directory for both clusters and the backups, which are kept [default: temporary ones]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Another build of `drachma-bench`: run with both in turn, and compare the times of their steps
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "data")]
+    against: Option<PathBuf>,
+    /// Runs of each build; the table shows their median, minimum and maximum
+    #[arg(long, default_value_t = 5, requires = "against", value_parser = clap::value_parser!(u64).range(1..=100))]
+    rounds: u64,
 }
 
 #[derive(Parser)]
@@ -84,10 +96,60 @@ impl StreamOptions {
         options.each().map_err(Failure::usage)?;
         Ok(options)
     }
+
+    /// The arguments for one run of any build.
+    fn of_one_run(&self) -> String {
+        let StreamOptions { groups, replicas, shards, accounts, transfers, clients, rate, duration, .. } = self;
+        format!(
+            "stream --groups {groups} --replicas {replicas} --shards {shards} --accounts {accounts} --transfers {transfers} \
+             --clients {clients} --rate {rate} --duration {}ms",
+            duration.as_millis()
+        )
+    }
+}
+
+/// Runs this build and another one in turn. Each has its own nodes, commands and client library.
+async fn compare(options: &StreamOptions, other: &Path) -> Outcome {
+    let (programs, mut outputs) = ([std::env::current_exe()?, other.to_owned()], [Vec::new(), Vec::new()]);
+    let words = options.of_one_run();
+    for round in 1..=options.rounds {
+        eprintln!("round {round} of {}", options.rounds);
+        // Each build goes first in every second round.
+        for turn in [round, round + 1].map(|it| it as usize % 2) {
+            let (program, mut run) = (programs[turn].display(), Command::new(&programs[turn]));
+            run.args(words.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+            let child = run.spawn().map_err(|error| Failure::usage(format!("{program}: {error}")))?;
+            outputs[turn].push(output("bench stream", child).await?);
+        }
+    }
+    line(comparison(&outputs).map_err(Failure::failed)?)?;
+    Ok(Exit::Done)
+}
+
+/// A table from the outputs of this build's runs, and of the other one's.
+fn comparison(outputs: &[Vec<String>; 2]) -> Result<String, String> {
+    let mut text = "| step | this build, s | the other, s | times as fast |\n|---|---|---|---|".to_owned();
+    for step in COMPARED {
+        let seconds = |output: &String| -> Option<f64> {
+            let figures = output.lines().find_map(|it| it.strip_prefix(step)?.strip_prefix(": "))?;
+            figures.split_once(" s,")?.0.rsplit(' ').next()?.parse().ok()
+        };
+        let [Some(own), Some(other)] =
+            outputs.each_ref().map(|all| all.iter().map(seconds).collect::<Option<Vec<_>>>())
+        else {
+            return Err(format!("a run has not printed the time of `{step}`; is the other program a `drachma-bench`?"));
+        };
+        let ratios = own.iter().zip(&other).map(|(own, other)| other / own).collect();
+        text += &format!("\n| {step} | {} |", [own, other, ratios].map(spread).join(" | "));
+    }
+    Ok(text)
 }
 
 /// `drachma-bench stream`.
 pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
+    if let Some(other) = &options.against {
+        return compare(options, other).await;
+    }
     let (steady, temporary) = (options.load(Some(options.rate))?, temporary_directory()?);
     let data = |name| options.data.as_ref().map(|data| data.join(name));
     let [full, second, config] =
@@ -173,7 +235,7 @@ impl Bench<'_> {
         }
         let (seconds, cpu) = (begun.elapsed().as_secs_f64(), self.cpu_since(&before).await);
         let rate = count as f64 / seconds;
-        line(format!("{name}: {count} changes in {seconds:.1} s, {rate:.0}/s; {cpu}"))?;
+        line(format!("{name}: {count} changes in {seconds:.2} s, {rate:.0}/s; {cpu}"))?;
         Ok(count)
     }
 
@@ -195,7 +257,7 @@ impl Bench<'_> {
         };
         let (seconds, others) = (begun.elapsed().as_secs_f64(), self.cpu_since(&before).await);
         let (cpu, memory) = ((last.user + last.system) as f64 / 1e6, last.memory >> 20);
-        Ok(line(format!("{words}: {seconds:.1} s, {memory} MiB, {cpu:.1} s of CPU; {others}"))?)
+        Ok(line(format!("{words}: {seconds:.2} s, {memory} MiB, {cpu:.1} s of CPU; {others}"))?)
     }
 
     async fn cpu_since(&self, before: &Spent) -> String {
@@ -267,4 +329,43 @@ async fn finish(name: &str, mut clients: Clients) -> Result<u64, Failure> {
 fn latencies(name: &str, micros: &Histogram<u64>, length: Duration) -> Result<u64, Failure> {
     line(format!("{name:<44}{}", row(micros, length)))?;
     Ok((micros.len() as f64 / length.as_secs_f64()) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Cli;
+
+    /// Version 0.2.0 prints such lines.
+    fn output_with(restore: &str) -> String {
+        format!(
+            "catching up: 9 changes in 3.0 s, 3/s; CPU of the nodes 1.0 s, of this process 1.0 s\nbackup: 4.0 s, 1 MiB\n\
+             backup verify: 1.0 s, 1 MiB\nrestore --prepare: 2.0 s, 1 MiB\nbackup --follow: at most 6.4 s behind\n{restore}\n\
+             catching up, restored: 9 changes in 7.0 s, 1/s"
+        )
+    }
+
+    #[test]
+    fn builds_are_compared_by_the_times_that_they_print() {
+        let outputs = |other| ["restore: 4.00 s, 1 MiB", other].map(|it| vec![output_with(it)]);
+        let table = comparison(&outputs("restore: 6.0 s, 1 MiB")).unwrap();
+        let row = |step, figures: [f64; 3]| format!("| {step} | {} |", figures.map(|it| spread(vec![it])).join(" | "));
+        assert!(
+            table.contains(&row("catching up", [3.0, 3.0, 1.0])) && table.ends_with(&row("restore", [4.0, 6.0, 1.5])),
+            "{table}"
+        );
+        assert!(comparison(&outputs("")).unwrap_err().contains("`restore`"));
+    }
+
+    #[test]
+    fn both_builds_get_the_options_of_the_comparison() {
+        let parse =
+            |words: &str| match Cli::try_parse_from(["bench"].into_iter().chain(words.split(' '))).unwrap().command {
+                crate::options::Command::Stream(options) => options,
+                _ => panic!("{words}"),
+            };
+        let options = parse("stream --transfers 7 --duration 2s --against other --rounds 2");
+        let run = parse(&options.of_one_run());
+        assert_eq!((run.transfers, run.duration, run.against), (7, Duration::from_secs(2), None));
+    }
 }
