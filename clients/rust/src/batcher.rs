@@ -1,8 +1,9 @@
 //! Combines single transfers and small transactions of many callers into one command.
 //!
 //! For a node, a command costs several times as much as a transfer in it. So while several commands of this kind are in
-//! progress for a group, further transfers are collected, and sent as one command when a response arrives. There is no
-//! timer: a single caller never waits for others, and more callers lead to larger commands.
+//! progress for a group, further transfers are collected, and sent as one command when a response arrives, or when
+//! they are as many as those in progress. There is no timer: a few callers never wait for others, and more callers lead to
+//! larger commands.
 //!
 //! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The command
 //! is sent once; transfers that end without an outcome continue separately. Requests across groups are collected for each
@@ -29,6 +30,23 @@ use crate::{Inner, Status};
 /// Commands in progress in a lane before further transfers are collected, so that a few callers never wait for each
 /// other.
 const UNDER_WAY: usize = 4;
+/// So many requests are worth a command, however many are in progress.
+const PLENTY: usize = 64;
+
+/// What is in progress in a lane.
+#[derive(Clone, Copy, Default)]
+struct UnderWay {
+    commands: usize,
+    requests: usize,
+}
+
+impl UnderWay {
+    /// Whether this many collected requests are sent now. Busy callers return one by one, so with a command for the first of
+    /// them, most commands would be tiny.
+    fn admits(self, collected: usize) -> bool {
+        self.commands < UNDER_WAY && (self.requests < UNDER_WAY || collected >= self.requests.min(PLENTY))
+    }
+}
 
 /// The groups of requests that are collected together.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -95,7 +113,7 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
 pub(crate) struct Batcher<T: Batchable>(Mutex<HashMap<Lane, Queue<T>>>);
 
 struct Queue<T: Batchable> {
-    under_way: usize,
+    under_way: UnderWay,
     waiting: Vec<Waiting<T>>,
 }
 
@@ -124,7 +142,7 @@ impl<T: Batchable> Default for Batcher<T> {
 
 impl<T: Batchable> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { under_way: 0, waiting: Vec::new() }
+        Queue { under_way: UnderWay::default(), waiting: Vec::new() }
     }
 }
 
@@ -163,6 +181,8 @@ impl<T: Batchable> Batcher<T> {
 struct Turn<T: Batchable> {
     inner: Arc<Inner>,
     lane: Lane,
+    /// The number of its requests.
+    count: usize,
     gathered: Vec<Waiting<T>>,
 }
 
@@ -171,19 +191,21 @@ impl<T: Batchable> Turn<T> {
     fn take(inner: &Arc<Inner>, lane: Lane) -> Option<Turn<T>> {
         let mut lanes = T::batcher(inner).lanes();
         let queue = lanes.entry(lane).or_default();
-        if queue.under_way == UNDER_WAY {
+        if !queue.under_way.admits(queue.waiting.len()) {
             return None;
         }
         queue.forget_dropped();
         if queue.waiting.is_empty() {
             return None;
         }
-        queue.under_way += 1;
+        let count = queue.waiting.len().min(T::LIMIT);
+        queue.under_way.commands += 1;
+        queue.under_way.requests += count;
         // Probably as many will be collected until the next command.
         let mut rest = Vec::with_capacity(queue.waiting.len());
-        rest.extend(queue.waiting.drain(queue.waiting.len().min(T::LIMIT)..));
+        rest.extend(queue.waiting.drain(count..));
         let gathered = std::mem::replace(&mut queue.waiting, rest);
-        Some(Turn { inner: Arc::clone(inner), lane, gathered })
+        Some(Turn { inner: Arc::clone(inner), lane, count, gathered })
     }
 
     /// Executes the command in its own task, so that it continues if callers are dropped.
@@ -283,7 +305,10 @@ async fn pass_on<T: Batchable>(
 
 impl<T: Batchable> Drop for Turn<T> {
     fn drop(&mut self) {
-        T::batcher(&self.inner).lanes().entry(self.lane).or_default().under_way -= 1;
+        if let Some(Queue { under_way, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
+            under_way.commands -= 1;
+            under_way.requests -= self.count;
+        }
         if let Some(turn) = Turn::<T>::take(&self.inner, self.lane) {
             turn.spawn();
         }
@@ -316,5 +341,18 @@ pub(crate) async fn together<T: Batchable>(
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
             (Some(T::over(status(&inner.router, &lane.groups()), attempts)), 0)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_callers_never_wait_and_many_wait_for_as_many() {
+        let least = |(commands, requests)| (1..1000).find(|count| UnderWay { commands, requests }.admits(*count));
+        assert_eq!([(0, 0), (1, 1), (3, 3)].map(least), [Some(1); 3]);
+        assert_eq!([(1, 4), (2, 30), (3, 512)].map(least), [Some(4), Some(30), Some(PLENTY)]);
+        assert_eq!(least((UNDER_WAY, UNDER_WAY)), None);
     }
 }

@@ -60,7 +60,7 @@ async fn a_thousand_transfers_share_one_connection() {
         let (arrived, held) = &mut *held.lock().unwrap();
         *arrived += transfers.len();
         held.push((question.correlation, done(items)));
-        if *arrived < 1000 && held.len() < 2 {
+        if *arrived < 500 && held.len() < 2 {
             return Reply::Silence;
         }
         // Responses may arrive in any order.
