@@ -54,7 +54,8 @@ pub(crate) trait Indexed {
     /// of runs, so a change would make existing files unreadable.
     const WEIGHT: usize = 1;
 
-    /// Whether the files of new rows are compressed. Those with rows that a move has brought or left always are.
+    /// Whether all files are compressed. Otherwise only those with rows that a move has brought or left are, and the batches whose
+    /// rows are mostly [worth it](Indexed::is_worth_packing).
     const IS_PACKED: bool = true;
 
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
@@ -95,6 +96,11 @@ pub(crate) trait Indexed {
         Self: Decode,
     {
         from_slice::<Self>(row).expect("rows in the log decode").id()
+    }
+
+    /// Whether a batch of such encoded rows is compressed, although not [all files](Indexed::IS_PACKED) are.
+    fn is_worth_packing(_row: &[u8]) -> bool {
+        false
     }
 }
 

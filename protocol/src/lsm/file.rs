@@ -5,8 +5,8 @@
 //! finding their contents; the eight bytes after it say where it begins. So a file can be reopened given only its
 //! number. In every version of the format, the index begins with its checksum and that version, in two bytes.
 //!
-//! A *packed* file has its pages compressed with LZ4. All files are packed except those of new postings, because every
-//! raw transfer would pay for that.
+//! A *packed* file has its pages compressed with LZ4. All files are packed except those of new raw transfers, because
+//! packing would be a large part of their cost.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -271,7 +271,7 @@ pub(super) struct IdIndex {
     jobs: [Option<Arc<Job<Compaction>>>; 2],
     /// Whether there is a new run since the last search for runs to merge.
     may_merge: bool,
-    /// Whether a batch of the next new run is packed.
+    /// Whether the next new run is packed.
     packs_next: bool,
 }
 

@@ -257,7 +257,9 @@ pub(super) struct FlushBatch {
     attributes: FullRuns,
     /// Decodes the id whose outcome a row records, if any.
     id: fn(&[u8]) -> Option<TxnId>,
-    is_packed: bool,
+    /// Whether it is packed whatever rows it has. Only then is the run of its ids packed, too.
+    must_pack: bool,
+    is_worth_packing: fn(&[u8]) -> bool,
     may_have_gaps: bool,
 }
 
@@ -268,21 +270,25 @@ pub(super) struct FlushedRows {
     attributes: Arc<FlushedAttributes>,
     /// The ids of its rows, sorted.
     ids: Arc<Vec<IdEntry>>,
+    packs_ids: bool,
 }
 
 impl Runnable for FlushBatch {
     type Output = FlushedRows;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<FlushedRows, D::Error> {
+        // The first row of each chunk is sample enough: a wrong guess only costs some space or time.
+        let samples = self.chunks.iter().filter(|chunk| (self.is_worth_packing)(chunk.row(0)));
+        let is_packed = self.must_pack || samples.count() > CHUNKS / 2;
         // The index is not in the order of the rows, so looking at each of them would wait for memory.
         let is_kept = |chunk: usize, row| !self.may_have_gaps || self.chunks[chunk].has_row(row);
-        let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, self.is_packed)?)?;
-        let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, self.is_packed)?)?;
+        let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, is_packed)?)?;
+        let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, is_packed)?)?;
         let rows = self.chunks.iter().flat_map(|chunk| chunk.rows());
         let ids = rows.zip(self.first..).filter_map(|(row, position)| Some(((self.id)(row)?, position)));
         let mut ids: Vec<IdEntry> = ids.collect();
         ids.sort(); // Fast, because ids mostly arrive almost in order.
-        Ok(FlushedRows { rows: pages, attributes: Arc::new(attributes), ids: Arc::new(ids) })
+        Ok(FlushedRows { rows: pages, attributes: Arc::new(attributes), ids: Arc::new(ids), packs_ids: self.must_pack })
     }
 }
 
@@ -710,8 +716,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         let id = |row: &[u8]| if row[0] == NIL { None } else { T::id_in(row) };
         let chunks = full.iter().take(CHUNKS).cloned().collect();
         let may_have_gaps = first < self.packed_until;
-        let is_packed = T::IS_PACKED || may_have_gaps;
-        let job = Job::new(FlushBatch { first, chunks, attributes, id, is_packed, may_have_gaps });
+        let must_pack = T::IS_PACKED || may_have_gaps;
+        let is_worth_packing = T::is_worth_packing;
+        let job = Job::new(FlushBatch { first, chunks, attributes, id, must_pack, is_worth_packing, may_have_gaps });
         self.flush = Some(job.clone());
         Some(StorageTask(Work::FlushBatch(job)))
     }
@@ -720,8 +727,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn collect_finished(&mut self) -> bool {
         let mut has_changed = false;
         if let Some(flushed) = self.flush.as_ref().and_then(|job| job.result()?.ok()).cloned() {
-            let FlushedRows { rows, attributes, ids } = flushed;
-            self.places.add_flushed(ids, rows.is_packed());
+            let FlushedRows { rows, attributes, ids, packs_ids } = flushed;
+            self.places.add_flushed(ids, packs_ids);
             self.kept.flushed.push(rows);
             self.kept.full.drain(..CHUNKS);
             self.index.add_flushed(attributes);

@@ -15,7 +15,7 @@ use crate::lsm::attribute_index::Indexed;
 use crate::model::{Posted, Sides};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
-use crate::wire::codec::{to_vec, wire_struct};
+use crate::wire::codec::{from_slice, to_vec, wire_struct};
 
 /// A posted transfer.
 #[derive(Clone, Copy)]
@@ -60,6 +60,11 @@ impl Indexed for PostedRow {
 
     fn id(&self) -> Option<TxnId> {
         self.named.then(|| TxnId::from(&self.posted.transfer))
+    }
+
+    /// A transaction costs so much more than a raw transfer that packing its postings adds little.
+    fn is_worth_packing(row: &[u8]) -> bool {
+        from_slice::<PostedRow>(row).is_ok_and(|row| row.posted.transaction.is_some())
     }
 }
 

@@ -10,6 +10,7 @@ use super::*;
 use crate::format::FORMAT;
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
+use crate::lsm::Part;
 use crate::lsm::attribute_index::LOOKS;
 use crate::message::client::Found;
 use crate::message::moves::{CopyState, MOVED_HOLDS_LIMIT};
@@ -368,4 +369,35 @@ fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() 
     assert_eq!([None, Some(0)].map(|code| accounts(&world, (all[0].number, code), 9, LOOKS)), [[], []]);
     let label = reply(&world, Operation::Label(all[0].name.account()));
     assert_eq!(label, Reply::Label(Some(Label::Ledger(all[0].clone()))));
+}
+
+#[test]
+fn postings_are_packed_where_most_belong_to_transactions_and_the_ids_of_raw_transfers_never() {
+    // How many of each batch's 64 postings belong to transactions. The last batch is not flushed.
+    const WITHIN: [u128; 6] = [0, 8, 56, 64, 0, 0];
+    let is_within = |row: u128| row % 64 < WITHIN[row as usize / 64];
+    let raw = |row: u128| move_money(1 + row, 1 + row % 2, 2 - row % 2, 1);
+    let (mut world, rows) = (small(G1), 0..5 * 64 + 1);
+    for row in rows.clone() {
+        if is_within(row) {
+            world.committed(&of(1 + row, &[pay(1 + row % 2, 2 - row % 2, 1)]));
+        } else {
+            assert_eq!(world.transfer(raw(row)), Some(COMMITTED));
+        }
+    }
+    world.run_tasks();
+    let log = world.ledger.history.posted();
+    let packed = |is_wanted: fn(Part) -> bool| -> Vec<bool> {
+        log.layout().iter().filter(|file| is_wanted(file.part)).map(|file| file.is_packed).collect()
+    };
+    assert_eq!(packed(|part| matches!(part, Part::Rows(_))), [false, false, true, true, false]);
+    assert_eq!(packed(|part| matches!(part, Part::Attributes(_))), [false, false, true, true, false]);
+    let runs = packed(|part| matches!(part, Part::Run(_)));
+    assert!(!runs.is_empty() && !runs.contains(&true), "{runs:?}");
+    let found = log.rows(0..u64::MAX).map(|(_, row)| row.posted.transaction.is_some());
+    assert!(found.eq(rows.clone().map(is_within)));
+    for row in rows.filter(|row| !is_within(*row)) {
+        let found = log.find(TxnId::from(&raw(row)), |_, _| true);
+        assert_eq!(found.map(|it| it.posted.transfer), Some(raw(row)));
+    }
 }
