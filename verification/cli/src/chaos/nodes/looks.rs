@@ -77,7 +77,8 @@ impl Nodes {
             let status = self.local.exit_status(node);
             let (code, signal) = (status.and_then(|s| s.code()), status.and_then(|s| s.signal()));
             let trap = self.armed.get(&node).copied().filter(|set| !set.trap.pause);
-            let is_full = code == Some(EXIT_DISK);
+            // A full disk is a limit on the size of files. A node that is still starting does not yet handle the signal for that.
+            let is_full = code == Some(EXIT_DISK) || signal == Some(Signal::XFSZ.as_raw());
             let refuses = self.starting.contains(&node) && code == Some(Exit::Usage.status().into());
             match (self.ending.get(&node).copied(), trap) {
                 (Some(length), _) if is_full => {
