@@ -30,7 +30,7 @@ use crate::{Inner, Status};
 /// Commands in progress in a lane before further transfers are collected, so that a few callers never wait for each
 /// other.
 const UNDER_WAY: usize = 4;
-/// So many requests are worth a command, however many are in progress.
+/// The number of collected requests that is worth a command, however many are in progress.
 const PLENTY: usize = 64;
 
 /// What is in progress in a lane.

@@ -7,7 +7,7 @@ use drachma_protocol::ids::NodeId;
 use super::address::{bindable, is_loopback, split};
 use super::{Settings, SettingsError, Source, TlsMode, raw};
 
-/// The threads share each token's client and its locks, so many gain little.
+/// The threads share each token's client and its locks, so further ones gain little.
 const MOST_THREADS_BY_DEFAULT: u64 = 8;
 /// The allocator keeps free memory for each thread, so a small node gets only one for this many bytes of its budget.
 const MEMORY_PER_THREAD: u64 = 256 << 20;
@@ -26,7 +26,7 @@ pub struct HttpConfig {
 }
 
 impl HttpConfig {
-    /// The number of threads on a node with so many cores, and with this budget of memory in bytes.
+    /// The number of threads on a node with this number of cores, and this budget of memory in bytes.
     pub fn threads(&self, cores: usize, memory: u64) -> usize {
         let affordable = (memory / MEMORY_PER_THREAD).min(MOST_THREADS_BY_DEFAULT) as usize;
         self.threads.unwrap_or((cores / 2).min(affordable).max(1))

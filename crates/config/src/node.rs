@@ -59,7 +59,7 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether each of several groups gets its own thread on a machine with so many cores. With fewer than four, the log, the history
+    /// Whether each of several groups gets its own thread on a machine with this number of cores. With fewer than four, the log, the history
     /// and the HTTP API need the other cores, and further threads would mostly wake each other.
     pub fn has_thread_per_group(&self, cores: usize) -> bool {
         self.thread_per_group.unwrap_or(cores >= 4)

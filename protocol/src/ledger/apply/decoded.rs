@@ -1,7 +1,7 @@
 //! Decodes and hashes the transactions of the next entries on another thread, while these are synced and earlier ones applied.
 //!
 //! That thread only fills a cache: for a position in an entry, what the bytes there decode to. Applying takes the same steps with and
-//! without it, and never waits for it. If it is late, applying decodes the rest of the command itself, and the thread goes on to the
+//! without it, and never waits for it. If it is late, applying decodes the rest of the command itself, and the thread skips to the
 //! next one. So no result depends on which thread decoded a transaction, and little is decoded twice.
 
 use std::collections::VecDeque;
