@@ -107,7 +107,8 @@ impl Base {
         for payments in [20, 480] {
             books.pay(payments)?;
             let applied = NODES.map(|node| first.replica(node, 1).applied.0).into_iter().max().unwrap();
-            while NODES.iter().any(|node| wounds::snapshot_slot(&directory(&first, *node)) < Some(applied)) {
+            // Until the log has recorded a new snapshot, the old one stays, and a start goes back to it.
+            while NODES.iter().any(|node| wounds::snapshot_slots(&directory(&first, *node)).min() < Some(applied)) {
                 books.pad();
                 // Or the log would grow for as long as a slow disk takes, and every start would replay it.
                 until("the snapshots are written", || {

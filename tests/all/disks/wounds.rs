@@ -29,11 +29,15 @@ pub(super) fn segments(directory: &Path) -> Vec<PathBuf> {
     files(&directory.join("log")).into_iter().filter(has_records).collect()
 }
 
-/// The slot of g1's newest snapshot.
-pub(super) fn snapshot_slot(directory: &Path) -> Option<u64> {
+/// The slots of g1's snapshots.
+pub(super) fn snapshot_slots(directory: &Path) -> impl Iterator<Item = u64> {
     let slot =
         |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix("g1-")?.strip_suffix(".snapshot")?.parse().ok();
-    fs::read_dir(directory.join("snapshots")).ok()?.flatten().filter_map(slot).max()
+    fs::read_dir(directory.join("snapshots")).into_iter().flatten().flatten().filter_map(slot)
+}
+
+fn snapshot_slot(directory: &Path) -> Option<u64> {
+    snapshot_slots(directory).max()
 }
 
 pub(super) fn writes_snapshot(directory: &Path) -> bool {
