@@ -219,8 +219,17 @@ impl Device for Files {
     }
 
     fn write_promise(&mut self, group: GroupId, offset: usize, bytes: &[u8]) -> Result<(), StorageError> {
-        let written = self.promise(group)?.write_all_at(bytes, offset as u64);
-        written.map_err(StorageError::io(&self.layout.promise(group)))
+        let path = self.layout.promise(group);
+        match self.promise(group)?.write_all_at(bytes, offset as u64) {
+            // To change part of a block, the kernel reads it first. A new file has other blocks.
+            Err(error) if files::is_damage(&error) => {
+                let mut content = self.read_promise(group)?;
+                content.resize(content.len().max(offset + bytes.len()), 0);
+                content[offset..][..bytes.len()].copy_from_slice(bytes);
+                files::replace_file(&path, &content)
+            }
+            written => written.map_err(StorageError::io(&path)),
+        }
     }
 
     fn remove_promise(&mut self, group: GroupId) -> Result<(), StorageError> {
@@ -300,4 +309,25 @@ pub(super) fn read_around(
 
 fn open_file(path: &Path) -> Result<File, StorageError> {
     OpenOptions::new().read(true).write(true).open(path).map_err(StorageError::io(path))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::tests::{Directory, G1};
+    use super::*;
+
+    #[test]
+    fn a_file_of_promises_that_cannot_be_changed_in_place_is_replaced() {
+        let directory = Directory::formatted();
+        let mut files = Files::new(Layout::new(&directory.0));
+        let mut expected = files.read_promise(G1).unwrap();
+        // Writes fail with EIO, because no process maps its lowest addresses.
+        files.promises.insert(G1, OpenOptions::new().write(true).open("/proc/self/mem").unwrap());
+        for (offset, bytes) in [(BLOCK, b"one"), (0, b"two")] {
+            files.write_promise(G1, offset, bytes).and_then(|()| files.sync_promise(G1)).unwrap();
+            expected[offset..][..3].copy_from_slice(bytes);
+        }
+        assert_eq!(files.read_promise(G1).unwrap(), expected);
+    }
 }

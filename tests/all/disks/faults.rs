@@ -137,7 +137,7 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
         (&[Flip], &[Log, Snapshot, Rows, Promises, Map], &[2, 3], Stopped),
         (&[Flip], &[Rows, Log], &[2, 3], Running),
         (&[Flip], &[Log, Tail, Snapshot], &[3], Crashed),
-        (&[Unreadable], &[Log, Snapshot, Rows], &[3], Stopped),
+        (&[Unreadable], &[Log, Promises, Snapshot, Rows], &[3], Stopped),
         (&[Older], &[Tail], &[2], Stopped),
         (&[Older], &[Tail], &[1, 2], Late),
     ];
