@@ -60,8 +60,7 @@ pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
     let unknown = inventory.replicas.iter().filter(|(_, (replica, _))| *replica == UNKNOWN);
     let unknown: Vec<DataFile> = unknown.map(|(group, _)| DataFile::Promise(*group)).collect();
     let last = (inventory.end.offset == 0).then_some(DataFile::Segment(inventory.end.segment));
-    let mut files =
-        ScrubFiles { layout: layout.clone(), inventory: || Some(inventory.clone()), is_running: false, error: None };
+    let mut files = ScrubFiles::new(layout.clone(), || Some(inventory.clone()), false);
     let all = scrub::check_all(&mut files, |file, bytes, flaw| {
         checked.bytes += bytes;
         let Some(flaw) = flaw.filter(|_| !unknown.contains(&file) && last != Some(file)) else { return };

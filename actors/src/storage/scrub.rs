@@ -6,8 +6,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::ledger::snapshot::twins::Side;
 use drachma_protocol::scrub::{
     Busy, Cursor, DataFile, Finding, Inventory, ReadError, ScrubDevice, ScrubStatus, Scrubber,
 };
@@ -27,14 +30,20 @@ const LOGGED_LIMIT: usize = 100;
 pub(super) struct ScrubFiles<F> {
     pub(super) layout: Layout,
     /// Returns the inventory of the log.
-    pub(super) inventory: F,
+    inventory: F,
     /// Whether this process is the directory's node.
-    pub(super) is_running: bool,
+    is_running: bool,
+    /// When it last began to read each group's snapshot.
+    begun: BTreeMap<GroupId, Instant>,
     /// The reason for the last [`Busy`].
     pub(super) error: Option<StorageError>,
 }
 
 impl<F> ScrubFiles<F> {
+    pub(super) fn new(layout: Layout, inventory: F, is_running: bool) -> ScrubFiles<F> {
+        ScrubFiles { layout, inventory, is_running, begun: BTreeMap::new(), error: None }
+    }
+
     fn busy(&mut self, error: StorageError) -> Busy {
         self.error = Some(error);
         Busy
@@ -60,6 +69,9 @@ impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
     }
 
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
+        if let (DataFile::Snapshot(group, _, Side::First), 0) = (file, offset) {
+            self.begun.insert(group, Instant::now());
+        }
         let path = path(&self.layout, file);
         direct::read(&path, offset, length, into).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => ReadError::Missing,
@@ -166,8 +178,7 @@ impl ScrubHandle {
     }
 
     fn run(&self, mut scrubber: Scrubber, orders: &Receiver<Order>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
-        let inventory = || log.inventory().ok();
-        let mut files = ScrubFiles { layout: log.directory.layout.clone(), inventory, is_running: true, error: None };
+        let mut files = ScrubFiles::new(log.directory.layout.clone(), || log.inventory().ok(), true);
         let (mut warned, mut logged) = (Date(0), BTreeMap::new());
         loop {
             match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
@@ -183,7 +194,7 @@ impl ScrubHandle {
                     let (path, flaw) = (path(&files.layout, finding.file), &finding.flaw);
                     tracing::warn!(path = %path.display(), %flaw, "the scrubber has found damage");
                 }
-                report(&finding, log, sink);
+                report(&finding, &files.begun, log, sink);
             }
             if let Some(error) = files.error.take().filter(|_| now.since(warned) >= WARN_EVERY) {
                 tracing::warn!(%error, "cannot scrub; trying again");
@@ -195,11 +206,13 @@ impl ScrubHandle {
 }
 
 /// Passes a finding to the owner of its file, which counts and repairs it.
-fn report(finding: &Finding, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+fn report(finding: &Finding, begun: &BTreeMap<GroupId, Instant>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
     match finding.file {
         // The only error is a closed log.
         DataFile::Small(_) => _ = log.repair_own_file(&path(&log.directory.layout, finding.file)),
-        DataFile::Snapshot(group, slot, _) => sink(LogEvent::SnapshotDamaged(group, slot)),
+        DataFile::Snapshot(group, slot, _) => {
+            log.snapshots.report(group, slot, begun.get(&group).copied().unwrap_or_else(Instant::now))
+        }
         DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
             finding.of_log().into_iter().for_each(|file| log.report(file))
         }

@@ -34,12 +34,7 @@ impl<'a> Hooked<'a> {
         hook: impl FnMut(DataFile, u64) -> Result<(), ReadError> + 'a,
     ) -> Hooked<'a> {
         let (handle, layout) = (log.handle.clone(), Layout::new(&directory.0));
-        let files = ScrubFiles {
-            layout,
-            inventory: Box::new(move || handle.inventory().ok()) as _,
-            is_running: true,
-            error: None,
-        };
+        let files = ScrubFiles::new(layout, Box::new(move || handle.inventory().ok()) as _, true);
         Hooked { files, before_read: Box::new(hook) }
     }
 

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use drachma_config::StorageConfig;
 use drachma_protocol::collections::table::PARTS;
@@ -388,4 +389,22 @@ fn a_running_node_reports_a_damaged_twin_and_deletes_both_files() {
         (directory.files("snapshots"), directory.files("twins")),
         (vec!["g1-2.snapshot".to_owned()], Vec::new())
     );
+}
+
+#[test]
+fn damage_of_a_snapshot_is_not_reported_for_its_replacement() {
+    let directory = Directory::formatted();
+    let mut log = Log::start(directory.open().unwrap());
+    log.fill(G1, 0, 3);
+    log.snapshot(G1, &mut raised(7));
+    let before = Instant::now();
+    log.snapshot(G1, &mut raised(7));
+    log.handle.snapshots.report(G1, Slot(1), before);
+    log.handle.snapshots.report(G1, Slot(2), Instant::now());
+    let first = loop {
+        if let LogEvent::SnapshotDamaged(_, slot) = log.event() {
+            break slot;
+        }
+    };
+    assert_eq!(first, Slot(2));
 }

@@ -36,6 +36,8 @@ enum Work {
     Write(GroupId, Snapshot),
     Read(Read),
     Compare(GroupId, Slot),
+    /// Another thread has found damage in a snapshot that it began to read at this time.
+    Report(GroupId, Slot, Instant),
     /// Abandon and delete everything of a group; the channel gets a value afterwards.
     Leave(GroupId, Sender<()>),
     Close,
@@ -73,6 +75,12 @@ impl SnapshotHandle {
     /// Compares the files of a snapshot; `LogEvent::SnapshotDamaged` follows if they are not both intact and equal.
     pub(super) fn compare(&self, group: GroupId, slot: Slot) {
         self.send(Work::Compare(group, slot));
+    }
+
+    /// Sends `LogEvent::SnapshotDamaged`, unless the snapshot was replaced after the reader began at `since`. The new one may have the
+    /// same slot, so the replica would take the report for a second damage, and the disk for a failing one.
+    pub(super) fn report(&self, group: GroupId, slot: Slot, since: Instant) {
+        self.send(Work::Report(group, slot, since));
     }
 
     /// Adds a group without a snapshot.
@@ -146,6 +154,7 @@ pub(super) fn start(
         reads: VecDeque::new(),
         comparing: VecDeque::new(),
         current: None,
+        finished: BTreeMap::new(),
         tidy_at: None,
     };
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
@@ -181,6 +190,8 @@ struct SnapshotThread {
     reads: VecDeque<Read>,
     comparing: VecDeque<Checker>,
     current: Option<Current>,
+    /// When each group's last snapshot got its name.
+    finished: BTreeMap<GroupId, Instant>,
     tidy_at: Option<Instant>,
 }
 
@@ -222,6 +233,9 @@ impl SnapshotThread {
                 Work::Read(read) => self.reads.push_back(read),
                 Work::Compare(group, slot) => {
                     self.comparing.push_back(Checker::new(SnapshotName { cluster: self.cluster, group, slot }));
+                }
+                Work::Report(group, slot, since) => {
+                    self.files.damaged.extend((self.finished.get(&group) < Some(&since)).then_some((group, slot)));
                 }
                 Work::Leave(group, done) => {
                     self.leave(group)?;
@@ -303,6 +317,7 @@ impl SnapshotThread {
             return Ok(());
         }
         self.files.finish_snapshot(group, slot)?;
+        self.finished.insert(group, Instant::now());
         self.comparing.retain(|checker| checker.name().group != group);
         self.tidy_at = Some(Instant::now() + TIDY_AFTER);
         let took = begun.elapsed();
