@@ -8,7 +8,7 @@ use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, Slot, TxnId};
 use drachma_protocol::model::{Reason, Reply};
 use rustix::process::{Signal, kill_process};
 
-use crate::rig::{PATIENCE, Rig, text, transfer};
+use crate::rig::{PATIENCE, Rig, text, transfer, until};
 
 const GROUP: GroupId = GroupId(1);
 /// Number of attempts: a leader without a majority accepts writes at level `any` only for a short time.
@@ -159,10 +159,8 @@ fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
     let (alone, other) = (others[0], others[1]);
     let reader = near(&rig, alone).session();
     let read = |rig: &Rig| rig.block_on(reader.read(AccountId(5), Level::Any, Some(PATIENCE))).unwrap();
-    let (_, young) = read(&rig);
-    let age = young.age.expect("a follower with a leader knows its age");
-    println!("with everybody there: {age:?}");
-    assert!(age < Duration::from_secs(2), "{young:?}");
+    let is_fresh = || read(&rig).1.age.is_some_and(|age| age < Duration::from_secs(2));
+    until("the follower has heard from the new leader", is_fresh);
     let processes = [leader, other].map(|node| rig.process(node));
     processes.iter().for_each(|process| kill_process(*process, Signal::STOP).unwrap());
     let cut = Instant::now();
@@ -175,11 +173,7 @@ fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
     println!("after {least:?}: {age:?}");
     assert!(age >= least && matches!(old.replies[..], [Reply::Account(_)]), "{old:?}");
     assert_eq!(account.unwrap().balance().magnitude, 10);
-    // Its state is up to date again when all nodes are back.
-    let end = Instant::now() + PATIENCE;
-    while read(&rig).1.age.is_none_or(|age| age >= Duration::from_secs(2)) {
-        assert!(Instant::now() < end, "it stays old");
-    }
+    until("its state is up to date again", is_fresh);
 }
 
 #[test]
