@@ -6,6 +6,8 @@ use crate::ids::{AccountId, TransferId};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct, wire_tags};
 
+use super::terms::Terms;
+
 /// The maximum number of ledgers in which a group ever has accounts. Its totals, and the seal of a shard that moves, have a
 /// row for each, and must fit a frame.
 pub const LEDGERS_LIMIT: usize = 16_384;
@@ -20,7 +22,7 @@ pub struct Flags(u8);
 impl Flags {
     /// No rule.
     pub const NONE: Flags = Flags(0);
-    /// The balance never falls below zero.
+    /// No debit takes the balance below its *floor*: zero, less the [overdraft limit](Terms::overdraft_limit).
     pub const DEBITS_MUST_NOT_EXCEED_CREDITS: Flags = Flags(1);
     /// The balance never rises above zero.
     pub const CREDITS_MUST_NOT_EXCEED_DEBITS: Flags = Flags(2);
@@ -143,6 +145,8 @@ pub struct Account {
     pub credits_pending: u128,
     /// The sum of all posted credits.
     pub credits_posted: u128,
+    /// Its overdraft limit and its freeze.
+    pub terms: Terms,
 }
 wire_struct!(Account {
     id,
@@ -155,7 +159,8 @@ wire_struct!(Account {
     debits_pending,
     debits_posted,
     credits_pending,
-    credits_posted,
+    credits_posted;
+    terms,
 });
 
 impl From<NewAccount> for Account {
@@ -219,6 +224,12 @@ impl Account {
         };
         *limited.0 = limited.0.saturating_add(limited.1);
         Balance::of(credits, debits)
+    }
+
+    /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its floor.
+    pub fn spendable(&self) -> Balance {
+        let (Balance { negative, magnitude }, limit) = (self.available(), self.terms.overdraft_limit);
+        if negative { Balance::of(limit, magnitude) } else { Balance::of(magnitude.saturating_add(limit), 0) }
     }
 }
 

@@ -11,6 +11,7 @@ use super::grant::UserName;
 use super::key::{Key, Value};
 use super::outcome::Outcome;
 use super::record::{Blame, Record};
+use super::terms::Updated;
 use super::transfer::{Sides, Transfer};
 use super::transition::Transition;
 
@@ -21,7 +22,8 @@ pub struct Change {
     pub at: Moment,
     /// The transaction. For a single transfer, its own id; an account that is created outside a transaction has the id 0.
     pub txn: TxnId,
-    /// The user who asked for it. Only a [reader of everything](super::Grant::reads_everything) gets it.
+    /// The user who asked for it. Only a [reader of everything](super::Grant::reads_everything) gets it; for an
+    /// update, [the ledger's managers](super::Updated::shows_author_to) do, too.
     pub by: Option<UserName>,
     /// What the row says.
     pub what: Changed,
@@ -35,7 +37,7 @@ pub enum Changed {
     Posted(Posting),
     /// The transaction has its outcome, or an operation in it that has an id of its own.
     Outcome(Box<Decided>),
-    /// An account was created, closed or reopened, or a pending transfer began or ended.
+    /// An account was created, updated, closed or reopened, or a pending transfer began or ended.
     Transition(Box<Transition>),
     /// A key has a new value, or none.
     Key((Key, Option<Value>)),
@@ -103,6 +105,12 @@ impl Change {
 }
 
 impl Changed {
+    /// The update of an account, if it is one.
+    pub fn updated(&self) -> Option<&Updated> {
+        let Changed::Transition(transition) = self else { return None };
+        if let Transition::Updated(updated) = &**transition { Some(updated) } else { None }
+    }
+
     /// The transfer of a posting or a hold, and the row's sides.
     pub fn sided(&self) -> Option<(&Transfer, Sides)> {
         match self {
@@ -172,7 +180,7 @@ impl ChangeFilter {
                 let code = match &**transition {
                     Transition::Created((new, _)) => Some(new.code),
                     Transition::Hold(hold) => Some(hold.transfer.code),
-                    Transition::Switched(_) => None,
+                    Transition::Switched(_) | Transition::Updated(_) => None,
                 };
                 self.has(Some(transition.ledger()), &transition.accounts(), code)
             }

@@ -5,7 +5,9 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::{Account, Change, Changed, Decided, Flags, Key, PendingState, PendingTransfer, Sides, Transition, Value};
+use super::{
+    Account, Change, Changed, Decided, Flags, Key, PendingState, PendingTransfer, Sides, Terms, Transition, Value,
+};
 use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
 use crate::wire::codec::{Encode, to_vec, wire_struct};
@@ -30,6 +32,9 @@ enum Part {
     DebitsPending,
     CreditsPending,
     Closed,
+    OverdraftLimit,
+    Frozen,
+    ClosedBefore,
 }
 
 fn hash(value: &impl Encode) -> u128 {
@@ -40,6 +45,13 @@ fn hash(value: &impl Encode) -> u128 {
 fn weighted(account: AccountId, part: Part, amount: u128) -> u128 {
     let weight = || xxhash_rust::xxh3::xxh3_128_with_seed(&account.0.to_be_bytes(), part as u64) | 1;
     if amount == 0 { 0 } else { weight().wrapping_mul(amount) }
+}
+
+/// Zero for the default, so that the checks in earlier backups stay right (hazard R19).
+fn of_terms(account: AccountId, Terms { overdraft_limit, frozen, closed_before }: Terms) -> u128 {
+    weighted(account, Part::OverdraftLimit, overdraft_limit)
+        .wrapping_add(weighted(account, Part::Frozen, frozen as u128))
+        .wrapping_add(weighted(account, Part::ClosedBefore, closed_before.0.into()))
 }
 
 impl Checksums {
@@ -61,7 +73,7 @@ impl Checksums {
             (Part::CreditsPending, account.credits_pending),
             (Part::Closed, flags.has(Flags::CLOSED).into()),
         ];
-        let sum = self.accounts.wrapping_add(hash(&fixed));
+        let sum = self.accounts.wrapping_add(hash(&fixed)).wrapping_add(of_terms(id, account.terms));
         self.accounts = parts.into_iter().fold(sum, |sum, (part, amount)| sum.wrapping_add(weighted(id, part, amount)));
     }
 
@@ -85,6 +97,9 @@ impl Checksums {
                 Transition::Created((new, _)) => effect.add_account(&(*new).into()),
                 Transition::Switched(it) => {
                     (effect.accounts, is_undone) = (weighted(it.account, Part::Closed, 1), !it.is_closed);
+                }
+                Transition::Updated(it) => {
+                    effect.accounts = of_terms(it.account, it.after).wrapping_sub(of_terms(it.account, it.before));
                 }
                 Transition::Hold(hold) => {
                     effect.add_hold(hold);

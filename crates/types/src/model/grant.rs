@@ -77,7 +77,7 @@ pub enum UserRole {
     Reader,
     /// Also moves money, cancels ids and writes keys.
     Poster,
-    /// Also creates, closes and opens accounts.
+    /// Also creates, updates, closes and opens accounts.
     Manager,
     /// Runs the cluster, and reads everything for audits. Changes no account and no key.
     Operator,
@@ -85,21 +85,30 @@ pub enum UserRole {
     Importer,
     /// Changes the cluster's access list, and so can give any user any right. It includes no other role, and none includes it.
     Admin,
+    /// A poster who may also force debits, in spite of the payer's floor and freeze. No other role includes it.
+    Forcer,
 }
 
 impl UserRole {
     /// All roles.
-    pub const ALL: [UserRole; 6] = [
+    pub const ALL: [UserRole; 7] = [
         UserRole::Reader,
         UserRole::Poster,
         UserRole::Manager,
         UserRole::Operator,
         UserRole::Importer,
+        UserRole::Forcer,
         UserRole::Admin,
     ];
     /// The roles that give rights in data groups.
-    pub const OF_DATA: [UserRole; 5] =
-        [UserRole::Reader, UserRole::Poster, UserRole::Manager, UserRole::Operator, UserRole::Importer];
+    pub const OF_DATA: [UserRole; 6] = [
+        UserRole::Reader,
+        UserRole::Poster,
+        UserRole::Manager,
+        UserRole::Operator,
+        UserRole::Importer,
+        UserRole::Forcer,
+    ];
 
     /// The role's name in `access.toml`.
     pub fn word(self) -> &'static str {
@@ -110,6 +119,7 @@ impl UserRole {
             UserRole::Operator => "operator",
             UserRole::Importer => "importer",
             UserRole::Admin => "admin",
+            UserRole::Forcer => "forcer",
         }
     }
 
@@ -122,6 +132,7 @@ impl UserRole {
             UserRole::Operator => 0b1001,
             UserRole::Importer => 0b1_0011,
             UserRole::Admin => 0b10_0000,
+            UserRole::Forcer => 0b100_0011,
         }
     }
 }
@@ -133,7 +144,7 @@ impl FromStr for UserRole {
         UserRole::ALL
             .into_iter()
             .find(|role| role.word() == word)
-            .ok_or("reader, poster, manager, operator, importer or admin")
+            .ok_or("reader, poster, manager, operator, importer, forcer or admin")
     }
 }
 

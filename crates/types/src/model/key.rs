@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use super::grant::NAME_LIMIT;
+use crate::ids::AccountId;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin};
 
 /// The maximum length of a key in bytes; the minimum is 1.
@@ -32,6 +33,12 @@ impl Key {
         Key([Key::RESERVED, format!("{ledger}/{name}").as_bytes()].concat().into())
     }
 
+    /// One pair of an account's metadata: the reserved start, the ledger's number, a `:`, the account's number, a `/` and the
+    /// name. With an empty name, where a scan of all pairs begins. `None` if it gets too long.
+    pub fn of_account(ledger: u32, account: AccountId, name: &str) -> Option<Key> {
+        Key::new([Key::RESERVED, format!("{ledger}:{}/{name}", account.0).as_bytes()].concat())
+    }
+
     /// Whether rights to a ledger govern it, from format level 2 on.
     #[inline]
     pub fn is_reserved(&self) -> bool {
@@ -40,7 +47,17 @@ impl Key {
 
     /// The ledger of a reserved key, if its part names one.
     pub fn ledger(&self) -> Option<u32> {
-        std::str::from_utf8(self.part().strip_prefix(Key::RESERVED)?).ok()?.parse().ok()
+        self.owner()?.split(':').next()?.parse().ok()
+    }
+
+    /// The account of a reserved key, if its part names one.
+    pub fn account(&self) -> Option<AccountId> {
+        self.owner()?.split_once(':')?.1.parse().ok().map(AccountId)
+    }
+
+    /// The part of a reserved key, without the reserved start.
+    fn owner(&self) -> Option<&str> {
+        std::str::from_utf8(self.part().strip_prefix(Key::RESERVED)?).ok()
     }
 
     /// Creates a key; `None` if it is empty or too long.

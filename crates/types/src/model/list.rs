@@ -18,6 +18,7 @@ use super::name::{LONGEST_NAME, Label, LedgerDefinition};
 use super::outcome::Outcome;
 use super::pending::{PendingState, PendingTransfer};
 use super::record::Blame;
+use super::terms::UpdatedAt;
 use super::transfer::{Posted, Transfer};
 
 /// The maximum number of rows in one page of a list.
@@ -66,11 +67,13 @@ pub enum ListOf {
     Ledgers(Nothing),
     /// As `Matching`, but `since` and `until` select by effective date.
     Effective(Filter),
+    /// The updates of an account, including its forced debits. From version 2 of the protocol on.
+    Updates(AccountId),
 }
 wire_enum!(ListOf {
     1 => Account, 2 => Code, 3 => UserData128, 4 => UserData64, 5 => UserData32, 6 => Pending, 7 => Balances,
     8 => Id, 9 => Matching, 10 => Entries, 11 => BalanceAt, 12 => Open, 13 => PendingWith, 14 => Accounts,
-    15 => Ledgers, 16 => Effective,
+    15 => Ledgers, 16 => Effective, 17 => Updates,
 });
 
 /// Conditions on a transfer, all of which must hold. A list needs at least one other than the ledger, which has no index.
@@ -228,9 +231,11 @@ pub enum ListedRows {
     Accounts(Vec<(Account, Option<Label>)>),
     /// Definitions of ledgers.
     Ledgers(Vec<LedgerDefinition>),
+    /// Updates of an account.
+    Updates(Vec<UpdatedAt>),
 }
 wire_enum!(ListedRows {
-    1 => Posted, 2 => Pending, 3 => Balances, 4 => Recorded, 5 => Entries, 6 => Accounts, 7 => Ledgers,
+    1 => Posted, 2 => Pending, 3 => Balances, 4 => Recorded, 5 => Entries, 6 => Accounts, 7 => Ledgers, 8 => Updates,
 });
 
 /// A posting in the statement of an account.
@@ -307,6 +312,7 @@ impl ListedRows {
             ListedRows::Pending(rows) => rows.len(),
             ListedRows::Balances(rows) => rows.len(),
             ListedRows::Recorded(rows) => rows.len(),
+            ListedRows::Updates(rows) => rows.len(),
             ListedRows::Entries(rows) => rows.len(),
             ListedRows::Accounts(rows) => rows.len(),
             ListedRows::Ledgers(rows) => rows.len(),
@@ -321,6 +327,7 @@ impl ListOf {
             ListOf::Pending(_) | ListOf::Open(_) | ListOf::PendingWith(_) => ListedRows::Pending(Vec::new()),
             ListOf::Balances(_) | ListOf::BalanceAt(_) => ListedRows::Balances(Vec::new()),
             ListOf::Id(_) => ListedRows::Recorded(Vec::new()),
+            ListOf::Updates(_) => ListedRows::Updates(Vec::new()),
             ListOf::Entries(_) => ListedRows::Entries(Vec::new()),
             ListOf::Accounts(_) => ListedRows::Accounts(Vec::new()),
             ListOf::Ledgers(_) => ListedRows::Ledgers(Vec::new()),
@@ -335,6 +342,7 @@ impl ListOf {
             ListedRows::Pending(_) => size_of::<PendingTransfer>(),
             ListedRows::Balances(_) => size_of::<BalancesAt>(),
             ListedRows::Recorded(_) => size_of::<Recorded>(),
+            ListedRows::Updates(_) => size_of::<UpdatedAt>(),
             ListedRows::Entries(_) => size_of::<Entry>(),
             ListedRows::Accounts(_) | ListedRows::Ledgers(_) => size_of::<(Account, Label)>() + LONGEST_NAME,
         }
@@ -346,6 +354,7 @@ impl ListOf {
             ListOf::Account(account)
             | ListOf::Pending(account)
             | ListOf::Open(account)
+            | ListOf::Updates(account)
             | ListOf::Balances(account)
             | ListOf::Entries((account, _))
             | ListOf::BalanceAt((account, _)) => Some(*account),

@@ -13,6 +13,7 @@ use super::name::TxnName;
 use super::outcome::Reason;
 use super::pending::{Pend, PostPending, VoidPending};
 use super::reply::Reply;
+use super::terms::Update;
 use super::transfer::Transfer;
 
 /// The maximum number of rows in a scan.
@@ -130,11 +131,13 @@ pub enum Operation {
     Hold(TxnId),
     /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns `Recorded`.
     Outcome(TxnId),
+    /// Changes the terms of an account, or forces its debits. Returns `Done`. From format level 2 on.
+    Update(Update),
 }
 wire_enum!(Operation {
     1 => Transfer, 2 => Put, 3 => Delete, 4 => Append, 5 => Add, 6 => Swap, 7 => Get, 8 => Scan, 9 => Read,
     10 => Pend, 11 => Post, 12 => Void, 13 => Close, 14 => Open, 15 => List,
-    16 => Create, 17 => Record, 18 => Label, 19 => Hold, 20 => Outcome,
+    16 => Create, 17 => Record, 18 => Label, 19 => Hold, 20 => Outcome, 21 => Update,
 });
 
 /// Sets or extends the value of a key.
@@ -252,7 +255,7 @@ impl Operation {
         match self {
             Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => false,
             Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => false,
-            Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => false,
+            Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::Update(_) => false,
             Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
             Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => true,
             Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => true,
@@ -301,6 +304,7 @@ impl Operation {
             Operation::Read(account)
             | Operation::Close(account)
             | Operation::Open(account)
+            | Operation::Update(Update { account, .. })
             | Operation::Label(account)
             | Operation::Record(TxnId { first: account, .. })
             | Operation::Outcome(TxnId { first: account, .. })
@@ -340,19 +344,30 @@ impl Operation {
         }
     }
 
-    /// The role that a user needs for it.
+    /// The role that a user needs for it. An update that forces and also changes something needs `Forcer`, too.
     pub fn role(&self) -> UserRole {
         match self {
-            Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => UserRole::Manager,
+            Operation::Update(update) if update.only_forces() => UserRole::Forcer,
+            Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => UserRole::Manager,
             Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => transfer.role(),
             _ if self.writes() => UserRole::Poster,
             _ => UserRole::Reader,
         }
     }
 
-    /// Whether a grant has its role, in the ledger that it names, and allows the amount that it names.
+    /// A role that it needs and that a grant lacks, in whichever ledger.
+    #[inline]
+    pub fn missing_role(&self, by: &Grant) -> Option<UserRole> {
+        match self {
+            Operation::Update(update) if update.forced && !by.has(UserRole::Forcer) => Some(UserRole::Forcer),
+            _ => Some(self.role()).filter(|role| !by.has(*role)),
+        }
+    }
+
+    /// Whether a grant has its roles, in the ledger that it names, and allows the amount that it names.
     pub fn is_within(&self, by: &Grant) -> bool {
-        self.ledger().map_or(by.has(self.role()), |ledger| by.has_in_ledger(self.role(), ledger))
+        self.missing_role(by).is_none()
+            && self.ledger().is_none_or(|ledger| by.has_in_ledger(self.role(), ledger))
             && self.amount().is_none_or(|amount| by.may_move(amount))
     }
 
@@ -370,7 +385,7 @@ impl Operation {
     pub fn ledger(&self) -> Option<u32> {
         match self {
             Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.ledger),
-            Operation::Create(new) => Some(new.ledger),
+            Operation::Create(NewAccount { ledger, .. }) | Operation::Update(Update { ledger, .. }) => Some(*ledger),
             Operation::List(List { of: ListOf::Accounts((ledger, _)), .. }) => Some(*ledger),
             _ => None,
         }
@@ -394,7 +409,8 @@ impl Operation {
                     | Operation::Void(_)
                     | Operation::Close(_)
                     | Operation::Open(_)
-                    | Operation::Create(_),
+                    | Operation::Create(_)
+                    | Operation::Update(_),
                 Reply::Done(_)
             ) | (Operation::Append(_), Reply::Length(_))
                 | (Operation::Add(_), Reply::Number(_))

@@ -75,6 +75,12 @@ pub enum Reason {
     Other,
     /// The group has reached its limit of open holds, `[limits] holds`. From format level 2 on.
     HoldsLimit,
+    /// One of the accounts is frozen. From format level 2 on, like the following ones.
+    Frozen,
+    /// The effective date is in a closed period; or the closing date of an update is before the present one.
+    PeriodClosed,
+    /// The account cannot have an overdraft limit, because its debits may exceed its credits anyway.
+    NoFloor,
 }
 wire_tags!(Reason {
     1 => ExceedsCredits, 2 => ExceedsDebits, 3 => NoSuchAccount, 4 => SameAccount, 5 => ZeroAmount,
@@ -83,19 +89,27 @@ wire_tags!(Reason {
     17 => PendingExpired, 18 => ExceedsPendingAmount, 19 => PendingDifferentAccounts, 20 => LinkedEventFailed,
     21 => LinkedEventChainOpen, 22 => ExistsDifferent, 23 => AccountsLimit, 24 => KeyBytesLimit, 25 => NoHistory,
     26 => ZeroId, 27 => ExceedsReversible, 28 => NotAHold, 29 => NotReversible, 30 => NoSuchTransaction, 31 => NotEmpty,
-    32 => Other, 33 => HoldsLimit,
+    32 => Other, 33 => HoldsLimit, 34 => Frozen, 35 => PeriodClosed, 36 => NoFloor,
 });
 
 impl Reason {
     /// The first [format level](crate::format) that has it.
     pub fn level(self) -> u8 {
-        if self == Reason::HoldsLimit { SECOND } else { FIRST }
+        if matches!(self, Reason::HoldsLimit | Reason::Frozen | Reason::PeriodClosed | Reason::NoFloor) {
+            SECOND
+        } else {
+            FIRST
+        }
     }
 
     /// The reason for a group or a client that only knows a format level.
     #[must_use]
     pub fn at(self, level: u8) -> Reason {
-        if self.level() <= level { self } else { Reason::Other }
+        match self {
+            _ if self.level() <= level => self,
+            Reason::Frozen => Reason::Closed,
+            _ => Reason::Other,
+        }
     }
 }
 
@@ -135,6 +149,9 @@ impl fmt::Display for Reason {
             Reason::NotEmpty => "not_empty",
             Reason::Other => "other",
             Reason::HoldsLimit => "holds_limit",
+            Reason::Frozen => "frozen",
+            Reason::PeriodClosed => "period_closed",
+            Reason::NoFloor => "no_floor",
         })
     }
 }

@@ -28,6 +28,7 @@ use super::outcome::Reason;
 use super::pending::Pend;
 use super::record::{Blame, Naming, RECORD_LIMIT, Rejection};
 use super::reply::Reply;
+use super::terms::Update;
 use super::transfer::{OPERATIONS_LIMIT, Transfer};
 
 /// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs indexes that
@@ -134,18 +135,18 @@ impl Transaction {
     pub fn level(&self) -> u8 {
         let is_new =
             |it: &Condition| matches!(it, Condition::PendingDebitsAtLeast(_) | Condition::PendingDebitsAtMost(_));
-        if self.conditions.iter().any(is_new) { SECOND } else { FIRST }
+        if self.conditions.iter().any(is_new) || self.updates().next().is_some() { SECOND } else { FIRST }
     }
 
     /// Whether a group that lacks memory delays it. It still takes one that ends holds and begins none, whatever else that does, and
-    /// one that only reads, deletes keys or closes accounts (hazard D18).
+    /// one that only reads, deletes keys, or closes or updates accounts (hazard D18): a freeze cannot wait.
     pub fn takes_memory(&self) -> bool {
         use Operation::{Close, Delete, Get, Read};
         let any = |is: fn(&Operation) -> bool| self.operations.iter().any(is);
         if any(|it| matches!(it, Operation::Post(_) | Operation::Void(_))) {
             return any(|it| matches!(it, Operation::Pend(_)));
         }
-        any(|it| !matches!(it, Delete(_) | Close(_) | Get(_) | Operation::Scan(_) | Read(_)))
+        any(|it| !matches!(it, Delete(_) | Close(_) | Get(_) | Operation::Scan(_) | Read(_) | Operation::Update(_)))
     }
 
     /// The same transaction under a name, which replaces its id.
@@ -226,6 +227,14 @@ impl Transaction {
     pub fn creations(&self) -> impl Iterator<Item = &NewAccount> {
         self.operations.iter().filter_map(|operation| match operation {
             Operation::Create(new) => Some(new),
+            _ => None,
+        })
+    }
+
+    /// Its updates of accounts.
+    pub fn updates(&self) -> impl Iterator<Item = &Update> {
+        self.operations.iter().filter_map(|operation| match operation {
+            Operation::Update(update) => Some(update),
             _ => None,
         })
     }
@@ -352,6 +361,19 @@ impl Transaction {
         self.fault_of_operations().or_else(|| self.fault_of_name()).or_else(|| self.fault_of_labels())
     }
 
+    fn fault_of_updates(&self) -> Option<&'static str> {
+        let mut forced = BTreeMap::new();
+        for update in self.updates() {
+            let twice =
+                forced.insert(update.account, update.forced).map(|_| "each account updated once in one transaction");
+            if let Some(fault) = twice.or_else(|| update.fault()) {
+                return Some(fault);
+            }
+        }
+        let holds = |it: &Operation| matches!(it, Operation::Pend(it) if forced.get(&it.transfer.debit) == Some(&true));
+        self.operations.iter().any(holds).then_some("no new hold against an account whose debits are forced")
+    }
+
     fn fault_of_name(&self) -> Option<&'static str> {
         for condition in &self.conditions {
             match condition {
@@ -410,6 +432,7 @@ impl Transaction {
         let mut ids: SmallVec<[TxnId; 4]> = SmallVec::new();
         let mut pending: SmallVec<[TxnId; 4]> = SmallVec::new();
         let mut switched: SmallVec<[AccountId; 4]> = SmallVec::new();
+        let mut has_updates = false;
         for operation in &self.operations {
             pending.extend(operation.pending());
             match operation.named() {
@@ -437,6 +460,7 @@ impl Transaction {
                 | Operation::Create(NewAccount { id: account, .. }) => {
                     switched.push(*account);
                 }
+                Operation::Update(_) => has_updates = true,
                 _ if operation.is_query_only() => return Some("no lists, records, labels or holds: queries read them"),
                 _ => {}
             }
@@ -459,7 +483,7 @@ impl Transaction {
         if switched.windows(2).any(|pair| pair[0] == pair[1]) {
             return Some("each account created, closed or opened once in one transaction");
         }
-        None
+        if has_updates { self.fault_of_updates() } else { None }
     }
 
     /// Whether its only operation begins or ends a pending transfer, under the transaction's id.

@@ -6,6 +6,7 @@ use crate::wire::codec::{wire_enum, wire_struct};
 use super::account::NewAccount;
 use super::name::Label;
 use super::pending::PendingTransfer;
+use super::terms::Updated;
 
 /// A step in the life of an account or a pending transfer. With the opening accounts and the postings, these give the state of all
 /// accounts and pending transfers.
@@ -17,8 +18,10 @@ pub enum Transition {
     Switched(Switch),
     /// A pending transfer has begun, if its state is `Open`. Otherwise it has ended.
     Hold(PendingTransfer),
+    /// An account was updated, or its debits were forced. From format level 2 on.
+    Updated(Updated),
 }
-wire_enum!(Transition { 1 => Created, 2 => Switched, 3 => Hold });
+wire_enum!(Transition { 1 => Created, 2 => Switched, 3 => Hold, 4 => Updated });
 
 /// The closing or reopening of an account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -36,9 +39,9 @@ impl Transition {
     /// The accounts that it concerns; twice the same unless it is one of a pending transfer.
     pub fn accounts(&self) -> [AccountId; 2] {
         match self {
-            Transition::Created((NewAccount { id: account, .. }, _)) | Transition::Switched(Switch { account, .. }) => {
-                [*account; 2]
-            }
+            Transition::Created((NewAccount { id: account, .. }, _))
+            | Transition::Switched(Switch { account, .. })
+            | Transition::Updated(Updated { account, .. }) => [*account; 2],
             Transition::Hold(hold) => [hold.transfer.debit, hold.transfer.credit],
         }
     }
@@ -46,9 +49,9 @@ impl Transition {
     /// Its ledger.
     pub fn ledger(&self) -> u32 {
         match self {
-            Transition::Created((NewAccount { ledger, .. }, _)) | Transition::Switched(Switch { ledger, .. }) => {
-                *ledger
-            }
+            Transition::Created((NewAccount { ledger, .. }, _))
+            | Transition::Switched(Switch { ledger, .. })
+            | Transition::Updated(Updated { ledger, .. }) => *ledger,
             Transition::Hold(hold) => hold.transfer.ledger,
         }
     }

@@ -91,10 +91,12 @@ pub fn rank(row: &Changed) -> (u8, TxnId) {
             Transition::Created((new, _)) => (0, of(new.id)),
             Transition::Hold(hold) => (1 + u8::from(hold.state != PendingState::Open), TxnId::from(&hold.transfer)),
             Transition::Switched(switch) => (3, of(switch.account)),
+            // Last, because the postings of its transaction are judged by the terms from before it.
+            Transition::Updated(updated) => (5, of(updated.account)),
         },
         Changed::Posted(posting) => (4, TxnId::from(&posting.transfer)),
-        Changed::Key(_) => (5, TxnId::default()),
-        Changed::Outcome(decided) => (6, decided.id),
+        Changed::Key(_) => (6, TxnId::default()),
+        Changed::Outcome(decided) => (7, decided.id),
     }
 }
 
