@@ -29,6 +29,8 @@ pub enum Of {
     Transactions,
     /// The accounts of a ledger, by name.
     Sorted,
+    /// The updates of an account.
+    Updates,
 }
 
 /// Where a list continues. As text, up to 1,024 hexadecimal digits. Any client of the cluster can use it.

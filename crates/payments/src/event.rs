@@ -10,7 +10,7 @@ use std::str::FromStr;
 use drachma_types::ids::{AccountId, TxnId};
 use drachma_types::model::{
     Change, ChangeFilter, Changed, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Record, Switch, Transfer,
-    Transition,
+    Transition, TxnName, UpdatedAt,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Timestamp};
@@ -20,7 +20,7 @@ use crate::note::{Fields, hash128};
 use crate::question::Titles;
 use crate::request::AccountRef;
 use crate::stored::Stored;
-use crate::view::{Effect, Ledger, Ledgers, Line, Receipt, Title};
+use crate::view::{Effect, Ledger, Ledgers, Line, Receipt, TermsChange, Title};
 
 /// Identifies an event in its cluster, and in those that are restored from it. Its text is `evt_` and 32 hexadecimal digits.
 ///
@@ -30,10 +30,10 @@ pub struct EventId(u128);
 
 impl EventId {
     /// Receivers store these ids, so the derivation never changes.
-    fn of(kind: EventKind, account: Option<AccountId>, txn: Option<TxnId>) -> EventId {
+    fn of(kind: &str, account: Option<AccountId>, txn: Option<TxnId>) -> EventId {
         // The home of a name depends on the layout, and its id is unique anyway.
         let (id, first) = (txn.map(|txn| txn.id), txn.map(|txn| txn.first).filter(|first| !first.is_name_home()));
-        EventId(hash128(&to_vec(&Fields(&[&kind.name(), &account, &id, &first]))))
+        EventId(hash128(&to_vec(&Fields(&[&kind, &account, &id, &first]))))
     }
 }
 
@@ -63,7 +63,7 @@ pub enum EventKind {
     HoldExpired,
     /// An account was created.
     AccountCreated,
-    /// An account was closed, or opened again.
+    /// An account has got new terms or metadata, or was closed or opened again.
     AccountUpdated,
 }
 
@@ -151,6 +151,15 @@ pub enum Happened {
         /// Whether it is closed after the transaction.
         is_closed: bool,
     },
+    /// An account has got new terms or metadata. Forcing a transfer is no such event.
+    Updated {
+        /// Its ledger.
+        ledger: Ledger,
+        /// Its name, or its number if it has none.
+        name: AccountRef,
+        /// What has changed, and who did it.
+        change: Box<TermsChange>,
+    },
 }
 
 impl Event {
@@ -161,7 +170,7 @@ impl Event {
             Happened::Raw { .. } => EventKind::TransactionCommitted,
             Happened::Expired { .. } => EventKind::HoldExpired,
             Happened::Created { .. } => EventKind::AccountCreated,
-            Happened::Switched { .. } => EventKind::AccountUpdated,
+            Happened::Switched { .. } | Happened::Updated { .. } => EventKind::AccountUpdated,
         }
     }
 
@@ -171,7 +180,9 @@ impl Event {
             Happened::Named(receipt) => &receipt.transfers,
             Happened::Raw { transfers, .. } => transfers,
             Happened::Expired { transfer, .. } => std::slice::from_ref(&**transfer),
-            Happened::Created { ledger, name, .. } | Happened::Switched { ledger, name, .. } => {
+            Happened::Created { ledger, name, .. }
+            | Happened::Switched { ledger, name, .. }
+            | Happened::Updated { ledger, name, .. } => {
                 return vec![(ledger, name)];
             }
         };
@@ -213,17 +224,19 @@ impl Known {
     fn line(&self, effect: Effect, transfer: &Transfer) -> Line {
         let ledger = self.ledgers.by_number(transfer.ledger);
         let (from, to) = (self.name(transfer.debit), self.name(transfer.credit));
-        Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect }
+        Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect, forced: false }
     }
 }
 
 /// An event before the lookups.
 enum Draft {
     Named(Box<Stored>),
-    Raw(TxnId, Vec<(Effect, Transfer)>),
+    /// With the accounts whose debits are forced.
+    Raw(TxnId, Vec<(Effect, Transfer)>, Vec<AccountId>),
     Expired(Box<PendingTransfer>),
     Created(NewAccount, AccountRef),
     Switched(Switch),
+    Updated(Box<(UpdatedAt, Option<TxnName>)>),
 }
 
 impl Draft {
@@ -233,7 +246,7 @@ impl Draft {
             Draft::Raw(..) => EventKind::TransactionCommitted,
             Draft::Expired(_) => EventKind::HoldExpired,
             Draft::Created(..) => EventKind::AccountCreated,
-            Draft::Switched(_) => EventKind::AccountUpdated,
+            Draft::Switched(_) | Draft::Updated(_) => EventKind::AccountUpdated,
         }
     }
 
@@ -244,15 +257,26 @@ impl Draft {
             Draft::Expired(hold) => (None, Some(TxnId::from(&hold.transfer))),
             Draft::Created(new, _) => (Some(new.id), None),
             Draft::Switched(switch) => (Some(switch.account), Some(txn)),
+            // A transaction may close an account and update it, so the type alone would give both one id.
+            Draft::Updated(it) => return EventId::of("account.terms", Some(it.0.updated.account), Some(txn)),
         };
-        EventId::of(self.kind(), account, txn)
+        EventId::of(self.kind().name(), account, txn)
     }
 
     fn finish(self, known: &Known) -> Happened {
         match self {
             Draft::Named(stored) => Happened::Named(Box::new(stored.receipt(&known.ledgers, false))),
-            Draft::Raw(txn, moves) => {
-                Happened::Raw { txn, transfers: moves.iter().map(|(effect, it)| known.line(*effect, it)).collect() }
+            Draft::Raw(txn, moves, forced) => {
+                let line = |(effect, it): &(Effect, Transfer)| Line {
+                    forced: *effect != Effect::Released && forced.contains(&it.debit),
+                    ..known.line(*effect, it)
+                };
+                Happened::Raw { txn, transfers: moves.iter().map(line).collect() }
+            }
+            Draft::Updated(it) => {
+                let (raw, transaction) = *it;
+                let (ledger, name) = (known.ledgers.by_number(raw.updated.ledger), known.name(raw.updated.account));
+                Happened::Updated { change: Box::new(TermsChange::of(&ledger, raw, transaction)), ledger, name }
             }
             Draft::Expired(hold) => Happened::Expired {
                 hold: TxnId::from(&hold.transfer),
@@ -326,13 +350,26 @@ impl EventBatch {
     pub fn push(&mut self, before: ChangeCursor, rows: &[Change]) {
         let Some(first) = rows.first().filter(|first| first.at.timestamp > Timestamp(0)) else { return };
         let selected = Vec::from_iter(rows.iter().map(|row| &row.what).filter(|row| self.filter.selects(row)));
-        let drafts = transitions(&selected).into_iter().chain(self.transaction(first.txn, rows, &selected));
+        let own = self.transaction(first.txn, rows, &selected);
+        let updates = self.updates(rows, own.as_ref());
+        let drafts = transitions(&selected).into_iter().chain(updates).chain(own);
         let drafts = drafts.filter(|draft| self.kinds.is_empty() || self.kinds.contains(&draft.kind()));
         let count = self.drafts.len();
         self.drafts.extend(drafts.map(|draft| (draft.id(first.txn), before, first.at.date, draft)));
         if let Some((_, cursor, ..)) = self.drafts[count..].last_mut() {
             *cursor = ChangeCursor::after(before.cluster, first);
         }
+    }
+
+    /// The updates of accounts in a transaction whose own event is `own`.
+    fn updates(&self, rows: &[Change], own: Option<&Draft>) -> Vec<Draft> {
+        let name = if let Some(Draft::Named(stored)) = own { Some(&stored.record.name) } else { None };
+        let draft = |row: &Change| {
+            let updated = *row.what.updated().filter(|it| !it.only_forces() && !it.account.is_definition())?;
+            let raw = UpdatedAt { updated, at: row.at.date, transaction: row.txn, by: row.by.clone() };
+            self.filter.selects(&row.what).then(|| Draft::Updated(Box::new((raw, name.cloned()))))
+        };
+        rows.iter().filter_map(draft).collect()
     }
 
     /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves one, too.
@@ -346,7 +383,10 @@ impl EventBatch {
                 let stored = Stored::from(record);
                 (!selected.is_empty() || stored.matches(&self.filter)).then(|| Draft::Named(Box::new(stored)))
             }
-            None => Some(moves(selected)).filter(|moves| !moves.is_empty()).map(|moves| Draft::Raw(txn, moves)),
+            None => Some(moves(selected)).filter(|moves| !moves.is_empty()).map(|moves| {
+                let forced = rows.iter().filter_map(|row| row.what.updated()).filter(|it| it.forced);
+                Draft::Raw(txn, moves, forced.map(|it| it.account).collect())
+            }),
         }
     }
 
@@ -357,7 +397,7 @@ impl EventBatch {
         for (.., draft) in &self.drafts {
             match draft {
                 Draft::Named(stored) => ledgers.extend(stored.ledgers().iter().copied()),
-                Draft::Raw(_, moves) => transfers.extend(moves.iter().map(|(_, transfer)| transfer)),
+                Draft::Raw(_, moves, _) => transfers.extend(moves.iter().map(|(_, transfer)| transfer)),
                 Draft::Expired(hold) => {
                     transfers.push(&hold.transfer);
                     records.insert(hold.begun_by);
@@ -366,6 +406,10 @@ impl EventBatch {
                 Draft::Switched(switch) => {
                     ledgers.insert(switch.ledger);
                     names.insert(switch.account);
+                }
+                Draft::Updated(it) => {
+                    ledgers.insert(it.0.updated.ledger);
+                    names.insert(it.0.updated.account);
                 }
             }
         }
@@ -402,7 +446,7 @@ fn transitions(rows: &[&Changed]) -> Vec<Draft> {
             Transition::Hold(hold) if hold.state == PendingState::Expired => {
                 expired.push(Draft::Expired(Box::new(*hold)))
             }
-            Transition::Hold(_) => {}
+            Transition::Hold(_) | Transition::Updated(_) => {}
         }
     }
     created.into_iter().chain(switched.into_values().map(Draft::Switched)).chain(expired).collect()

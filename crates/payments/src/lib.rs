@@ -12,6 +12,7 @@
 //! | `view`, `error` | what they get back |
 //! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
+//! | `update` | the operations that change accounts, and force transfers |
 //! | `criteria`, `lister` | lists of transactions: their filters, and the state machine that reads a page |
 //! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
 //! | `event` | the events in the change stream |
@@ -35,6 +36,7 @@ mod slots;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod update;
 mod view;
 
 pub use amount::{Amount, Sum};
@@ -51,13 +53,13 @@ pub use plan::check_reference;
 pub use question::{Answer, Question, Titles};
 pub use report::{Figures, Report, ReportLine, ReportRequest};
 pub use request::{
-    AccountRef, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT,
-    METADATA_LIMIT, Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write,
-    with_home,
+    AccountRef, AccountUpdate, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg,
+    METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT, Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity,
+    REFERENCE_LIMIT, Read, Rule, Write, with_home,
 };
 pub use slots::REVERSALS_LIMIT;
 pub use stored::{Stored, preview, reference, title};
 pub use view::{
     Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Ledgers, Line, Made,
-    OpenHold, Page, Receipt, Statement, Sums, Title, Transactions, TrialBalance,
+    Metadata, OpenHold, Page, Receipt, Statement, Sums, Terms, TermsChange, Title, Transactions, TrialBalance,
 };

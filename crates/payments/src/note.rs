@@ -164,7 +164,8 @@ pub(crate) struct Note {
     pub(crate) effective_at: Option<Date>,
     /// Whether the client has asked the engine to reject it. Then it has no operations.
     pub(crate) is_doomed: bool,
-    /// The step that dooms it.
+    /// If it is doomed: the step that dooms it. Otherwise: the index of the first condition that guards its sweeps, if it has any.
+    /// Such conditions come last, and stand for its own steps, in order.
     pub(crate) culprit: Option<u32>,
 }
 

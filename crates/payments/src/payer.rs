@@ -188,7 +188,8 @@ impl Call<'_> {
     fn plan(&self, original: Option<&Stored>) -> Result<Stage, Error> {
         let plan = Plan::new(&self.name, &self.payment, &self.ledgers, original)?;
         let bounds_pending_debits = plan.held_bounds().next().is_some();
-        let attempt = Box::new(Attempt { facts: Facts { bounds_pending_debits, ..plan.facts() }, plan });
+        let attempt =
+            Box::new(Attempt { facts: Facts { bounds_pending_debits, guards_sweeps: true, ..plan.facts() }, plan });
         let phase = match self.caution.objection(&self.payment, original) {
             None => attempt.check_bounds(self, 0)?,
             refusal => Phase::Rival(refusal),
@@ -237,6 +238,11 @@ impl Attempt {
                 // The state may have been another when the name got its outcome, so a refusal needs a free name.
                 self.send().unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
             }
+            (Phase::Sent(..), Ok(Answer::TooEarly)) if self.plan.has_updates() => {
+                let detail = "updates of accounts and forced transfers need format level 2; an operator enables it with \
+                              `drachma upgrade finish`";
+                Phase::Rival(Some(Error::refused(Code::Invalid, detail)))
+            }
             (Phase::Sent(..), Ok(Answer::TooEarly)) if self.facts.bounds_pending_debits => Phase::Held,
             (Phase::Held, Ok(Answer::Accounts(found))) if found.len() == self.plan.held_bounds().count() => {
                 self.facts.bounds_pending_debits = false;
@@ -246,7 +252,7 @@ impl Attempt {
             (Phase::Sent(sent), Ok(Answer::Transacted { status, replayed, decision })) => {
                 return match decision.and_then(|decision| decided(&sent.0, sent.1, decision)) {
                     Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
-                    None => undecided(status).map(Next::Wait),
+                    None => undecided(status, &sent.0).map(Next::Wait),
                 };
             }
             (Phase::Rival(refusal), Ok(Answer::Record(reply))) => match reply {
@@ -324,9 +330,14 @@ fn decided(transaction: &Transaction, note: Note, decision: Decision) -> Option<
 }
 
 /// What follows a transaction that has got no decision.
-fn undecided(status: Status) -> Result<Phase, Error> {
+fn undecided(status: Status, sent: &Transaction) -> Result<Phase, Error> {
     match status {
         Status::IdConflict(_) => Ok(Phase::Rival(None)),
+        Status::Denied if sent.updates().next().is_some() => Err(Error::refused(
+            Code::Denied,
+            "an update needs the role manager, and a forced transfer the role forcer; or the user lacks a ledger, a key or the \
+             right to this name; or an amount exceeds its max_amount; or a paying account does not exist",
+        )),
         // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
         Status::Denied => Err(Error::refused(
             Code::Denied,

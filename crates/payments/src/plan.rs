@@ -2,13 +2,14 @@
 //!
 //! A [`Plan`] has everything that follows from the request and from facts that never change. [`Facts`] are the rest: available
 //! amounts, and earlier reversals. They may be out of date when the transaction arrives, and that is safe. A sweep that has read
-//! too much is rejected by its account's rule (hazard H22). A reversal that has missed another one finds its slot taken (hazard H8).
+//! too much is rejected by a condition (hazards H22, R17). A reversal that has missed another one finds its slot taken (hazard H8).
 
 use std::collections::BTreeSet;
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    Account, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, Operation, Reason, Transaction, TxnName,
+    Account, Balance, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, OPERATIONS_LIMIT, Operation,
+    Reason, Transaction, TxnName,
 };
 use drachma_types::planted::{Bug, planted};
 use drachma_types::time::Date;
@@ -23,6 +24,7 @@ use crate::request::{
 };
 use crate::slots::{REVERSALS_LIMIT, Slots};
 use crate::stored::Stored;
+use crate::update;
 use crate::view::{Effect, Kind, Ledgers};
 
 /// The state on which a plan depends.
@@ -38,6 +40,8 @@ pub(crate) struct Facts {
     /// Whether conditions on held amounts are sent as conditions on pending debits, which need format level 2. The digest
     /// always has the older form.
     pub(crate) bounds_pending_debits: bool,
+    /// Whether each sweep has a condition on the amount that it has read. The vectors of 0.2.0 lack it.
+    pub(crate) guards_sweeps: bool,
 }
 
 /// A reason to reject, and the step that has it.
@@ -56,28 +60,35 @@ pub(crate) struct Plan {
     labels: Vec<Label>,
     conditions: Vec<Condition>,
     writes: Vec<Operation>,
+    // The `Update`s, and the writes of accounts' metadata.
+    updates: Vec<Operation>,
     ledgers: Vec<u32>,
     doom: Option<Doom>,
 }
 
-fn invalid(field: impl std::fmt::Display, detail: impl Into<String>) -> Error {
+pub(crate) fn invalid(field: impl std::fmt::Display, detail: impl Into<String>) -> Error {
     Error::refused(Code::Invalid, detail).at(field)
 }
 
 /// Checks what can be checked without the cluster.
 pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
-    let Payment { action, transfers, create, hold, conditions, writes, reference, metadata, effective_at } = payment;
+    let Payment { action, transfers, create, update, hold, conditions, writes, reference, metadata, effective_at } =
+        payment;
     let lists = [
         ("transfers", transfers.len()),
         ("create", create.len()),
+        ("update", update.len()),
         ("conditions", conditions.len()),
         ("writes", writes.len()),
     ];
     if let Some((list, count)) = lists.into_iter().find(|(_, count)| *count > LEGS_LIMIT) {
         return Err(invalid(format_args!("/{list}"), format!("at most {LEGS_LIMIT} are allowed, not {count}")));
     }
-    if *action == Action::Pay && transfers.is_empty() && create.is_empty() && writes.is_empty() {
-        return Err(invalid("/transfers", "a transaction needs a transfer, an account to create, or a write"));
+    if *action == Action::Pay && transfers.is_empty() && create.is_empty() && update.is_empty() && writes.is_empty() {
+        return Err(invalid(
+            "/transfers",
+            "a transaction needs a transfer, an account to create or update, or a write",
+        ));
     }
     if hold.is_some() && transfers.is_empty() {
         return Err(invalid("/hold", "a hold needs transfers to reserve"));
@@ -100,7 +111,7 @@ pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
     if effective_at.is_some() && (hold.is_some() || matches!(action, Action::Capture { .. } | Action::Release { .. })) {
         return Err(invalid("/effective_at", "holds, captures and releases have no effective date"));
     }
-    Ok(())
+    update::check(payment)
 }
 
 /// Checks the length of a reference.
@@ -157,6 +168,7 @@ impl Plan {
             labels: Vec::new(),
             conditions: Vec::new(),
             writes: payment.writes.iter().cloned().map(write).collect(),
+            updates: Vec::new(),
             ledgers: ledgers.0.iter().map(|ledger| ledger.number).collect(),
             doom: None,
         };
@@ -167,6 +179,7 @@ impl Plan {
         }
         plan.add_transfers(payment, ledgers)?;
         plan.add_accounts(payment, ledgers)?;
+        plan.updates = update::operations(payment, &plan.note.steps, ledgers)?;
         plan.note.digest = plan.digest(payment, amounts);
         // A cut of the history must not have this transaction without the earlier one (hazard B20).
         plan.conditions.extend(payment.action.of().cloned().map(Condition::Committed));
@@ -251,6 +264,7 @@ impl Plan {
             // So that a rejection can name the account.
             labels.extend(check.bound().and_then(|bound| bound.account.label(ledgers.terms(&bound.ledger).0)));
         }
+        labels.extend(payment.update.iter().filter_map(|it| it.account.label(ledgers.terms(&it.ledger).0)));
         self.labels = Vec::from_iter(labels);
         Ok(())
     }
@@ -274,14 +288,22 @@ impl Plan {
             &payment.effective_at,
         ];
         let mut bytes = Vec::with_capacity(128);
-        encode_array_len(&mut bytes, 1 + rest.len());
+        // Updates count only if there are any, so that the digests of 0.2.0 stay the same (hazard R24).
+        let updates = self.has_updates().then_some(&self.updates);
+        encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
         encode_array_len(&mut bytes, self.note.own().len());
         for step in self.note.own() {
             let amount = Some(step.amount).filter(|_| !self.sweeps.contains(&(step.leg as usize)));
             Fields(&[&step.ledger, &step.from.id, &step.to.id, &amount, &step.code]).encode(&mut bytes);
         }
         rest.iter().for_each(|field| field.encode(&mut bytes));
+        updates.iter().for_each(|updates| updates.encode(&mut bytes));
         sha256(&bytes)
+    }
+
+    /// Whether it updates an account or forces a transfer, which needs format level 2.
+    pub(crate) fn has_updates(&self) -> bool {
+        !self.updates.is_empty()
     }
 
     /// The accounts whose available amounts it needs.
@@ -312,7 +334,8 @@ impl Plan {
 
     /// The facts before anything is read.
     pub(crate) fn facts(&self) -> Facts {
-        Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0, slot: 0, bounds_pending_debits: false }
+        let slots = self.slots.clone();
+        Facts { swept: Vec::new(), slots, round: 0, slot: 0, bounds_pending_debits: false, guards_sweeps: false }
     }
 
     /// The transaction to send, and its note.
@@ -328,11 +351,20 @@ impl Plan {
         } else {
             let moves = note.operations(&self.name).into_iter().map(|(_, operation)| operation);
             let creations = self.creations.iter().copied().map(Operation::Create);
-            transaction.operations = creations.chain(moves).chain(self.writes.iter().cloned()).collect();
+            // Clients of 0.2.0 get records without updates. With these last, the index of a blamed operation means the same to them.
+            let rest = self.writes.iter().chain(&self.updates).cloned();
+            transaction.operations = creations.chain(moves).chain(rest).collect();
             let exact = |it: &Condition| it.on_pending_debits().filter(|_| facts.bounds_pending_debits);
             transaction.conditions =
                 self.conditions.iter().map(|it| exact(it).map_or_else(|| it.clone(), |it| it.1)).collect();
             transaction.labels = self.labels.clone();
+            let guards = if facts.guards_sweeps { self.guards(&note, &facts.swept) } else { Vec::new() };
+            note.culprit = (!guards.is_empty()).then_some(transaction.conditions.len() as u32);
+            transaction.conditions.extend(guards);
+        }
+        if transaction.conditions.len() + transaction.operations.len() > OPERATIONS_LIMIT {
+            let detail = format!("a transaction has at most {OPERATIONS_LIMIT} parts in all; split it");
+            return Err(Error::refused(Code::Invalid, detail));
         }
         let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into() };
         let transaction = transaction.named(naming);
@@ -389,8 +421,23 @@ impl Plan {
         Ok(doom)
     }
 
+    /// For each sweep above zero, the condition that what it has read is still available. The account's rule is not enough: with a
+    /// limit, even a later one, or with force, two sweeps would both pay (hazard R17). Records lack conditions, so the index of the
+    /// blamed one must tell the step: each step between the sweeps gets one that always holds.
+    fn guards(&self, note: &Note, accounts: &[Option<Account>]) -> Vec<Condition> {
+        const LEAST: Balance = Balance { negative: true, magnitude: u128::MAX };
+        let mut guards = Vec::new();
+        for (&index, account) in self.sweeps.iter().zip(accounts) {
+            let Some(account) = account.filter(|_| note.steps[index].amount > 0) else { continue };
+            let at_least = |balance| Condition::AvailableAtLeast(BalanceIs { account: account.id, balance });
+            guards.resize(index - (note.steps.len() - note.own().len()), at_least(LEAST));
+            guards.push(at_least(account.available()));
+        }
+        guards
+    }
+
     /// Whether a record is that of this request, although an amount that depends on the state may differ (hazard H10). The
-    /// digest alone proves nothing, because anybody can put it into a note (hazard H28).
+    /// digest alone proves nothing, because anybody can put it into a note (hazards H28, R27).
     pub(crate) fn is_answered_by(&self, stored: &Stored) -> bool {
         let Some(other) = &stored.note else { return false };
         let is_same = |(index, (own, its)): (usize, (&Step, &Step))| {
@@ -400,11 +447,12 @@ impl Plan {
             terms(own) == terms(its) && (is_free || own.amount == its.amount)
         };
         let own = &self.note;
+        let updates = self.updates.iter().filter_map(|it| if let Operation::Update(it) = it { Some(it) } else { None });
         (own.digest, &own.kind, own.hold, &own.reference, &own.metadata, own.effective_at)
             == (other.digest, &other.kind, other.hold, &other.reference, &other.metadata, other.effective_at)
             && own.steps.len() == other.steps.len()
             && own.steps.iter().zip(&other.steps).enumerate().all(is_same)
-            && (other.is_doomed || stored.creations().eq(&self.creations))
+            && (other.is_doomed || (stored.creations().eq(&self.creations) && stored.updates().eq(updates)))
     }
 }
 

@@ -6,19 +6,21 @@ use std::str::FromStr;
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    AccountName, Add, Flags, Key, KeyIs, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
+    AccountName, Add, Flags, Freeze, Key, KeyIs, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
 };
 use drachma_types::time::Date;
 
 use crate::amount::Amount;
 use crate::cursor::Cursor;
 
-/// Maximum number of transfers in a payment, and of its created accounts, its conditions and its writes, each.
+/// Maximum number of transfers in a payment, and of its created accounts, its updates, its conditions and its writes, each.
 pub const LEGS_LIMIT: usize = 100;
 /// Maximum size of a payment's metadata: the UTF-8 bytes of all keys and values.
 pub const METADATA_LIMIT: usize = 4096;
 /// Maximum number of entries in a payment's metadata.
 pub const METADATA_ENTRIES_LIMIT: usize = 128;
+/// Maximum length of a key in an account's metadata, in UTF-8 bytes.
+pub const METADATA_KEY_LIMIT: usize = 255;
 /// Maximum length of a reference in UTF-8 bytes.
 pub const REFERENCE_LIMIT: usize = 255;
 /// Maximum number of rows in a page, and of reads in a snapshot.
@@ -137,7 +139,7 @@ impl fmt::Display for AccountRef {
 /// The limit on an account's balance.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Rule {
-    /// The balance never falls below zero.
+    /// No debit takes the balance below zero, unless the account has an overdraft limit, or the debit is forced.
     #[default]
     NoOverdraft,
     /// The balance never rises above zero.
@@ -194,13 +196,37 @@ impl Create {
     }
 }
 
+/// A change to an account. Needs the role `manager`. The transfers of the same payment are judged by the terms from before it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct AccountUpdate {
+    /// Its ledger.
+    pub ledger: LedgerRef,
+    /// Its name or number. The payment may create it.
+    pub account: AccountRef,
+    /// Which transfers it rejects from now on; `None` keeps that.
+    pub frozen: Option<Freeze>,
+    /// How far its available amount may fall below zero; `None` keeps that. It may be below the present debt. Only with
+    /// [`Rule::NoOverdraft`].
+    pub overdraft_limit: Option<Amount>,
+    /// Pairs to set; an empty value deletes one. They are stored as keys, so they can be erased. All updates of a payment together
+    /// have the limits of its own metadata.
+    pub metadata: BTreeMap<String, String>,
+}
+
+impl AccountUpdate {
+    /// An update that changes nothing yet.
+    pub fn new(ledger: LedgerRef, account: AccountRef) -> AccountUpdate {
+        AccountUpdate { ledger, account, frozen: None, overdraft_limit: None, metadata: BTreeMap::new() }
+    }
+}
+
 /// The amount of a transfer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Quantity {
     /// This amount. Zero is accepted, and posts nothing.
     Exactly(Amount),
     /// The available amount of the paying account, less the payment's other transfers from it. The account must have
-    /// [`Rule::NoOverdraft`]. A concurrent debit may get the payment rejected.
+    /// [`Rule::NoOverdraft`]; its overdraft limit is not used. A concurrent debit may get the payment rejected.
     Sweep,
 }
 
@@ -223,6 +249,9 @@ pub struct Leg {
     pub amount: Quantity,
     /// Your own transfer type.
     pub code: u16,
+    /// Whether it passes even if `from` lacks the money or is frozen. Needs the role `forcer`. A payment forces all its transfers
+    /// from an account, or none, and no hold.
+    pub force: bool,
 }
 
 impl Leg {
@@ -239,7 +268,8 @@ impl Leg {
     /// # Errors
     /// The expected form of a malformed argument.
     pub fn sweep(ledger: &str, from: &str, to: &str) -> Result<Leg, String> {
-        Ok(Leg { ledger: ledger.parse()?, from: from.parse()?, to: to.parse()?, amount: Quantity::Sweep, code: 1 })
+        let (ledger, from, to) = (ledger.parse()?, from.parse()?, to.parse()?);
+        Ok(Leg { ledger, from, to, amount: Quantity::Sweep, code: 1, force: false })
     }
 }
 
@@ -370,7 +400,7 @@ pub enum Write {
     Add(Add),
 }
 
-/// A request to move money. All of it takes effect, or none.
+/// A request to move money, or to change accounts. All of it takes effect, or none.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Payment {
     /// Whether it captures, releases or reverses an earlier payment.
@@ -379,6 +409,8 @@ pub struct Payment {
     pub transfers: Vec<Leg>,
     /// Accounts to create first, unless they exist with the same content.
     pub create: Vec<Create>,
+    /// Changes to accounts. They need format level 2.
+    pub update: Vec<AccountUpdate>,
     /// Reserves `transfers` instead of posting them.
     pub hold: Option<Hold>,
     /// Conditions, all of which must hold.
@@ -410,7 +442,8 @@ impl Payment {
             .iter()
             .enumerate()
             .filter_map(|(index, check)| Some((&check.bound()?.ledger, "conditions", index)));
-        transfers.chain(created).chain(bounds)
+        let updated = self.update.iter().enumerate().map(|(index, it)| (&it.ledger, "update", index));
+        transfers.chain(created).chain(updated).chain(bounds)
     }
 }
 

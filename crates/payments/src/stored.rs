@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
     Blame, ChangeFilter, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply,
-    Transaction,
+    Transaction, Update,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::from_slice;
 
 use crate::note::{Note, Step};
-use crate::request::{AccountRef, Create, Rule};
+use crate::request::{AccountRef, AccountUpdate, Create, Rule};
 use crate::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt, Title};
 
 /// The reference of the payment that has left this record, as in the change stream.
@@ -22,9 +22,10 @@ pub fn reference(record: Record) -> Option<String> {
 /// The title in a record, if the user may see it.
 pub fn title(reply: RecordReply) -> Option<Title> {
     let RecordReply::Found(record, _) = reply else { return None };
-    let Stored { record, note } = Stored::from(*record);
+    let stored = Stored::from(*record);
+    let (forced, Stored { record, note }) = (stored.forced(), stored);
     let (reference, metadata) = note.map(|note| (note.reference, note.metadata)).unwrap_or_default();
-    Some(Title { name: record.name, reference, metadata })
+    Some(Title { name: record.name, reference, metadata, forced })
 }
 
 /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Empty if it has no name.
@@ -42,7 +43,8 @@ pub struct Stored {
 impl From<Record> for Stored {
     fn from(record: Record) -> Stored {
         let is_true = |note: &Note| {
-            let moves = record.operations.iter().map(|(_, it)| it).filter(|it| !matches!(it, Operation::Create(_)));
+            let operations = record.operations.iter().map(|(_, it)| it);
+            let moves = operations.filter(|it| !matches!(it, Operation::Create(_) | Operation::Update(_)));
             note.operations(&record.name).iter().map(|(_, it)| it).eq(moves)
                 && note.steps.iter().all(|step| record.ledgers.contains(&step.ledger))
                 && !(note.is_doomed && record.decision.outcome == Outcome::Committed)
@@ -96,6 +98,30 @@ impl Stored {
             .filter_map(|(_, it)| if let Operation::Create(new) = it { Some(new) } else { None })
     }
 
+    pub(crate) fn updates(&self) -> impl Iterator<Item = &Update> {
+        self.record.operations.iter().filter_map(|(_, it)| if let Operation::Update(it) = it { Some(it) } else { None })
+    }
+
+    /// The updates that its `update` has asked for.
+    fn changes(&self) -> impl Iterator<Item = &Update> {
+        self.updates().filter(|it| !it.only_forces() && it.closed_before.is_none())
+    }
+
+    fn forced(&self) -> Vec<AccountId> {
+        self.updates().filter(|it| it.forced).map(|it| it.account).collect()
+    }
+
+    /// The step of the sweep that has found less than it had read, if that has rejected it.
+    fn failed_sweep(&self) -> Option<usize> {
+        let Decision { outcome: Outcome::Rejected(Reason::Condition), blame: Some(Blame::Condition(index)), .. } =
+            self.record.decision
+        else {
+            return None;
+        };
+        let note = self.note.as_ref().filter(|note| !note.is_doomed)?;
+        Some(note.own().get(index.checked_sub(note.culprit?)? as usize)?.leg as usize)
+    }
+
     /// The ledger, the accounts and the code of each transfer and creation that its receipt shows.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = (u32, [AccountId; 2], u16)> {
         let steps = self.note.iter().flat_map(|note| &note.steps);
@@ -125,12 +151,15 @@ impl Stored {
     /// Its receipt. `ledgers` should have those of [`Stored::ledgers`]; any other appears as undefined.
     pub fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
         let decision = self.record.decision;
+        // The caller has asked for no condition, so it gets the reason of an account without a limit.
+        let outcome = self.failed_sweep().map_or(decision.outcome, |_| Outcome::Rejected(Reason::ExceedsCredits));
         let bare = Receipt {
             transfers: self.lines(ledgers),
             created: self.created(ledgers),
+            updated: self.updated(ledgers),
             culprit: self.culprit(),
             name: self.record.name,
-            outcome: decision.outcome,
+            outcome,
             at: decision.at,
             replayed,
             kind: Kind::Other,
@@ -159,13 +188,25 @@ impl Stored {
         self.creations().map(create).collect()
     }
 
+    fn updated(&self, ledgers: &Ledgers) -> Vec<AccountUpdate> {
+        // Finding the names hashes every label.
+        let Some(name_of) = self.changes().next().map(|_| self.names()) else { return Vec::new() };
+        let update = |it: &Update| {
+            let ledger = ledgers.by_number(it.ledger);
+            let (frozen, overdraft_limit) = (it.frozen, it.overdraft_limit.map(|units| ledger.amount(units)));
+            AccountUpdate { frozen, overdraft_limit, ..AccountUpdate::new((&ledger).into(), name_of(it.account)) }
+        };
+        self.changes().map(update).collect()
+    }
+
     pub(crate) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
-        let line = |effect, ledger, (from, to), amount, code| {
-            let ledger = ledgers.by_number(ledger);
-            Line { amount: ledger.amount(amount), ledger, from, to, code, effect }
+        let forced = self.forced();
+        let line = |effect, ledger, (payer, from, to): (AccountId, _, _), amount, code| {
+            let (ledger, forced) = (ledgers.by_number(ledger), effect != Effect::Released && forced.contains(&payer));
+            Line { amount: ledger.amount(amount), ledger, from, to, code, effect, forced }
         };
         if let Some(note) = &self.note {
-            let names = |step: &Step| (step.from.name.clone(), step.to.name.clone());
+            let names = |step: &Step| (step.from.id, step.from.name.clone(), step.to.name.clone());
             return note.steps.iter().map(|it| line(it.effect, it.ledger, names(it), it.amount, it.code)).collect();
         }
         let name_of = self.names();
@@ -175,7 +216,7 @@ impl Stored {
                 Operation::Pend(Pend { transfer, .. }) => (Effect::Held, transfer),
                 _ => return None,
             };
-            Some(line(effect, it.ledger, (name_of(it.debit), name_of(it.credit)), it.amount, it.code))
+            Some(line(effect, it.ledger, (it.debit, name_of(it.debit), name_of(it.credit)), it.amount, it.code))
         };
         self.record.operations.iter().filter_map(foreign).collect()
     }
@@ -192,29 +233,47 @@ impl Stored {
             let account = self.creations().nth(index).map(|new| name_of(new.id));
             Culprit { field: at("create", index), transfer: None, account }
         };
+        let update = |id: AccountId| {
+            let index = self.changes().position(|it| it.account == id)?;
+            Some(Culprit { field: at("update", index), transfer: None, account: Some(name_of(id)) })
+        };
+        let swept = self.failed_sweep();
         let moving: Vec<usize> = note.operations(&self.record.name).into_iter().map(|(step, _)| step).collect();
         let step = match blame {
             _ if note.is_doomed => note.culprit.map(|step| step as usize),
+            _ if swept.is_some() => swept,
             None => None,
             Some(Blame::Condition(index)) => return Culprit { field: at("conditions", index as usize), ..unplaced },
             Some(Blame::Operation(index)) => match (index as usize).checked_sub(self.creations().count()) {
                 None => return creation(index as usize),
                 Some(index) if index < moving.len() => Some(moving[index]),
-                Some(index) => return Culprit { field: at("writes", index - moving.len()), ..unplaced },
+                // The updates follow the writes. The record has the former, but not the keys of metadata.
+                Some(own) => match self.record.operations.iter().rfind(|(before, _)| *before <= index) {
+                    Some((found, Operation::Update(it))) if *found == index => {
+                        return update(it.account).unwrap_or(unplaced);
+                    }
+                    Some((_, Operation::Update(_))) => {
+                        return Culprit { field: Some("/update".to_owned()), ..unplaced };
+                    }
+                    _ => return Culprit { field: at("writes", own - moving.len()), ..unplaced },
+                },
             },
             Some(Blame::Account(id)) => {
                 let is_at_fault = |step: &Step| match reason {
                     Reason::ExceedsCredits => step.from.id == id,
                     Reason::ExceedsDebits => step.to.id == id,
-                    Reason::ExistsDifferent | Reason::AccountsLimit => false,
+                    Reason::ExistsDifferent | Reason::AccountsLimit | Reason::NoFloor => false,
                     _ => step.from.id == id || step.to.id == id,
                 };
                 // Ending a hold never exceeds a limit, so the other transfers come first.
                 let takes = |index: &usize| !matches!(note.steps[*index].effect, Effect::Captured | Effect::Released);
-                let step =
-                    moving.iter().copied().filter(|it| is_at_fault(&note.steps[*it])).min_by_key(|it| !takes(it));
-                match (step, self.creations().position(|new| new.id == id)) {
-                    (None, Some(index)) => return creation(index),
+                // Every freeze rejects a debit, but only some reject a credit.
+                let may_pass = |index: &usize| reason == Reason::Frozen && note.steps[*index].from.id != id;
+                let steps = moving.iter().copied().filter(|it| is_at_fault(&note.steps[*it]));
+                let step = steps.min_by_key(|it| (!takes(it), may_pass(it)));
+                match (step, self.creations().position(|new| new.id == id), update(id)) {
+                    (None, Some(index), _) if reason != Reason::NoFloor => return creation(index),
+                    (None, _, Some(culprit)) => return culprit,
                     _ => step,
                 }
             }
@@ -225,7 +284,7 @@ impl Stored {
             None => at("amounts", index).filter(|_| step.effect != Effect::Released),
         };
         // The only account that a client blames itself is that of a sweep.
-        let is_sweep = note.is_doomed && !step.is_derived();
+        let is_sweep = swept.is_some() || (note.is_doomed && !step.is_derived());
         let party = [&step.from, &step.to].into_iter().find(|party| is_sweep || Some(party.id) == account);
         Culprit { field, transfer: Some(index), account: party.map(|party| party.name.clone()) }
     }

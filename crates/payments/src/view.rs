@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use drachma_types::ids::{GroupId, TransferId};
+use drachma_types::ids::{AccountId, GroupId, TransferId};
 use drachma_types::message::cut;
 use drachma_types::model::{
-    self, Flags, LedgerDefinition, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value,
+    self, Flags, Freeze, LedgerDefinition, LedgerName, Outcome, PendingState, Rows, TxnName, UpdatedAt, UserName, Value,
 };
 use drachma_types::time::Date;
 
 use crate::amount::{Amount, Sum};
 use crate::cursor::Cursor;
 use crate::error::{Code, Error};
-use crate::request::{AccountRef, Create, Hold, LedgerRef, Rule};
+use crate::request::{AccountRef, AccountUpdate, Create, Hold, LedgerRef, Rule};
 
 /// A ledger. It never changes once it is defined.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -111,6 +111,12 @@ pub struct Account {
     pub held: Amount,
     /// Reserved by holds for this account.
     pub incoming: Amount,
+    /// Which transfers it rejects.
+    pub frozen: Freeze,
+    /// With [`Rule::NoOverdraft`]: how far `available` may fall below zero.
+    pub overdraft_limit: Option<Amount>,
+    /// With that rule: `available` plus the limit, whatever the freeze. Negative if the debt exceeds the limit.
+    pub spendable: Option<Amount>,
     /// Its number, code, flags and totals in smallest units.
     pub raw: model::Account,
 }
@@ -121,7 +127,10 @@ impl Account {
         let (balance, available) =
             (Amount::signed(raw.balance(), ledger.scale), Amount::signed(raw.available(), ledger.scale));
         let (held, incoming) = (ledger.amount(raw.debits_pending), ledger.amount(raw.credits_pending));
-        Account { ledger, name, rule: Rule::of(raw.flags), balance, available, held, incoming, raw }
+        let (rule, Terms { frozen, overdraft_limit }) = (Rule::of(raw.flags), Terms::of(&ledger, raw.terms));
+        let [overdraft_limit, spendable] = [overdraft_limit, Amount::signed(raw.spendable(), ledger.scale)]
+            .map(|amount| (rule == Rule::NoOverdraft).then_some(amount));
+        Account { ledger, name, rule, balance, available, held, incoming, frozen, overdraft_limit, spendable, raw }
     }
 
     /// Whether it is closed.
@@ -133,6 +142,56 @@ impl Account {
     pub fn has_history(&self) -> bool {
         self.raw.flags.has(Flags::HISTORY)
     }
+}
+
+/// What an update of an account can change, besides its metadata.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Terms {
+    /// Which transfers the account rejects.
+    pub frozen: Freeze,
+    /// How far its available amount may fall below zero.
+    pub overdraft_limit: Amount,
+}
+
+impl Terms {
+    fn of(ledger: &Ledger, raw: model::Terms) -> Terms {
+        Terms { frozen: raw.frozen, overdraft_limit: ledger.amount(raw.overdraft_limit) }
+    }
+}
+
+/// A committed update of an account.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct TermsChange {
+    /// When it took effect.
+    pub at: Date,
+    /// Its transaction, if that has a name that the user may see.
+    pub transaction: Option<TxnName>,
+    /// The user who sent it. Only the ledger's managers, and users who may read everything, get it.
+    pub by: Option<UserName>,
+    /// The terms before it.
+    pub before: Terms,
+    /// The terms after it. They may be the same.
+    pub after: Terms,
+    /// Whether it has set or deleted metadata. The pairs are not recorded, so that they can be erased.
+    pub metadata_changed: bool,
+}
+
+impl TermsChange {
+    /// A raw update with the name of its transaction, in the scale of its ledger.
+    pub fn of(ledger: &Ledger, raw: UpdatedAt, transaction: Option<TxnName>) -> TermsChange {
+        let UpdatedAt { updated, at, by, .. } = raw;
+        let [before, after] = [updated.before, updated.after].map(|terms| Terms::of(ledger, terms));
+        TermsChange { at, transaction, by, before, after, metadata_changed: updated.metadata }
+    }
+}
+
+/// The metadata of an account.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Metadata {
+    /// Its pairs.
+    pub pairs: BTreeMap<String, String>,
+    /// Whether it has more than one read returns. These are the first by key; deleting some shows the next.
+    pub is_truncated: bool,
 }
 
 /// What a transaction is.
@@ -180,12 +239,14 @@ pub struct Line {
     pub code: u16,
     /// What the transaction does with it, or would have done.
     pub effect: Effect,
+    /// Whether the transaction forces the debits of `from`.
+    pub forced: bool,
 }
 
 /// The cause of a rejection, as far as it is known.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Culprit {
-    /// The part of the request as a JSON pointer: `/transfers/1`, `/amounts/0`, `/create/0`, `/conditions/2` or `/writes/0`.
+    /// The part of the request as a JSON pointer: `/transfers/1`, `/amounts/0`, `/create/0`, `/update/0`, `/conditions/2` or `/writes/0`.
     pub field: Option<String>,
     /// The index in [`Receipt::transfers`].
     pub transfer: Option<usize>,
@@ -210,6 +271,8 @@ pub struct Receipt {
     pub transfers: Vec<Line>,
     /// The accounts in its `create`. Their ledger is given by name if it has one.
     pub created: Vec<Create>,
+    /// The accounts in its `update`, in the same way. Their metadata is not recorded, so it is empty.
+    pub updated: Vec<AccountUpdate>,
     /// Its hold, as requested.
     pub hold: Option<Hold>,
     /// Its reference.
@@ -299,6 +362,8 @@ pub struct Title {
     pub reference: Option<String>,
     /// Its metadata.
     pub metadata: BTreeMap<String, String>,
+    /// The accounts whose debits it forces.
+    pub forced: Vec<AccountId>,
 }
 
 /// An open hold on an account.
@@ -337,6 +402,8 @@ pub struct Entry {
     pub balance: Amount,
     /// Your own transfer type.
     pub code: u16,
+    /// Whether it was forced, as far as the user may see its transaction.
+    pub forced: bool,
     /// The transaction's reference.
     pub reference: Option<String>,
     /// The transaction's metadata.
@@ -356,6 +423,8 @@ pub struct Statement {
     pub complete: bool,
     /// The entries.
     pub page: Page<Entry>,
+    /// In the first page: the account's updates in the period, by their own dates. Their cursor is for the list of updates.
+    pub updates: Page<TermsChange>,
 }
 
 /// The sums of some accounts.

@@ -202,7 +202,7 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
         begun_by: TxnId::default(),
         ended_by: Some(last),
     };
-    let title = |name| Title { name: parse(name), reference: None, metadata: BTreeMap::new() };
+    let title = |name| Title { name: parse(name), reference: None, metadata: BTreeMap::new(), forced: Vec::new() };
     let titles = Titles::from([(slot.unwrap().transaction.unwrap(), title("r")), (last, title("d"))]);
     let mut lookup = Lookup::new(&parse("c"));
     for answer in [found(&first), Answer::Outcomes(vec![slot, None]), Answer::Holds(vec![Some(pending)])] {

@@ -1,0 +1,88 @@
+//! The updates of a payment: the terms and metadata that it changes, and the accounts whose debits it forces.
+
+use std::collections::BTreeMap;
+
+use drachma_types::model::{Key, Operation, Put, Update, Value};
+
+use crate::error::{Code, Error};
+use crate::note::Step;
+use crate::plan::invalid;
+use crate::request::{AccountUpdate, METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT, Payment};
+use crate::view::{Effect, Ledgers};
+
+/// Checks what can be checked without the cluster.
+pub(crate) fn check(payment: &Payment) -> Result<(), Error> {
+    if let Some(index) = payment.transfers.iter().position(|leg| leg.force && payment.hold.is_some()) {
+        return Err(invalid(format_args!("/transfers/{index}/force"), "a hold cannot be forced; post the transfer"));
+    }
+    let (mut pairs, mut bytes) = (0, 0);
+    for (index, AccountUpdate { frozen, overdraft_limit, metadata, .. }) in payment.update.iter().enumerate() {
+        if frozen.is_none() && overdraft_limit.is_none() && metadata.is_empty() {
+            return Err(invalid(format_args!("/update/{index}"), "an update needs a freeze, a limit or metadata"));
+        }
+        pairs += metadata.len();
+        bytes += metadata.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        let detail = if metadata.keys().any(|key| !(1..=METADATA_KEY_LIMIT).contains(&key.len())) {
+            format!("a key of an account's metadata has 1 to {METADATA_KEY_LIMIT} bytes")
+        } else if pairs > METADATA_ENTRIES_LIMIT || bytes > METADATA_LIMIT {
+            format!("a transaction sets at most {METADATA_ENTRIES_LIMIT} pairs with {METADATA_LIMIT} bytes in all")
+        } else {
+            continue;
+        };
+        return Err(invalid(format_args!("/update/{index}/metadata"), detail));
+    }
+    Ok(())
+}
+
+/// The operations for a payment that has passed [`check`], and has these steps: an `Update` for each entry of its `update`, in order;
+/// one for each other forced payer; and the writes of metadata.
+pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -> Result<Vec<Operation>, Error> {
+    let (mut updates, mut writes) = (Vec::<Update>::new(), Vec::new());
+    for (index, it) in payment.update.iter().enumerate() {
+        let (ledger, scale) = ledgers.terms(&it.ledger);
+        let account = it.account.id(ledger);
+        if updates.iter().any(|other| other.account == account) {
+            return Err(invalid(format_args!("/update/{index}"), format!("{} is updated twice", it.account)));
+        }
+        let overdraft_limit = it.overdraft_limit.map(|limit| match limit.is_negative() {
+            true => Err(format!("{limit} is negative; a limit is how far the balance may fall below zero")),
+            false => limit.units(scale),
+        });
+        let overdraft_limit = overdraft_limit.transpose().map_err(|detail| {
+            Error::refused(Code::InvalidAmount, detail).at(format_args!("/update/{index}/overdraft_limit"))
+        })?;
+        let metadata = !it.metadata.is_empty();
+        updates.push(Update { overdraft_limit, frozen: it.frozen, metadata, ..Update::of(account, ledger) });
+        writes.extend(it.metadata.iter().map(|(name, text)| {
+            let key = Key::of_account(ledger, account, name).expect("its length is checked");
+            let value = Value::new(text.clone()).expect("its length is checked");
+            if text.is_empty() { Operation::Delete(key) } else { Operation::Put(Put { key, value }) }
+        }));
+    }
+    if payment.transfers.iter().any(|leg| leg.force) {
+        force(payment, steps, &mut updates)?;
+    }
+    Ok(updates.into_iter().map(Operation::Update).chain(writes).collect())
+}
+
+/// Marks the payers of forced transfers. The exemption covers the account, so no unforced transfer may leave it (hazard R26). A
+/// capture may: its money was reserved before.
+fn force(payment: &Payment, steps: &[Step], updates: &mut Vec<Update>) -> Result<(), Error> {
+    let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
+    let reversed = derived.iter().filter(|step| step.effect == Effect::Reversed);
+    let mut payers = BTreeMap::from_iter(reversed.map(|step| (step.from.id, false)));
+    for (index, (leg, step)) in payment.transfers.iter().zip(own).enumerate() {
+        if *payers.entry(step.from.id).or_insert(leg.force) != leg.force {
+            let detail = format!("force all transfers from {} or none; a reversal is never forced", leg.from);
+            return Err(invalid(format_args!("/transfers/{index}/force"), detail));
+        }
+        if !leg.force {
+            continue;
+        }
+        match updates.iter_mut().find(|update| update.account == step.from.id) {
+            Some(update) => update.forced = true,
+            None => updates.push(Update { forced: true, ..Update::of(step.from.id, step.ledger) }),
+        }
+    }
+    Ok(())
+}
