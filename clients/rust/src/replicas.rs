@@ -174,11 +174,7 @@ pub(crate) async fn ask_node(
     let deadline = Span(u64::try_from((patience - now).as_micros()).unwrap_or(u64::MAX));
     let request = Request { group, call: call(deadline) };
     let asking = timeout_at(patience, async {
-        let (pipe, welcome) = link.pipe(false).await.ok()?;
-        // An older node would not understand the call.
-        if welcome.version < request.call.since() {
-            return Some(Response::refused(Why::Level));
-        }
+        let (pipe, _) = link.pipe(false).await.ok()?;
         pipe.send(&request).await.ok()?.await
     });
     tokio::pin!(asking);

@@ -191,7 +191,9 @@ async fn alone(
 
 /// Whether it has a name or manages accounts. Callers take its denial to mean that this call had no effect (hazard H26).
 fn is_of_books(transaction: &Transaction) -> bool {
-    let manages = |it: &Operation| matches!(it, Operation::Create(_) | Operation::Close(_) | Operation::Open(_));
+    let manages = |it: &Operation| {
+        matches!(it, Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_))
+    };
     transaction.naming.is_some() || transaction.operations.iter().any(manages)
 }
 
@@ -380,8 +382,17 @@ pub(crate) async fn list(
     }
 }
 
+/// The error of [`settled`] if a node of the group is too old for a list.
+const TOO_OLD: Status = Status::Rejected(Reason::NoHistory);
+
 async fn list_in(inner: &Inner, at: (GroupId, &Routed), list: List, deadline: Option<Instant>) -> Result<Listed, Miss> {
-    match settled(inner, at, &[Operation::List(list)], deadline).await?.pop().map(|found| found.reply) {
+    let of = list.of;
+    let found = match settled(inner, at, &[Operation::List(list)], deadline).await {
+        // Version 0.2.0 only runs at format level 1, which has none of the rows of a later list.
+        Err(Miss::Over(TOO_OLD)) => return Ok(Listed { rows: of.no_rows(), next: None, by: Vec::new() }),
+        found => found?.pop(),
+    };
+    match found.map(|found| found.reply) {
         Some(Reply::Listed(listed)) => Ok(listed),
         Some(Reply::Done(_)) => Err(Status::Rejected(Reason::NoSuchAccount).into()),
         Some(Reply::Account(_)) => Err(Status::Rejected(Reason::NoHistory).into()),
@@ -408,6 +419,7 @@ pub(crate) async fn settled(
             }
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
             AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
+            AttemptResult::Refused(Why::Level) if matches!(reads, [Operation::List(_)]) => return Err(TOO_OLD.into()),
             AttemptResult::Refused(Why::Malformed)
                 if matches!(reads, [Operation::List(List { from: Some(_), .. })]) =>
             {

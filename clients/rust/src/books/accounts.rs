@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    self, Balance, BalanceIs, BalancesAt, Condition, Operation, Reason, Reply, SCAN_LIMIT, Transaction,
+    self, Balance, BalanceIs, BalancesAt, Condition, Key, Operation, Reason, Reply, SCAN_LIMIT, Scan, Transaction,
 };
 use drachma_types::time::{Date, Dated};
 use drachma_types::wire::codec::Nothing;
 
-use super::{Account, AccountRef, Books, Code, Create, Error, Found, Ledger, LedgerRef, Made, PAGE_LIMIT, Read, Until};
+use super::{
+    Account, AccountRef, Books, Code, Create, Error, Found, Ledger, LedgerRef, Made, Metadata, PAGE_LIMIT, Read, Until,
+};
 use crate::batch::join_all;
 use crate::{Status, new_id};
 
@@ -80,7 +82,7 @@ impl Books {
         in_ledger(ledger, name, raw).ok_or_else(|| no_such_account(ledger, name))
     }
 
-    /// An account with the amounts of everything that was posted before a date. Its flags are the current ones.
+    /// An account with the amounts of everything that was posted before a date. Its flags and terms are the current ones.
     ///
     /// # Errors
     /// As [`Books::account`].
@@ -97,6 +99,31 @@ impl Books {
             self.client.balance_at(raw.id, Some(at), Dated::Posted, until.left()).await?;
         let raw = model::Account { debits_pending, debits_posted, credits_pending, credits_posted, ..raw };
         Ok(Account::of(ledger, name, raw))
+    }
+
+    /// The metadata of an account: up to [`SCAN_LIMIT`] pairs. An [`AccountUpdate`](super::AccountUpdate) sets it.
+    ///
+    /// # Errors
+    /// As [`Books::account`].
+    pub async fn metadata(
+        &self,
+        ledger: &LedgerRef,
+        account: &AccountRef,
+        deadline: Option<Duration>,
+    ) -> Result<Metadata, Error> {
+        let until = self.until(deadline);
+        let raw = self.find_account(ledger, account, until).await?.raw;
+        let from = Key::of_account(raw.ledger, raw.id, "").expect("two numbers fit a key");
+        let (start, scan) = (from.as_bytes().len(), Operation::Scan(Scan { from, to: None, limit: SCAN_LIMIT }));
+        let replies = self.client.query(&[scan], until.left()).await?;
+        let [Reply::Rows(found)] = &replies[..] else { return Err(Status::Unknown.into()) };
+        // A manager can write other bytes with a raw transaction.
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let pairs = found
+            .rows
+            .iter()
+            .map(|(key, value)| (text(key.as_bytes().get(start..).unwrap_or_default()), text(value.as_bytes())));
+        Ok(Metadata { pairs: pairs.collect(), is_truncated: found.next.is_some() })
     }
 
     /// Closes an account, so that it accepts no transfers, or opens it again. Needs a manager.

@@ -1,4 +1,4 @@
-//! Lists: ledgers, accounts, holds, statements, transactions, and the search by reference. A page fails if a group is down.
+//! Lists: ledgers, accounts, holds, statements, updates, transactions, and the search by reference. A page fails if a group is down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use drachma_types::wire::codec::{Decode, Encode, Nothing};
 use super::pay::RECORDS_AT_ONCE;
 use super::{
     Account, AccountRef, Amount, Books, Code, Cursor, Effect, Entry, Error, Ledger, LedgerRef, Line, OpenHold,
-    PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, Selector, Statement, TransactionFilter, Transactions, Until,
+    PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, Selector, Statement, TermsChange, TransactionFilter,
+    Transactions, Until,
 };
 use crate::{ChangesError, Client, Sorted, SortedRequest, Status, changes};
 
@@ -24,6 +25,8 @@ const REQUESTS: usize = 64;
 type Walk = (Epoch, (GroupId, u8), Option<model::Cursor>);
 /// The filter of a statement: the account, `since` and `until`, `effective` and `newest`, and whether its first page was complete.
 type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool));
+/// The filter of a list of updates: the account, `since` and `until`, and `newest`.
+type UpdatesOf = (AccountId, (Option<Date>, Option<Date>), bool);
 
 fn other_list() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
@@ -48,6 +51,17 @@ fn open<F: Decode, P: Decode>(paging: &Paging, of: Of) -> Result<(Option<F>, Opt
 /// Whether a part of a filter is either not given, or that of the cursor.
 fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
     given.is_none() || given == stored
+}
+
+/// Checks the dates of a list, which may come from its cursor, against those that are given.
+fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Result<(), Error> {
+    if !agrees(given.since, start) || !agrees(given.until, end) {
+        return Err(other_list());
+    }
+    if start.zip(end).is_some_and(|(start, end)| start > end) {
+        return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
+    }
+    Ok(())
 }
 
 fn page<T>(rows: Vec<T>, of: Of, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
@@ -233,8 +247,8 @@ impl Books {
             tokio::try_join!(self.names(&accounts, until.left()), self.titles(&transactions, until.left()))?;
         let rows = holds.iter().zip(names.as_chunks().0).map(|(it, [from, to])| {
             let (amount, code) = (ledger.amount(it.transfer.amount), it.transfer.code);
-            let transfer =
-                Line { ledger: ledger.clone(), from: from.clone(), to: to.clone(), amount, code, effect: Effect::Held };
+            let (from, to) = (from.clone(), to.clone());
+            let transfer = Line { ledger: ledger.clone(), from, to, amount, code, effect: Effect::Held, forced: false };
             let title = titles.get(&it.begun_by);
             // Only the debit account's group knows the date by its own clock.
             let expires_at = it.expires_at.or(it.timeout.map(|timeout| it.made_at + timeout));
@@ -250,7 +264,8 @@ impl Books {
         Ok(page(rows.collect(), Of::Holds, &raw.id, next))
     }
 
-    /// A page of an account's posted transfers in a period, with its opening and closing balance. Cursors survive moves.
+    /// A page of an account's posted transfers in a period, with its opening and closing balance. The first page also has the
+    /// period's [updates](Books::updates). Cursors survive moves.
     ///
     /// # Errors
     /// [`Code::NoSuchAccount`]; [`Code::Invalid`] if the period ends before it begins.
@@ -270,14 +285,10 @@ impl Books {
             (period.effective == Some(true), period.newest == Some(true), false),
         ));
         let (id, (start, end), (effective, newest, was_complete)) = filter;
-        let dates = agrees(period.since, start) && agrees(period.until, end);
-        if id != raw.id || !dates || !agrees(period.effective, Some(effective)) || !agrees(period.newest, Some(newest))
-        {
+        if id != raw.id || !agrees(period.effective, Some(effective)) || !agrees(period.newest, Some(newest)) {
             return Err(other_list());
         }
-        if start.zip(end).is_some_and(|(start, end)| start > end) {
-            return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
-        }
+        check_period(period, (start, end))?;
         // First, so that the entries and balances of a complete period are all there. Later pages keep the answer, because
         // the earlier ones may lack entries.
         let complete = match end {
@@ -291,9 +302,17 @@ impl Books {
         let list =
             List { of: ListOf::Entries((id, dated)), newest, since: start, until: end, from, limit: paging.limit };
         let (pages, next) = self.fill(list, until).await?;
-        let rows = self.entries(&ledger, pages, until).await?;
+        let rows = self.entries(&ledger, id, pages, until).await?;
         let balance = |date| self.client.balance_at(id, date, dated, until.left());
-        let (opening, closing) = tokio::try_join!(balance(Some(start.unwrap_or_default())), balance(end))?;
+        let balances =
+            async { Ok::<_, Error>(tokio::try_join!(balance(Some(start.unwrap_or_default())), balance(end))?) };
+        let updates = async {
+            match paging.cursor {
+                None => self.updates_page(&ledger, (id, (start, end), newest), None, paging.limit, until).await,
+                Some(_) => Ok(Page { rows: Vec::new(), next: None }),
+            }
+        };
+        let ((opening, closing), updates) = tokio::try_join!(balances, updates)?;
         let [opening, closing] = [opening, closing].map(|it| Amount::signed(it.balance(), ledger.scale));
         // A payment may have arrived since the entries were read.
         let last = if newest {
@@ -302,10 +321,64 @@ impl Books {
             rows.last().filter(|_| next.is_none())
         };
         let closing = last.map_or(closing, |entry| entry.balance);
-        Ok(Statement { ledger, opening, closing, complete, page: page(rows, Of::Statement, &filter, next) })
+        Ok(Statement { ledger, opening, closing, complete, page: page(rows, Of::Statement, &filter, next), updates })
     }
 
-    async fn entries(&self, ledger: &Ledger, pages: Vec<ListedRows>, until: Until) -> Result<Vec<Entry>, Error> {
+    /// A page of the changes of an account's freeze, limit and metadata in a period, each with its user. `period.effective` is
+    /// ignored. Forced transfers are marked in the statement instead. Cursors survive moves.
+    ///
+    /// # Errors
+    /// As [`Books::statement`].
+    pub async fn updates(
+        &self,
+        ledger: &LedgerRef,
+        account: &AccountRef,
+        period: Period,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Page<TermsChange>, Error> {
+        let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Updates)?);
+        let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
+        let filter: UpdatesOf = filter.unwrap_or((raw.id, (period.since, period.until), period.newest == Some(true)));
+        let (id, dates, newest) = filter;
+        if id != raw.id || !agrees(period.newest, Some(newest)) {
+            return Err(other_list());
+        }
+        check_period(period, dates)?;
+        self.updates_page(&ledger, filter, from, paging.limit, until).await
+    }
+
+    async fn updates_page(
+        &self,
+        ledger: &Ledger,
+        filter: UpdatesOf,
+        from: Option<model::Cursor>,
+        limit: u32,
+        until: Until,
+    ) -> Result<Page<TermsChange>, Error> {
+        let (id, (since, end), newest) = filter;
+        let list = List { of: ListOf::Updates(id), newest, since, until: end, from, limit };
+        let ((pages, next), mut found) = (self.fill(list, until).await?, Vec::new());
+        for rows in pages {
+            let ListedRows::Updates(rows) = rows else { return Err(unexpected()) };
+            found.extend(rows.into_iter().filter(|it| !it.updated.only_forces()));
+        }
+        let transactions: Vec<TxnId> = found.iter().map(|it| it.transaction).collect();
+        let titles = self.titles(&transactions, until.left()).await?;
+        let rows = found.into_iter().map(|it| {
+            let name = titles.get(&it.transaction).map(|title| title.name.clone());
+            TermsChange::of(ledger, it, name)
+        });
+        Ok(page(rows.collect(), Of::Updates, &filter, next))
+    }
+
+    async fn entries(
+        &self,
+        ledger: &Ledger,
+        account: AccountId,
+        pages: Vec<ListedRows>,
+        until: Until,
+    ) -> Result<Vec<Entry>, Error> {
         let mut rows = Vec::new();
         for found in pages {
             let ListedRows::Entries(found) = found else { return Err(unexpected()) };
@@ -317,6 +390,7 @@ impl Books {
             tokio::try_join!(self.names(&others, until.left()), self.titles(&transactions, until.left()))?;
         let entries = rows.iter().zip(others).map(|(it, other)| {
             let title = it.transaction.and_then(|txn| titles.get(&txn));
+            let payer = if it.is_debit { account } else { it.other };
             Entry {
                 at: it.at,
                 effective_at: Some(it.effective_at).filter(|date| *date != Date(0)),
@@ -326,6 +400,7 @@ impl Books {
                 amount: Amount::signed(Balance { negative: it.is_debit, magnitude: it.amount }, ledger.scale),
                 balance: Amount::signed(it.balance(), ledger.scale),
                 code: it.code,
+                forced: title.is_some_and(|title| title.forced.contains(&payer)),
                 reference: title.and_then(|title| title.reference.clone()),
                 metadata: title.map(|title| title.metadata.clone()).unwrap_or_default(),
             }

@@ -39,6 +39,11 @@
 //! Text never stands for more than its number: [`Leg::sweep`], [`Amounts::Full`] and [`Hold::Forever`] must be written out. An
 //! effective date more than a year ahead is refused, and so is a reversal that is dated before its payment; see [`Books::lenient`].
 //!
+//! # Accounts that change
+//!
+//! A freeze, an overdraft limit and an account's metadata are set by a payment with an [`AccountUpdate`], under a name like any
+//! other. So a delayed copy of "unfreeze" cannot undo the next freeze. [`Books::updates`] lists who has changed what.
+//!
 //! # Deadlines
 //!
 //! `deadline` bounds the whole call; `None` stands for the client's own. It ends the wait, not the payment.
@@ -62,7 +67,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-pub use drachma_types::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
+pub use drachma_types::model::{AccountName, Freeze, LedgerDefinition, LedgerName, NameError, TxnName};
 pub use drachma_types::model::{AccountType, By, CHART_LIMIT, Chart, ChartError, ChartLine, Pattern, Selector};
 pub use drachma_types::time::{Date, Dated};
 
@@ -73,6 +78,7 @@ pub use drachma_payments::{
     Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement,
     Sum, Sums, Title, TransactionFilter, Transactions, TrialBalance, Write, reference, with_home,
 };
+pub use drachma_payments::{AccountUpdate, METADATA_KEY_LIMIT, Metadata, Terms, TermsChange};
 pub use drachma_payments::{Event, EventBatch, EventId, EventKind, Happened, Known, Needs};
 pub use drachma_payments::{Figures, Report, ReportLine, ReportRequest};
 pub use events::{EventPage, Events};
@@ -169,6 +175,8 @@ fn calls_can_be_sent(
         let _ = books.transactions(&TransactionFilter::default(), paging, None).await;
         let _ = books.report(ledger, &ReportRequest::new(By::Code), None).await;
         let _ = books.accounts_by_name(ledger, None, None, paging, None).await;
+        let _ = books.metadata(ledger, account, None).await;
+        let _ = books.updates(ledger, account, Period::default(), paging, None).await;
         let _ = books.account_at(ledger, account, Date(0), None).await;
     }
 }
