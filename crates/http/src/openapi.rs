@@ -15,14 +15,14 @@ use crate::problem;
         ledgers::define_ledger, ledgers::get_ledger, ledgers::list_ledgers, ledgers::get_trial_balance,
         reports::set_chart, reports::get_chart, reports::get_report,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
-        accounts::list_holds, accounts::list_entries, accounts::read, changes::list_changes,
-        events::list_events,
+        accounts::list_holds, accounts::list_entries, accounts::list_updates, accounts::read,
+        changes::list_changes, events::list_events,
         service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
     ),
     components(schemas(
         reports::ReportBy, accounts::AccountOrder, text::Depth, text::Flag,
         problem::Members, text::Cursor, text::Limit, text::CodeFilter, text::Seconds, accounts::Dates, accounts::Order,
-        accounts::Format, text::ChangeLimit, search::OutcomeFilter,
+        accounts::Format, accounts::Include, text::ChangeLimit, search::OutcomeFilter,
         text::EventLimit, text::EventTypes,
     )),
     tags(

@@ -32,7 +32,7 @@ pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         let problem = kinds::MALFORMED_JSON.because(error.to_string());
         return Err(if pointer.is_empty() { problem } else { problem.at(&pointer) });
     }
-    let is_amount = ["/amount", "/at_least", "/at_most"].iter().any(|end| pointer.ends_with(end))
+    let is_amount = ["/amount", "/at_least", "/at_most", "/overdraft_limit"].iter().any(|end| pointer.ends_with(end))
         && !pointer.contains("/metadata/")
         || pointer.starts_with("/amounts/");
     let kind = if is_amount { &kinds::INVALID_AMOUNT } else { &kinds::INVALID_REQUEST };

@@ -1,4 +1,4 @@
-//! Accounts, their statements and holds, and consistent reads.
+//! Accounts, their statements, updates and holds, and consistent reads.
 
 use axum::http::{HeaderName, HeaderValue};
 use drachma_client::books::{Found, Of, Period, Read};
@@ -7,7 +7,9 @@ use serde::Deserialize;
 use super::{csv, made};
 use crate::call::{Answer, Call, Nothing, With};
 use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
-use crate::json::responses::{Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement};
+use crate::json::responses::{
+    Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement, UpdatePage,
+};
 use crate::json::text::{AccountName, CodeFilter, Cursor, DateTime, LedgerId, LedgerName, Limit, Pattern, paging};
 use crate::problem::{Problem, kinds};
 
@@ -41,7 +43,7 @@ pub(crate) async fn create_account(With(call, Named { ledger, name }): With<Name
 
 /// Close or reopen an account
 ///
-/// Needs the role `manager`.
+/// Needs the role `manager`. A freeze, an overdraft limit and metadata are set by `update` in `POST /v1/transactions`.
 #[cfg_attr(test, utoipa::path(
     patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Named), request_body = AccountChange,
     responses(
@@ -63,6 +65,15 @@ pub(crate) struct Dated {
     name: AccountName,
     /// Returns the balance of everything that was posted before this date.
     at: Option<DateTime>,
+    include: Option<Include>,
+}
+
+/// `metadata` adds the account's metadata.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Include {
+    Metadata,
 }
 
 /// Get an account
@@ -70,11 +81,18 @@ pub(crate) struct Dated {
     get, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Dated),
     responses((status = 200, description = "The account.", body = Account)),
 ))]
-pub(crate) async fn get_account(With(call, Dated { ledger, name, at }): With<Dated>) -> Answer {
+pub(crate) async fn get_account(With(mut call, Dated { ledger, name, at, include }): With<Dated>) -> Answer {
+    if include.is_some() {
+        call.reserve(VALUES_MEMORY)?;
+    }
     let (books, deadline) = (call.books().await?, Some(call.time_left()));
     let account = match at {
         Some(at) => Account::from(books.account_at(&ledger.0, &name.0, at.0, deadline).await?).at(at),
         None => Account::from(books.account(&ledger.0, &name.0, deadline).await?),
+    };
+    let account = match include {
+        Some(Include::Metadata) => account.with(books.metadata(&ledger.0, &name.0, Some(call.time_left())).await?),
+        None => account,
     };
     call.ok(&account)
 }
@@ -196,7 +214,8 @@ pub(crate) struct Entries {
 
 /// Get a statement
 ///
-/// Lists the posted transfers of a period, with the opening, running and closing balance.
+/// Lists the posted transfers of a period, with the opening, running and closing balance. The first page in JSON also has the
+/// period's updates of the account.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/entries", tag = "accounts", params(Entries),
     responses((
@@ -224,6 +243,37 @@ pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer
         response.headers_mut().insert(NEXT, HeaderValue::try_from(next.to_string()).expect("a cursor is ASCII"));
     }
     Ok(response)
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Updates {
+    ledger: LedgerId,
+    name: AccountName,
+    /// The start of the period, inclusive.
+    since: Option<DateTime>,
+    /// The end of the period, exclusive.
+    until: Option<DateTime>,
+    order: Option<Order>,
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// List the updates of an account
+///
+/// Who has changed its freeze, its overdraft limit or its metadata, and when. Forced transfers are marked in its statement.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}/updates", tag = "accounts", params(Updates),
+    responses((status = 200, description = "A page.", body = UpdatePage)),
+))]
+pub(crate) async fn list_updates(With(mut call, asked): With<Updates>) -> Answer {
+    let Updates { ledger, name, since, until, order, cursor, limit } = asked;
+    let (since, until, newest) = (since.map(|it| it.0), until.map(|it| it.0), order.map(|it| it == Order::Desc));
+    let (period, paging) = (Period { since, until, effective: None, newest }, paging(cursor, limit));
+    call.reserve_records(paging.limit)?;
+    let page = call.books().await?.updates(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
+    call.ok(&UpdatePage::from(page))
 }
 
 /// An estimate of the keys and values that a snapshot may return.

@@ -43,6 +43,7 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         )
         .route("/v1/ledgers/{ledger}/accounts/{name}/entries", get(accounts::list_entries))
         .route("/v1/ledgers/{ledger}/accounts/{name}/holds", get(accounts::list_holds))
+        .route("/v1/ledgers/{ledger}/accounts/{name}/updates", get(accounts::list_updates))
         .route("/v1/reads", post(accounts::read))
         .route("/v1/changes", get(changes::list_changes))
         .route("/v1/events", get(events::list_events))

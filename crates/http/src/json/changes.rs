@@ -6,9 +6,10 @@ use base64::prelude::BASE64_STANDARD;
 use drachma_client::{
     AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
 };
-use drachma_types::model::{self, Label, Transition};
+use drachma_types::model::{self, Label, Transition, Updated};
 use serde::Serialize;
 
+use super::requests::Freeze;
 use super::text::DateTime;
 
 /// A part of the change stream.
@@ -38,10 +39,10 @@ pub struct ChangeTransaction {
     /// Its name, if it has one that the user may see.
     #[cfg_attr(test, schema(required))]
     name: Option<String>,
-    /// The user who sent it. Only users who may read everything get it.
+    /// The user who sent it. Only users who may read everything get it; of an update, the ledger's managers do, too.
     #[cfg_attr(test, schema(required))]
     by: Option<String>,
-    /// New accounts, holds, closed and reopened accounts, transfers, keys and rejections, in this order.
+    /// New accounts, holds, closed and reopened accounts, transfers, updates, keys and rejections, in this order.
     changes: Vec<Change>,
 }
 
@@ -59,8 +60,12 @@ impl ChangeTransaction {
             date: DateTime(first.at.date),
             id: first.txn.to_string(),
             name: record.map(|record| record.name.to_string()),
-            by: first.by.as_ref().and_then(text),
-            changes: rows.iter().filter_map(|row| Change::new(&row.what)).collect(),
+            by: rows.iter().find_map(|row| row.by.as_ref()).and_then(text),
+            changes: rows
+                .iter()
+                .flat_map(|row| [Change::forced(&row.what), Change::new(&row.what)])
+                .flatten()
+                .collect(),
         })
     }
 }
@@ -74,6 +79,8 @@ enum ChangeType {
     AccountCreated,
     AccountClosed,
     AccountOpened,
+    AccountUpdated,
+    AccountForced,
     #[default]
     TransferPosted,
     HoldBegun,
@@ -94,7 +101,7 @@ struct Change {
     /// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// The number of the account that was created, closed or opened.
+    /// The number of the account that was created, updated, forced to pay, closed or opened.
     #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<String>,
     /// The name of a new account, if it has one.
@@ -103,6 +110,16 @@ struct Change {
     /// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and `history`.
     #[serde(skip_serializing_if = "Option::is_none")]
     flags: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frozen: Option<Freeze>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous_frozen: Option<Freeze>,
+    /// Of `account_updated`: the limit afterwards, in the ledger's smallest unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overdraft_limit: Option<String>,
+    /// Of `account_updated`: the limit before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous_overdraft_limit: Option<String>,
     /// The number of the account that pays.
     #[serde(skip_serializing_if = "Option::is_none")]
     debit: Option<String>,
@@ -211,6 +228,14 @@ impl Change {
                 ledger: Some(switch.ledger),
                 ..Change::default()
             }),
+            Transition::Updated(it) if it.only_forces() || it.account.is_definition() => None,
+            Transition::Updated(it @ Updated { before, after, .. }) => Some(Change {
+                frozen: Some(after.frozen.into()),
+                previous_frozen: Some(before.frozen.into()),
+                overdraft_limit: text(after.overdraft_limit),
+                previous_overdraft_limit: text(before.overdraft_limit),
+                ..Change::of_update(ChangeType::AccountUpdated, it)
+            }),
             Transition::Hold(hold) => {
                 let (kind, posted) = match hold.state {
                     PendingState::Open => (ChangeType::HoldBegun, None),
@@ -222,6 +247,15 @@ impl Change {
                 Some(Change { posted, expires_at, ..Change::of_transfer(kind, &hold.transfer) })
             }
         }
+    }
+
+    /// One row can both force the debits of an account and update it. Each is a change of its own.
+    fn forced(row: &Changed) -> Option<Change> {
+        row.updated().filter(|it| it.forced).map(|it| Change::of_update(ChangeType::AccountForced, it))
+    }
+
+    fn of_update(kind: ChangeType, updated: &Updated) -> Change {
+        Change { kind, account: text(updated.account), ledger: Some(updated.ledger), ..Change::default() }
     }
 
     fn of_account(account: &NewAccount) -> Change {

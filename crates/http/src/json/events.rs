@@ -7,7 +7,7 @@ use drachma_client::books::{self, EventKind, Happened};
 use serde::Serialize;
 
 use super::requests::Rule;
-use super::responses::{Account, Outcome, Transaction, Transfer};
+use super::responses::{Account, Outcome, Terms, Transaction, Transfer};
 use super::text::{AccountName, DateTime, LedgerId, TransactionId};
 
 /// A part of the stream of events.
@@ -98,9 +98,19 @@ struct EventData {
     /// Of a new account: your own account type.
     #[serde(skip_serializing_if = "Option::is_none")]
     account_code: Option<u16>,
-    /// Of an account: whether it refuses transfers.
+    /// Of an account that was created, closed or reopened: whether it refuses transfers.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<Terms>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<Terms>,
+    /// Of an update: `true` if it has set or deleted metadata. The pairs are not recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata_changed: Option<bool>,
+    /// Of an update: the user who sent it. Only the ledger's managers, and users who may read everything, get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
 }
 
 impl From<books::Event> for Event {
@@ -136,7 +146,7 @@ impl From<Happened> for Data {
             Happened::Expired { hold, transfer, title } => {
                 let bare = EventData { transfers: Some(vec![(*transfer).into()]), ..EventData::default() };
                 match title {
-                    Some(books::Title { name, reference, metadata }) => {
+                    Some(books::Title { name, reference, metadata, .. }) => {
                         EventData { id: Some(TransactionId(name)), reference, metadata, ..bare }
                     }
                     None => EventData { raw_id: Some(hold.to_string()), ..bare },
@@ -148,6 +158,19 @@ impl From<Happened> for Data {
                 ..of_account(ledger, name, account.flags.has(Flags::CLOSED))
             },
             Happened::Switched { ledger, name, is_closed } => of_account(ledger, name, is_closed),
+            Happened::Updated { ledger, name, change } => {
+                let books::TermsChange { transaction, by, before, after, metadata_changed, .. } = *change;
+                EventData {
+                    id: transaction.map(TransactionId),
+                    ledger: Some(ledger.into()),
+                    name: Some(AccountName(name)),
+                    before: Some(before.into()),
+                    after: Some(after.into()),
+                    metadata_changed: metadata_changed.then_some(true),
+                    by: by.map(|user| user.to_string()),
+                    ..EventData::default()
+                }
+            }
         }))
     }
 }

@@ -36,6 +36,10 @@ macro_rules! payment_request {
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             create: Vec<NewAccount>,
+            /// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role `manager`.
+            #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
+            #[cfg_attr(test, schema(max_items = 100))]
+            update: Vec<AccountUpdate>,
             /// Reserves `transfers` instead of posting them.
             hold: Option<NewHold>,
             /// Conditions that must all hold before the transaction.
@@ -67,6 +71,7 @@ macro_rules! payment_request {
                     action,
                     transfers: each("transfers", self.transfers, NewTransfer::leg)?,
                     create: self.create.into_iter().map(Create::from).collect(),
+                    update: self.update.into_iter().map(Into::into).collect(),
                     hold: self.hold.map(NewHold::hold).transpose()?,
                     conditions: each("conditions", self.conditions, Condition::check)?,
                     writes: each("writes", self.writes, Write::write)?,
@@ -199,11 +204,14 @@ struct NewTransfer {
     /// Your own transfer type; 1 by default.
     #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
+    /// `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its transfers from
+    /// an account, or none, and no hold.
+    force: Option<bool>,
 }
 
 impl NewTransfer {
     fn leg(self) -> Result<Leg, String> {
-        let NewTransfer { ledger, from, to, amount, sweep, code } = self;
+        let NewTransfer { ledger, from, to, amount, sweep, code, force } = self;
         let amount = match (amount, sweep) {
             (Some(Quantity(amount)), None) | (Some(Quantity(amount @ books::Quantity::Exactly(_))), Some(false)) => {
                 amount
@@ -211,13 +219,20 @@ impl NewTransfer {
             (None, Some(true)) => books::Quantity::Sweep,
             _ => return Err("a transfer has either an `amount`, or `\"sweep\": true`".to_owned()),
         };
-        Ok(Leg { ledger: ledger.0.into(), from: from.0, to: to.0, amount, code: code.unwrap_or(1) })
+        Ok(Leg {
+            ledger: ledger.0.into(),
+            from: from.0,
+            to: to.0,
+            amount,
+            code: code.unwrap_or(1),
+            force: force == Some(true),
+        })
     }
 }
 
 /// The limit on an account's balance.
 ///
-/// - `no_overdraft`, the default: never below zero.
+/// - `no_overdraft`, the default: no debit takes it below zero, or below its `overdraft_limit`, unless the debit is forced.
 /// - `no_credit_balance`: never above zero.
 /// - `always_zero`: both, so money can only pass through within one transaction.
 /// - `none`: any balance, as for the account through which money enters the ledger.
@@ -250,6 +265,57 @@ impl From<books::Rule> for Rule {
             books::Rule::AlwaysZero => Rule::AlwaysZero,
             books::Rule::None => Rule::None,
         }
+    }
+}
+
+/// Which transfers an account rejects with `frozen`. Releases and expiry always pass.
+///
+/// - `no`: none.
+/// - `debits`: new debits and holds. Captures pass.
+/// - `all`: also credits and captures.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Freeze {
+    No,
+    Debits,
+    All,
+}
+
+impl From<books::Freeze> for Freeze {
+    fn from(frozen: books::Freeze) -> Freeze {
+        match frozen {
+            books::Freeze::No => Freeze::No,
+            books::Freeze::Debits => Freeze::Debits,
+            books::Freeze::All => Freeze::All,
+        }
+    }
+}
+
+/// A change to an account, with at least one of `frozen`, `overdraft_limit` and `metadata`. What is left out stays as it is.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct AccountUpdate {
+    ledger: LedgerName,
+    name: AccountName,
+    frozen: Option<Freeze>,
+    /// How far `available` may fall below zero. It may be less than the present debt. Needs the rule `no_overdraft`.
+    overdraft_limit: Option<Amount>,
+    /// Pairs to set; an empty value deletes one. They can be erased. All updates together have at most 128 entries and 4 KiB.
+    #[serde(default, deserialize_with = "metadata")]
+    metadata: BTreeMap<String, String>,
+}
+
+impl From<AccountUpdate> for books::AccountUpdate {
+    fn from(AccountUpdate { ledger, name, frozen, overdraft_limit, metadata }: AccountUpdate) -> books::AccountUpdate {
+        let frozen = frozen.map(|frozen| match frozen {
+            Freeze::No => books::Freeze::No,
+            Freeze::Debits => books::Freeze::Debits,
+            Freeze::All => books::Freeze::All,
+        });
+        let overdraft_limit = overdraft_limit.map(|limit| limit.0);
+        books::AccountUpdate { ledger: ledger.0.into(), account: name.0, frozen, overdraft_limit, metadata }
     }
 }
 
@@ -299,7 +365,7 @@ impl AccountRequest {
     }
 }
 
-/// A change to an account.
+/// Closes or reopens an account.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

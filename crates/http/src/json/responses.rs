@@ -7,7 +7,7 @@ use drachma_client::{Grant, Key, PendingState, Rows, Value};
 use drachma_formats::bytes::to_hex;
 use serde::Serialize;
 
-use super::requests::Rule;
+use super::requests::{Freeze, Rule};
 use super::text::{AccountName, Amount, Cursor, DateTime, LedgerId, TransactionId};
 use crate::problem::{Problem, fragment};
 
@@ -36,7 +36,8 @@ macro_rules! pages {
 pages!(
     LedgerPage: books::Ledger => Ledger,
     AccountPage: books::Account => Account,
-    HoldPage: OpenHold => Hold
+    HoldPage: OpenHold => Hold,
+    UpdatePage: books::TermsChange => TermsChange
 );
 
 /// A page of a list. It may be short or empty before the end.
@@ -103,6 +104,9 @@ pub(crate) struct Transaction {
     /// The accounts in its `create`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     created: Vec<CreatedAccount>,
+    /// The accounts in its `update`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    updated: Vec<UpdatedAccount>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hold: Option<HoldTerms>,
     /// Your own text to search by.
@@ -151,6 +155,7 @@ impl From<Receipt> for Transaction {
             reverses,
             transfers: receipt.transfers.into_iter().map(Transfer::from).collect(),
             created: receipt.created.into_iter().map(created).collect(),
+            updated: receipt.updated.into_iter().map(UpdatedAccount::from).collect(),
             hold: receipt.hold.map(|it| HoldTerms {
                 seconds: it.seconds(),
                 state: None,
@@ -219,6 +224,9 @@ pub(crate) struct Transfer {
     /// Your own transfer type.
     code: u16,
     effect: Effect,
+    /// `true` if the transaction forces the debits of `from`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forced: Option<bool>,
     /// *Current,* if it was held: how much of it was captured.
     #[serde(skip_serializing_if = "Option::is_none")]
     captured: Option<Amount>,
@@ -228,7 +236,7 @@ pub(crate) struct Transfer {
 }
 
 impl From<Line> for Transfer {
-    fn from(Line { ledger, from, to, amount, code, effect }: Line) -> Transfer {
+    fn from(Line { ledger, from, to, amount, code, effect, forced }: Line) -> Transfer {
         let effect = match effect {
             books::Effect::Posted => Effect::Posted,
             books::Effect::Held => Effect::Held,
@@ -237,7 +245,8 @@ impl From<Line> for Transfer {
             books::Effect::Reversed => Effect::Reversed,
         };
         let (from, to, amount) = (AccountName(from), AccountName(to), Amount(amount));
-        Transfer { ledger: ledger.into(), from, to, amount, code, effect, captured: None, reversed: None }
+        let forced = forced.then_some(true);
+        Transfer { ledger: ledger.into(), from, to, amount, code, effect, forced, captured: None, reversed: None }
     }
 }
 
@@ -247,6 +256,71 @@ impl From<Line> for Transfer {
 struct CreatedAccount {
     ledger: LedgerId,
     name: AccountName,
+}
+
+/// An account that a transaction has updated, with the terms that it has set. Metadata is not recorded.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct UpdatedAccount {
+    ledger: LedgerId,
+    name: AccountName,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frozen: Option<Freeze>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overdraft_limit: Option<Amount>,
+}
+
+impl From<books::AccountUpdate> for UpdatedAccount {
+    fn from(it: books::AccountUpdate) -> UpdatedAccount {
+        let (frozen, overdraft_limit) = (it.frozen.map(Freeze::from), it.overdraft_limit.map(Amount));
+        UpdatedAccount { ledger: LedgerId(it.ledger), name: AccountName(it.account), frozen, overdraft_limit }
+    }
+}
+
+/// The freeze and the overdraft limit of an account.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Terms {
+    frozen: Freeze,
+    overdraft_limit: Amount,
+}
+
+impl From<books::Terms> for Terms {
+    fn from(terms: books::Terms) -> Terms {
+        Terms { frozen: terms.frozen.into(), overdraft_limit: Amount(terms.overdraft_limit) }
+    }
+}
+
+/// A committed update of an account.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct TermsChange {
+    /// When it took effect.
+    at: DateTime,
+    /// Its transaction, if that has a name that the user may see.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<TransactionId>,
+    /// The user who sent it. Only the ledger's managers, and users who may read everything, get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+    before: Terms,
+    after: Terms,
+    /// `true` if it has set or deleted metadata. The pairs are not recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata_changed: Option<bool>,
+}
+
+impl From<books::TermsChange> for TermsChange {
+    fn from(change: books::TermsChange) -> TermsChange {
+        TermsChange {
+            at: DateTime(change.at),
+            transaction: change.transaction.map(TransactionId),
+            by: change.by.map(|user| user.to_string()),
+            before: change.before.into(),
+            after: change.after.into(),
+            metadata_changed: change.metadata_changed.then_some(true),
+        }
+    }
 }
 
 /// The state of a hold.
@@ -425,7 +499,7 @@ impl From<books::TrialBalance> for TrialBalance {
     }
 }
 
-/// An account. With `at`, it has only the `balance` of that date, and none of the other amounts.
+/// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the terms.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Account {
@@ -440,11 +514,19 @@ pub(crate) struct Account {
     history: bool,
     /// Whether it refuses transfers.
     closed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frozen: Option<Freeze>,
+    /// With the rule `no_overdraft`: how far `available` may fall below zero.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overdraft_limit: Option<Amount>,
     /// Credits less debits.
     balance: Amount,
-    /// The balance less `held`: what it can pay. With the rule `no_credit_balance`, the balance plus `incoming`.
+    /// The balance less `held`. With the rule `no_credit_balance`, the balance plus `incoming`.
     #[serde(skip_serializing_if = "Option::is_none")]
     available: Option<Amount>,
+    /// With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may be negative.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spendable: Option<Amount>,
     /// Reserved by holds from this account.
     #[serde(skip_serializing_if = "Option::is_none")]
     held: Option<Amount>,
@@ -460,11 +542,22 @@ pub(crate) struct Account {
     /// The date that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<DateTime>,
+    /// With `include=metadata`: your own data, as it is now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<BTreeMap<String, String>>,
+    /// `true` if the account has more than 1,024 pairs. `metadata` has the first by key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata_truncated: Option<bool>,
 }
 
 impl Account {
+    pub(crate) fn with(self, metadata: books::Metadata) -> Account {
+        Account { metadata: Some(metadata.pairs), metadata_truncated: metadata.is_truncated.then_some(true), ..self }
+    }
+
     pub(crate) fn at(self, at: DateTime) -> Account {
-        Account { available: None, held: None, incoming: None, debits: None, credits: None, at: Some(at), ..self }
+        let bare = Account { frozen: None, overdraft_limit: None, spendable: None, at: Some(at), ..self };
+        Account { available: None, held: None, incoming: None, debits: None, credits: None, ..bare }
     }
 }
 
@@ -476,13 +569,18 @@ impl From<books::Account> for Account {
             code: account.raw.code,
             history: account.has_history(),
             closed: account.is_closed(),
+            frozen: Some(account.frozen.into()),
+            overdraft_limit: account.overdraft_limit.map(Amount),
             balance: Amount(account.balance),
             available: Some(Amount(account.available)),
+            spendable: account.spendable.map(Amount),
             held: Some(Amount(account.held)),
             incoming: Some(Amount(account.incoming)),
             debits: Some(Amount(account.ledger.amount(account.raw.debits_posted))),
             credits: Some(Amount(account.ledger.amount(account.raw.credits_posted))),
             at: None,
+            metadata: None,
+            metadata_truncated: None,
             ledger: account.ledger.into(),
             name: AccountName(account.name),
         }
@@ -543,12 +641,19 @@ pub(crate) struct Statement {
     /// The `cursor` for the next page. Only null ends the list.
     #[cfg_attr(test, schema(value_type = Option<String>, required))]
     next: Option<Cursor>,
+    /// In the first page: the account's updates in the period.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    updates: Vec<TermsChange>,
+    /// If the period may have more updates: the `cursor` with which the list of updates continues.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updates_next: Option<Cursor>,
 }
 
 impl From<books::Statement> for Statement {
-    fn from(books::Statement { opening, closing, complete, page, .. }: books::Statement) -> Statement {
+    fn from(books::Statement { opening, closing, complete, page, updates, .. }: books::Statement) -> Statement {
         let (data, next) = (page.rows.into_iter().map(Entry::from).collect(), page.next.map(Cursor));
-        Statement { opening: Amount(opening), closing: Amount(closing), complete, data, next }
+        let UpdatePage { data: updates, next: updates_next } = updates.into();
+        Statement { opening: Amount(opening), closing: Amount(closing), complete, data, next, updates, updates_next }
     }
 }
 
@@ -572,6 +677,9 @@ struct Entry {
     balance: Amount,
     /// Your own transfer type.
     code: u16,
+    /// `true` if it was forced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forced: Option<bool>,
     /// Your own text to search by.
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
@@ -590,6 +698,7 @@ impl From<books::Entry> for Entry {
             amount: Amount(entry.amount),
             balance: Amount(entry.balance),
             code: entry.code,
+            forced: entry.forced.then_some(true),
             reference: entry.reference,
             metadata: entry.metadata,
         }
@@ -660,7 +769,7 @@ pub(crate) struct Whoami {
     /// Missing in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
-    /// `reader`, `poster`, `importer`, `manager`, `operator` or `admin`, without those that another one includes.
+    /// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator` or `admin`, without those that another one includes.
     roles: Vec<String>,
     /// The numbers of its ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -89,6 +89,8 @@ static REJECTIONS: &[Kind] = &[
     rejection("same_account", "Same account", "A transfer needs two different accounts."),
     rejection("ledger_mismatch", "Wrong ledger", "An account is in another ledger than its transfer."),
     rejection("closed", "Account closed", "An account is closed."),
+    rejection("frozen", "Account frozen", "An account is frozen."),
+    rejection("no_floor", "No overdraft rule", "An account needs the rule `no_overdraft` to have an overdraft limit."),
     rejection("overflow", "Overflow", "A total or a counter would overflow."),
     rejection("condition", "Condition failed", "A condition does not hold."),
     rejection("cancelled", "Cancelled", "The name was cancelled before a request under it committed."),
