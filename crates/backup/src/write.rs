@@ -13,7 +13,7 @@ use drachma_types::format::SECOND;
 use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
-use drachma_types::model::{Change, Changed, Outcome};
+use drachma_types::model::Change;
 use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, Tip, hash_of};
 use drachma_types::time::{Date, Timestamp};
 
@@ -319,11 +319,7 @@ impl<'a> Run<'a> {
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
-        let has_later_reason = |row: &Change| match &row.what {
-            Changed::Outcome(decided) => matches!(decided.outcome, Outcome::Rejected(it) if it.level() >= SECOND),
-            _ => false,
-        };
-        if window.lost.listed().is_some() || window.rows.iter().any(has_later_reason) {
+        if window.lost.listed().is_some() || window.rows.iter().any(|row| row.what.level() >= SECOND) {
             self.backup.store.level.fetch_max(SECOND, Relaxed);
         }
         self.add(window.into())?;

@@ -156,7 +156,7 @@ impl<'a> Access<'a> {
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
         conditions.try_for_each(|subject| self.subject(Reader, subject))?;
         if self.grant.has_everywhere(Manager) {
-            require(transaction.operations.iter().all(|operation| self.grant.has(operation.role())))?;
+            require(transaction.operations.iter().all(|operation| operation.missing_role(self.grant).is_none()))?;
         } else {
             self.operations(&transaction.operations)?;
             self.owners(txn, transaction)?;

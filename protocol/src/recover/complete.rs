@@ -33,11 +33,6 @@ pub(super) fn transition(transition: Transition) -> Changed {
     Changed::Transition(Box::new(transition))
 }
 
-pub(super) fn hold_of(row: &Changed) -> Option<&PendingTransfer> {
-    let Changed::Transition(it) = row else { return None };
-    if let Transition::Hold(hold) = &**it { Some(hold) } else { None }
-}
-
 pub(super) fn switch_of(row: &Changed) -> Option<Switch> {
     let Changed::Transition(it) = row else { return None };
     if let Transition::Switched(switch) = **it { Some(switch) } else { None }
@@ -71,7 +66,7 @@ pub(super) fn verdict<'a>(
 fn makes(operation: &Operation, derived: TransferId, row: &Changed) -> bool {
     let with_id = |it: Transfer| if it.id == TransferId(0) { Transfer { id: derived, ..it } } else { it };
     let ends = |state| {
-        hold_of(row).is_some_and(|it| it.state == state && operation.pending() == Some(TxnId::from(&it.transfer)))
+        row.hold().is_some_and(|it| it.state == state && operation.pending() == Some(TxnId::from(&it.transfer)))
     };
     let switches =
         |account, is_closed| switch_of(row).is_some_and(|it| (it.account, it.is_closed) == (account, is_closed));
@@ -82,13 +77,15 @@ fn makes(operation: &Operation, derived: TransferId, row: &Changed) -> bool {
         }
         (Operation::Post(_), _) => ends(PendingState::Posted),
         (Operation::Void(_), _) => ends(PendingState::Voided),
-        (Operation::Pend(pend), _) => hold_of(row)
+        (Operation::Pend(pend), _) => row
+            .hold()
             .is_some_and(|it| (it.state, it.transfer, it.timeout) == (PendingState::Open, pend.transfer, pend.timeout)),
         (Operation::Create(own), Changed::Transition(it)) => {
             matches!(&**it, Transition::Created((new, _)) if new == own)
         }
         (Operation::Close(account), _) => switches(*account, true),
         (Operation::Open(account), _) => switches(*account, false),
+        (Operation::Update(update), _) => row.updated().is_some_and(|it| update.applied_to(it.before) == *it),
         _ => false,
     }
 }
@@ -100,7 +97,7 @@ fn absorb(row: &mut Changed, other: &Changed) {
         (Changed::Posted(it), Changed::Posted(other)) => it.sides = joined(it.sides, other.sides),
         (Changed::Outcome(it), Changed::Outcome(other)) if it.record.is_none() => it.record.clone_from(&other.record),
         (Changed::Transition(it), other) => {
-            if let (Transition::Hold(hold), Some(other)) = (&mut **it, hold_of(other)) {
+            if let (Transition::Hold(hold), Some(other)) = (&mut **it, other.hold()) {
                 (hold.sides, hold.expires_at) = (joined(hold.sides, other.sides), hold.expires_at.or(other.expires_at));
             }
         }
@@ -165,7 +162,7 @@ impl Draft {
             return false;
         }
         // An expiry within a group has no outcome, so a client may have a transaction under its id.
-        let expires = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Expired);
+        let expires = self.rows.iter().filter_map(Changed::hold).any(|hold| hold.state == PendingState::Expired);
         if expires && doubt.transaction.is_some() {
             return false;
         }
@@ -191,7 +188,7 @@ impl Draft {
         let is_plain = |row: &Changed| match row {
             Changed::Posted(it) => it.kind != PostingKind::Within,
             Changed::Outcome(it) => it.outcome != Outcome::Committed,
-            _ => hold_of(row).is_some_and(|hold| hold.state == PendingState::Expired),
+            _ => row.hold().is_some_and(|hold| hold.state == PendingState::Expired),
         };
         self.txn.id != TransferId(0) && !self.rows.iter().any(is_plain)
     }
@@ -232,7 +229,7 @@ impl Draft {
 
     /// The row with which it begins a hold, or that with which it ends one.
     pub(super) fn hold(&self, id: TxnId, begins: bool) -> Option<&PendingTransfer> {
-        let mut holds = self.rows.iter().filter_map(hold_of);
+        let mut holds = self.rows.iter().filter_map(Changed::hold);
         holds.find(|hold| TxnId::from(&hold.transfer) == id && (hold.state == PendingState::Open) == begins)
     }
 
@@ -289,6 +286,10 @@ impl Draft {
                 }
                 Operation::Close(account) => _ = closed.insert(*account, true),
                 Operation::Open(account) => _ = closed.insert(*account, false),
+                Operation::Update(update) => {
+                    let before = books.account(update.account).map(|it| it.terms).unwrap_or_default();
+                    self.add(transition(Transition::Updated(update.applied_to(before))));
+                }
                 _ => {}
             }
             if let Some(id) = operation.named().filter(|id| is_done && *id != self.txn) {
@@ -323,7 +324,7 @@ impl Draft {
     /// Gives every transfer and hold both sides. An operation's own outcome was beside its debit side.
     pub(super) fn add_sides(&mut self, books: &Replay) {
         let is_recorded = self.outcome().is_some();
-        let has_capture = self.rows.iter().filter_map(hold_of).any(|hold| hold.state == PendingState::Posted);
+        let has_capture = self.rows.iter().filter_map(Changed::hold).any(|hold| hold.state == PendingState::Posted);
         let (txn, mut commits) = (self.txn, Vec::new());
         for row in &mut self.rows {
             let sides = row.sided().map_or(Sides::Both, |(_, sides)| sides);

@@ -37,7 +37,7 @@ fn claim(row: &Changed) -> Option<Claim> {
             Transition::Created((new, _)) => Claim::Account(new.id),
             Transition::Hold(hold) if hold.state == PendingState::Open => Claim::Id(TxnId::from(&hold.transfer)),
             Transition::Hold(hold) => Claim::End(TxnId::from(&hold.transfer)),
-            Transition::Switched(_) => return None,
+            Transition::Switched(_) | Transition::Updated(_) => return None,
         },
         Changed::Key(_) => return None,
     })

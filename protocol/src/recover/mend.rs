@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::complete::{Draft, hold_of, switch_of, transition};
+use super::complete::{Draft, switch_of, transition};
 use super::contest::accounts;
 use super::merge::{Finding, MergeError, Merged, Repair};
 use super::room::{HUGE, Turnover, largest_total, overflows};
@@ -10,7 +10,7 @@ use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::{
     Account, AccountName, Change, Changed, Flags, KeyParts, Label, NewAccount, Operation, Pend, PendingState,
-    PendingTransfer, Posting, PostingKind, Sides, Switch, Transfer, Transition, TxnName,
+    PendingTransfer, Posting, PostingKind, Sides, Switch, Transfer, Transition, TxnName, Update,
 };
 use crate::stream::Replay;
 use crate::stream::chain::{Part, Stretch};
@@ -50,7 +50,7 @@ fn totals_after(draft: &Draft, books: &Replay) -> BTreeMap<AccountId, Account> {
                 true => (&mut it.debits_posted, &mut it.debits_pending),
                 false => (&mut it.credits_posted, &mut it.credits_pending),
             };
-            match hold_of(row).map(|hold| hold.state) {
+            match row.hold().map(|hold| hold.state) {
                 None => *posted = posted.saturating_add(transfer.amount),
                 Some(PendingState::Open) => *pending = pending.saturating_add(transfer.amount),
                 Some(_) => *pending = pending.saturating_sub(transfer.amount),
@@ -60,14 +60,14 @@ fn totals_after(draft: &Draft, books: &Replay) -> BTreeMap<AccountId, Account> {
     after
 }
 
-/// The transfer that makes an account obey its rule again.
-fn shortfall(it: &Account) -> Option<Transfer> {
-    let excess = |flag, posted: u128, pending, limit| {
-        Some(posted.saturating_add(pending).saturating_sub(limit)).filter(|excess| it.flags.has(flag) && *excess > 0)
-    };
-    let debits = excess(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, it.debits_posted, it.debits_pending, it.credits_posted);
-    let credits =
-        excess(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, it.credits_posted, it.credits_pending, it.debits_posted);
+/// The transfer that makes an account obey its rule again. `it` is the account after the transaction.
+fn shortfall(it: &Account, draft: &Draft, books: &Replay) -> Option<Transfer> {
+    let is_forced = || draft.rows.iter().filter_map(Changed::updated).any(|row| row.forced && row.account == it.id);
+    // An account may stay below its floor (hazard R16).
+    let sinks = it.overdraft() > books.account(it.id).map_or(0, Account::greatest_overdraft) && !is_forced();
+    let debits = sinks.then(|| it.overdraft() - it.terms.overdraft_limit);
+    let excess = it.credits_posted.saturating_add(it.credits_pending).saturating_sub(it.debits_posted);
+    let credits = (it.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && excess > 0).then_some(excess);
     let transfer = Transfer { ledger: it.ledger, code: 1, ..Transfer::default() };
     let deposit = debits.map(|amount| Transfer { credit: it.id, amount, ..transfer });
     deposit.or(credits.map(|amount| Transfer { debit: it.id, amount, ..transfer }))
@@ -78,7 +78,7 @@ fn need(draft: &Draft, books: &Replay) -> Option<Need> {
     if touched().any(|(id, ledger)| draft.account(id, books).is_some_and(|(found, _)| found != ledger)) {
         return Some(Need::Ledger);
     }
-    for hold in draft.rows.iter().filter_map(hold_of) {
+    for hold in draft.rows.iter().filter_map(Changed::hold) {
         let id = TxnId::from(&hold.transfer);
         match books.open_hold(id) {
             Some(open) if hold.state == PendingState::Open || open.transfer != hold.transfer => {
@@ -95,10 +95,33 @@ fn need(draft: &Draft, books: &Replay) -> Option<Need> {
     if let Some((id, ledger)) = posted.find(|(id, _)| is_closed(*id) && !switches(*id)) {
         return Some(Need::Reopen(id, ledger));
     }
-    if let Some((it, transfer)) = totals_after(draft, books).into_values().find_map(|it| Some((it, shortfall(&it)?))) {
+    if let Some((it, transfer)) =
+        totals_after(draft, books).into_values().find_map(|it| Some((it, shortfall(&it, draft, books)?)))
+    {
         return Some(if is_closed(it.id) { Need::Reopen(it.id, it.ledger) } else { Need::Funds(transfer) });
     }
     touched().find(|(id, _)| draft.account(*id, books).is_none()).map(|(id, ledger)| Need::Account(id, ledger))
+}
+
+/// Lets a transaction through the freezes that forbid it, and makes its updates begin with the terms of the books (hazard R31).
+/// Returns those accounts. They stay frozen: the transaction may have been forced, and then no unfreezing is lost.
+fn fit_terms(draft: &mut Draft, books: &Replay) -> BTreeSet<AccountId> {
+    let frozen = books.frozen_against(draft.rows.iter());
+    for it in frozen.iter().filter_map(|id| books.account(*id)) {
+        draft.add(transition(Transition::Updated(Update::of(it.id, it.ledger).applied_to(it.terms))));
+    }
+    for index in 0..draft.rows.len() {
+        let Some(mut row) = draft.rows[index].updated().copied() else { continue };
+        row.before = books.account(row.account).map(|it| it.terms).unwrap_or_default();
+        row.after.closed_before = row.after.closed_before.max(row.before.closed_before);
+        row.forced |= frozen.contains(&row.account);
+        // An account that was recreated has no rule.
+        if !draft.account(row.account, books).is_some_and(|(_, it)| it.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)) {
+            row.after.overdraft_limit = 0;
+        }
+        draft.rows[index] = transition(Transition::Updated(row));
+    }
+    frozen
 }
 
 fn created(row: &Changed) -> Option<NewAccount> {
@@ -147,6 +170,7 @@ impl Journal {
     /// Whether a transaction fits the books, but for accounts that were created in a lost entry of another group.
     pub(super) fn fits(&self, draft: &Draft) -> bool {
         matches!(need(draft, &self.books), None | Some(Need::Account(..)))
+            && self.books.frozen_against(draft.rows.iter()).is_empty()
     }
 
     /// Whether a transaction changes the totals of an account that may run out of room.
@@ -168,7 +192,7 @@ impl Journal {
         for id in totals_after(draft, &self.books).into_keys() {
             let is_strained = |books: &Replay, draft: &Draft| {
                 books.account(id).is_some_and(|it| overflows(draft, it))
-                    || shortfall(&totals_after(draft, books)[&id]).is_some()
+                    || shortfall(&totals_after(draft, books)[&id], draft, books).is_some()
             };
             if !self.turnover.is_tight(id, &self.books) || !is_strained(&self.books, draft) {
                 continue;
@@ -228,6 +252,7 @@ impl Journal {
         draft.rows.retain(|row| {
             switch_of(row).is_none_or(|it| closed.insert(it.account, it.is_closed) != Some(it.is_closed))
         });
+        fit_terms(draft, &self.books).into_iter().for_each(|id| self.report(draft, name, Repair::FreezePassed(id)));
         self.put(draft)
     }
 
@@ -321,7 +346,9 @@ impl Journal {
 
     fn put_repair(&mut self, at: Moment, txn: TxnId, row: Changed) -> Result<(), MergeError> {
         self.shift += 1;
-        self.put(&mut Draft::new(at, txn, vec![row]))?;
+        let mut repair = Draft::new(at, txn, vec![row]);
+        fit_terms(&mut repair, &self.books);
+        self.put(&mut repair)?;
         self.shift += 1;
         Ok(())
     }

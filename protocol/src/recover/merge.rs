@@ -97,6 +97,9 @@ pub enum Repair {
     AccountRecreated(AccountId),
     /// The reopening of one of its accounts is lost.
     AccountReopened(AccountId),
+    /// The freeze of one of its accounts forbids it, because an unfreezing or its forcing is lost. It counts as forced, and the
+    /// account stays frozen.
+    FreezePassed(AccountId),
     /// The beginning of a hold that it ends is lost.
     HoldRecreated(TxnId),
     /// This hold has ended: it was adopted and had the id of one of its own, or it took its room and its end may be lost.
@@ -119,6 +122,7 @@ impl Repair {
             Repair::KeyLost(_) => "key_lost",
             Repair::AccountRecreated(_) => "account_recreated",
             Repair::AccountReopened(_) => "account_reopened",
+            Repair::FreezePassed(_) => "freeze_passed",
             Repair::HoldRecreated(_) => "hold_recreated",
             Repair::HoldVoided(_) => "hold_voided",
             Repair::Suspense(_) => "suspense",
@@ -536,6 +540,7 @@ impl<'a> Merge<'a> {
         if was_in_doubt || self.open.contains_key(&txn) {
             self.unsettled
                 .extend(draft.rows.iter().filter_map(Changed::sided).flat_map(|(it, _)| [it.debit, it.credit]));
+            self.unsettled.extend(draft.rows.iter().filter_map(Changed::updated).map(|it| it.account));
         }
         let may_be_lost = self.plan.exact_until.is_some_and(|exact| place.0 >= exact.timestamp);
         for id in draft.decided() {
@@ -590,10 +595,11 @@ impl<'a> Merge<'a> {
     /// Checks the result against the live state of a healthy group, which does not depend on any row.
     fn compare(&self, live: &Account) -> Result<(), MergeError> {
         let totals = |it: &Account| [it.debits_posted, it.credits_posted, it.debits_pending, it.credits_pending];
+        let terms = |it: &Account| (it.terms.overdraft_limit, it.terms.frozen);
         let may_differ = self.unsettled.contains(&live.id) || self.journal.suspense.get(&live.ledger) == Some(&live.id);
         let agrees = |merged: &Account| match may_differ {
             true => merged.debits_posted >= live.debits_posted && merged.credits_posted >= live.credits_posted,
-            false => totals(merged) == totals(live),
+            false => totals(merged) == totals(live) && terms(merged) == terms(live),
         };
         if self.journal.books.account(live.id).is_some_and(agrees) { Ok(()) } else { Err(MergeError::Differs(live.id)) }
     }

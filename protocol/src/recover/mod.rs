@@ -13,8 +13,8 @@
 //! 3. The entries that a survivor has only accepted were probably chosen, and acknowledged. Their changes are adopted, unless
 //!    something shows that they were not: an id has another outcome, a healthy group is touched and has not prepared it, or the
 //!    change does not fit the books. That change and the replica's later ones are dropped.
-//! 4. A certain change may depend on a lost one. The missing account or hold is then recreated, a closed account is reopened, and a
-//!    shortfall is posted from the ledger's suspense account.
+//! 4. A certain change may depend on a lost one. The missing account or hold is then recreated, a closed account is reopened, a
+//!    change that a freeze forbids is marked as forced, and a shortfall is posted from the ledger's suspense account.
 //! 5. No guess may take the room that a certain change needs. If an account's totals may come near 2^128, none of its changes is
 //!    adopted, and its holds whose ends may be lost are released before it overflows or gets funds.
 //! 6. The keys of a shard come from its newest copy, with the writes of the transactions that were completed.

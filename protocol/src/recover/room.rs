@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::complete::{Draft, hold_of};
+use super::complete::Draft;
 use crate::ids::AccountId;
 use crate::model::{Account, Changed, Operation, Pend, PendingState, Transfer};
 use crate::stream::Replay;
@@ -56,7 +56,7 @@ pub(super) fn largest_total(it: &Account) -> u128 {
 pub(super) fn overflows(draft: &Draft, it: &Account) -> bool {
     let after = |total: Option<u128>, side: fn(&Transfer) -> AccountId| {
         draft.rows.iter().try_fold(total?, |total, row| match row.sided().filter(|(own, _)| side(own) == it.id) {
-            Some((own, _)) if hold_of(row).is_some_and(|hold| hold.state != PendingState::Open) => {
+            Some((own, _)) if row.hold().is_some_and(|hold| hold.state != PendingState::Open) => {
                 Some(total.saturating_sub(own.amount))
             }
             Some((own, _)) => total.checked_add(own.amount),

@@ -166,7 +166,9 @@ fn details(repair: &Repair) -> Vec<(&'static str, Cell)> {
             vec![("outcome", Cell::text("rejected")), ("reason", Cell::text(reason))]
         }
         Repair::KeyLost(key) => vec![("key", Cell::Bytes(key.as_bytes().to_vec()))],
-        Repair::AccountRecreated(id) | Repair::AccountReopened(id) => vec![("account", Cell::number(*id))],
+        Repair::AccountRecreated(id) | Repair::AccountReopened(id) | Repair::FreezePassed(id) => {
+            vec![("account", Cell::number(*id))]
+        }
         Repair::HoldRecreated(hold) | Repair::HoldVoided(hold) => vec![("hold", Cell::text(hold))],
         Repair::Suspense(it) => vec![
             ("transfer", Cell::text(it.id)),

@@ -514,7 +514,7 @@ impl LogReplay {
                     vec![(left, side(right, there.right)), (right, side(left, there.left))]
                 }
                 Operation::Transfer(_) | Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) => Vec::new(),
-                Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => Vec::new(),
+                Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) | Operation::Update(_) => Vec::new(),
                 Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::List(_) => Vec::new(),
                 Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => Vec::new(),
             };

@@ -520,7 +520,7 @@ impl Response {
         match self {
             Response::Grant(grant) => Some(Response::Grant(grant.clone().with_max_amount(None))),
             Response::Cut(CutAnswer::Sums(sums)) => Some(Response::Cut(CutAnswer::Sums(sums.without_carries()))),
-            _ => self.with_first_reasons(),
+            _ => self.with_first_values(),
         }
     }
 

@@ -226,6 +226,18 @@ impl Account {
         Balance::of(credits, debits)
     }
 
+    /// By how much its debits, posted and pending, exceed its posted credits against its rule; 0 without that rule.
+    pub fn overdraft(&self) -> u128 {
+        let excess = self.debits_posted.saturating_add(self.debits_pending).saturating_sub(self.credits_posted);
+        if self.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) { excess } else { 0 }
+    }
+
+    /// The greatest [overdraft](Account::overdraft) that the next transaction may leave without force. An account that is below
+    /// its floor may stay there, but not sink (hazard R16).
+    pub fn greatest_overdraft(&self) -> u128 {
+        self.overdraft().max(self.terms.overdraft_limit)
+    }
+
     /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its floor.
     pub fn spendable(&self) -> Balance {
         let (Balance { negative, magnitude }, limit) = (self.available(), self.terms.overdraft_limit);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::format::{FIRST, SECOND};
 use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
 use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
@@ -9,7 +10,9 @@ use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
 use super::digest::ContentDigest;
 use super::grant::UserName;
 use super::key::{Key, Value};
+use super::operation::Operation;
 use super::outcome::Outcome;
+use super::pending::PendingTransfer;
 use super::record::{Blame, Record};
 use super::terms::Updated;
 use super::transfer::{Sides, Transfer};
@@ -109,6 +112,28 @@ impl Changed {
     pub fn updated(&self) -> Option<&Updated> {
         let Changed::Transition(transition) = self else { return None };
         if let Transition::Updated(updated) = &**transition { Some(updated) } else { None }
+    }
+
+    /// The hold that it begins or ends, if any.
+    pub fn hold(&self) -> Option<&PendingTransfer> {
+        let Changed::Transition(transition) = self else { return None };
+        if let Transition::Hold(hold) = &**transition { Some(hold) } else { None }
+    }
+
+    /// The lowest [format level](crate::format) whose readers can decode it. A committed update has a row of its own.
+    pub fn level(&self) -> u8 {
+        let updates = |record: Record| record.operations.iter().any(|(_, it)| matches!(it, Operation::Update(_)));
+        match self {
+            Changed::Outcome(it) if let Outcome::Rejected(reason) = it.outcome => {
+                if it.decoded().is_some_and(updates) {
+                    SECOND
+                } else {
+                    reason.level()
+                }
+            }
+            _ if self.updated().is_some() => SECOND,
+            _ => FIRST,
+        }
     }
 
     /// The transfer of a posting or a hold, and the row's sides.

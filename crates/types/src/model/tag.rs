@@ -58,7 +58,7 @@ impl Tag {
 pub struct Facets {
     /// Its tags, sorted, each once.
     pub tags: Vec<Tag>,
-    /// The first effective date of its transfers; if it has no operation but creations, that of its note.
+    /// The first effective date of its transfers; if it has no operation but creations and updates, that of its note.
     pub effective_at: Option<Date>,
 }
 
@@ -76,7 +76,7 @@ impl Facets {
     fn with_note(record: &Record, note: &Note<'_>) -> Facets {
         let (mut tags, mut moves) = (Vec::with_capacity(16), 0);
         for (_, operation) in &record.operations {
-            moves += usize::from(!matches!(operation, Operation::Create(_)));
+            moves += usize::from(!matches!(operation, Operation::Create(_) | Operation::Update(_)));
             tags.extend(operation.subjects().into_iter().flatten().filter_map(|it| it.account()).map(Tag::of_account));
         }
         // The operations lack steps of zero, and all steps of a payment that the client has doomed.

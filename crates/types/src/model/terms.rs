@@ -76,8 +76,8 @@ pub struct Update {
     /// The new closing date; `None` keeps it. Rejected with `PeriodClosed` if it is earlier than the present one, and with
     /// `Overflow` if it is in the future.
     pub closed_before: Option<Date>,
-    /// Whether the transaction also writes the account's [metadata](super::Key::of_account). A restore only keeps the metadata
-    /// of accounts with such an update.
+    /// Whether the transaction also writes the account's [metadata](super::Key::of_account). No record has keys, so only this
+    /// shows such a change.
     pub metadata: bool,
     /// Whether the account's floor and freeze let this transaction's debits pass. The transaction must not begin a hold against it.
     pub forced: bool,

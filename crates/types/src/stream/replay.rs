@@ -7,8 +7,8 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::message::cut::Check;
 use crate::model::{
-    Account, Change, Changed, Chart, Checksums, ContentDigest, Flags, Key, KeyParts, Outcome, PendingState,
-    PendingTransfer, Sides, Transfer, Transition, UserName, Value, checksum,
+    Account, Change, Changed, Chart, Checksums, ContentDigest, Flags, Freeze, Key, KeyParts, Outcome, PendingState,
+    PendingTransfer, Sides, Transfer, Transition, Updated, UserName, Value, checksum,
 };
 use crate::planted::{Bug, planted};
 use crate::table::Table;
@@ -53,14 +53,16 @@ pub struct Replay {
     outcomes: u128,
     /// The commits that may have set a chart, by the account that defines its ledger.
     charted: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
+    /// Whether any account was updated. Until then none has terms.
+    has_updates: bool,
 }
 
 impl Replay {
     /// The books before the first change, with the opening accounts.
     pub fn new(origin: &StreamOrigin) -> Replay {
         let (accounts, holds, keys, lost, charted) = Default::default();
-        let mut books =
-            Replay { accounts, places: Table::new(0, 64), holds, keys, lost, is_in_gap: false, outcomes: 0, charted };
+        let (places, is_in_gap, has_updates) = (Table::new(0, 64), false, false);
+        let mut books = Replay { accounts, places, holds, keys, lost, is_in_gap, outcomes: 0, charted, has_updates };
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));
@@ -101,8 +103,12 @@ impl Replay {
 
     /// Removes the reserved keys that were not set as charts, and returns their number. At format level 1, any poster could write
     /// them (hazard R20). A backup does not know the level, but it has the digest of every commit, and [`Chart::put`] only commits
-    /// from level 2 on.
+    /// from level 2 on. So does an update, which comes with all metadata and before all kept totals. It proves every key, because
+    /// `upgrade finish` has found none.
     pub fn remove_planted_keys(&mut self) -> usize {
+        if self.has_updates {
+            return 0;
+        }
         let (count, charted) = (self.keys.len(), &self.charted);
         let is_chart = |key: &Key, value: &Value| -> Option<bool> {
             let ledger = key.ledger().filter(|ledger| *key == Chart::key(*ledger))?;
@@ -119,12 +125,50 @@ impl Replay {
     /// If it breaks a rule. The books are then meaningless.
     pub fn apply(&mut self, transaction: &[Change]) -> Result<(), ReplayError> {
         let Some(Change { at, txn, .. }) = transaction.first() else { return Ok(()) };
-        let applied = transaction.iter().try_for_each(|row| self.apply_row(row, transaction));
-        // Rules hold between transactions, not between their rows.
-        let mut touched =
-            transaction.iter().filter_map(|row| row.what.sided()).flat_map(|(it, _)| [it.debit, it.credit]);
-        let checked = applied.and_then(|()| touched.try_for_each(|id| self.account(id).map_or(Ok(()), obeys_rules)));
-        checked.map_err(|fault| ReplayError::Impossible { at: at.timestamp, txn: *txn, fault })
+        self.apply_rows(transaction).map_err(|fault| ReplayError::Impossible { at: at.timestamp, txn: *txn, fault })
+    }
+
+    /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here, because a
+    /// recovery marks credits and holds that way, too (hazard R31).
+    pub fn frozen_against<'a>(&self, rows: impl Iterator<Item = &'a Changed> + Clone) -> BTreeSet<AccountId> {
+        let mut against = BTreeSet::new();
+        if !self.has_updates {
+            return against;
+        }
+        let freeze = |id| self.account(id).map_or(Freeze::No, |it| it.terms.frozen);
+        // For each account whose debits are frozen: what is posted from it, and how much of that is captured.
+        let mut debits = BTreeMap::<AccountId, [u128; 2]>::new();
+        for row in rows.clone() {
+            let Some((it, _)) = row.sided() else { continue };
+            let hold = row.hold();
+            let is_new = hold.is_none_or(|hold| hold.state == PendingState::Open);
+            against.extend([it.debit, it.credit].into_iter().filter(|id| is_new && freeze(*id) == Freeze::All));
+            if freeze(it.debit) == Freeze::Debits {
+                let sum = &mut debits.entry(it.debit).or_default()[usize::from(!is_new)];
+                *sum = sum.saturating_add(hold.filter(|_| !is_new).map_or(it.amount, |hold| hold.posted));
+            }
+        }
+        against.extend(debits.into_iter().filter(|(_, [all, captured])| all > captured).map(|(id, _)| id));
+        rows.filter_map(Changed::updated).filter(|it| it.forced).for_each(|it| _ = against.remove(&it.account));
+        against
+    }
+
+    /// Rules hold between transactions, not between their rows, and the terms are those from before.
+    fn apply_rows(&mut self, transaction: &[Change]) -> Result<(), String> {
+        let rows = || transaction.iter().map(|row| &row.what);
+        let touched = || rows().filter_map(Changed::sided).flat_map(|(it, _)| [it.debit, it.credit]);
+        if let Some(id) = self.frozen_against(rows()).first() {
+            return Err(format!("account {id} is frozen"));
+        }
+        let mut overdrafts = BTreeMap::new();
+        if self.has_updates {
+            let accounts = touched().filter_map(|id| self.account(id));
+            overdrafts.extend(accounts.map(|it| (it.id, it.greatest_overdraft())).filter(|(_, most)| *most > 0));
+        }
+        overdrafts.extend(rows().filter_map(Changed::updated).filter(|it| it.forced).map(|it| (it.account, u128::MAX)));
+        transaction.iter().try_for_each(|row| self.apply_row(row, transaction))?;
+        let mut accounts = touched().filter_map(|id| self.account(id));
+        accounts.try_for_each(|it| obeys_rules(it, overdrafts.get(&it.id).copied().unwrap_or(0)))
     }
 
     fn apply_row(&mut self, row: &Change, transaction: &[Change]) -> Result<(), String> {
@@ -159,6 +203,7 @@ impl Replay {
                     *flags = if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
                 }
                 Transition::Hold(hold) => self.hold(hold, row.by.as_ref())?,
+                Transition::Updated(updated) => self.update(updated)?,
             },
         }
         Ok(())
@@ -167,6 +212,20 @@ impl Replay {
     fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
         let found = self.places.get(&id).map(|place| &mut self.accounts[*place]);
         found.filter(|(it, _)| it.ledger == ledger).ok_or_else(|| format!("ledger {ledger} has no account {id}"))
+    }
+
+    fn update(&mut self, &Updated { account: id, ledger, before, after, .. }: &Updated) -> Result<(), String> {
+        let (account, _) = self.in_ledger(id, ledger)?;
+        if account.terms != before {
+            return Err(format!("account {id} does not have the terms that its update replaces"));
+        }
+        let has_floor = account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+        if (after.overdraft_limit > 0 && !has_floor) || after.closed_before < before.closed_before {
+            return Err(format!("account {id} gets a limit without a floor, or reopens a period"));
+        }
+        account.terms = after;
+        self.has_updates = true;
+        Ok(())
     }
 
     fn post(&mut self, transfer: &Transfer, transaction: &[Change]) -> Result<(), String> {
@@ -228,10 +287,11 @@ impl Replay {
     }
 }
 
-fn obeys_rules(account: &Account) -> Result<(), String> {
+/// `overdraft` is the greatest one that the account may have.
+fn obeys_rules(account: &Account, overdraft: u128) -> Result<(), String> {
     let exceeds = |posted: u128, pending, limit| posted.checked_add(pending).is_none_or(|sum| sum > limit);
     let limit = |flag, other| if account.flags.has(flag) { other } else { u128::MAX };
-    let debits = limit(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, account.credits_posted);
+    let debits = limit(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, account.credits_posted.saturating_add(overdraft));
     let credits = limit(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, account.debits_posted);
     if exceeds(account.debits_posted, account.debits_pending, debits)
         || exceeds(account.credits_posted, account.credits_pending, credits)

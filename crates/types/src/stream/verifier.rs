@@ -1,6 +1,6 @@
 //! Decides whether the parts of a backup are the history of a correct ledger.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{AccountId, TxnId};
 use crate::message::changes::StreamOrigin;
@@ -119,6 +119,7 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
     let mut unlisted = BTreeMap::<(AccountId, AccountId, u128), u32>::new();
     postings
         .for_each(|it| *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1);
+    let updated = BTreeSet::from_iter(rows.iter().filter_map(|row| row.what.updated()).map(|it| it.account));
     let mut captures = 0;
     for (_, operation) in &record.operations {
         match operation {
@@ -128,6 +129,10 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
             }
             // The amount may be that of the hold, which is not in the record.
             Operation::Post(_) => captures += 1,
+            // A recovery drops a closing that it cannot vouch for, but no record (hazard R12).
+            Operation::Update(it) if it.closed_before.is_none() && !updated.contains(&it.account) => {
+                return Err("lacks an update that its record lists");
+            }
             _ => {}
         }
     }

@@ -21,8 +21,8 @@ use crate::collections::small_map::SmallMap;
 use crate::collections::table::Table;
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::AccountRow;
-use crate::ledger::shards::{AccountRef, Shards};
-use crate::model::{Flags, Reason};
+use crate::ledger::shards::{AccountRef, Shards, terms};
+use crate::model::{Flags, Reason, Terms};
 use crate::planted::{Bug, planted};
 
 const HELD: &str = "what is let go was held";
@@ -92,13 +92,15 @@ struct Others {
     sums: Sums,
     /// The transactions prepared here, oldest first.
     prepared: SmallMap<TxnAge, ()>,
-    /// How many of them change, read, and close or open the account.
+    /// How many of them change, read, and close, open or update the account.
     writers: usize,
     readers: usize,
     switches: usize,
+    /// How many of the last update it.
+    updates: usize,
     /// The operations waiting here, in queue order.
     claims: BTreeMap<QueuePosition, Claim>,
-    /// The waiting operations that need an account with nothing in doubt: reads, closings and openings.
+    /// The waiting operations that need an account with nothing in doubt: reads, closings, openings and updates.
     waiting_quiet: BTreeSet<TxnAge>,
 }
 
@@ -211,14 +213,27 @@ fn margin(used: u128, granted: u128, doubt: NetChange, amount: u128) -> Result<O
     Ok(granted.checked_sub(used).and_then(|rest| rest.checked_sub(taken)).and_then(|low| low.checked_sub(amount)))
 }
 
+/// The refusal by an account's terms. `Later` if an update is in doubt: its client may already know of the commit (hazard R15).
+#[cold]
+fn against_terms(busy: Option<&AccountInDoubt>, reason: Reason) -> Fit {
+    if busy.is_some_and(|busy| busy.has(|it| it.updates > 0)) { Fit::Later } else { Fit::Never(reason) }
+}
+
 /// Whether the account's balance rules have room for an effect.
-fn limit(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountEffect, ahead: Ahead) -> Fit {
+fn limit(
+    account: &AccountRow,
+    terms: &Terms,
+    busy: Option<&AccountInDoubt>,
+    effect: &AccountEffect,
+    ahead: Ahead,
+) -> Fit {
     let mut fit = Fit::Now;
-    if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && effect.debit_net().takes > 0 {
+    if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && effect.debit_net().takes > 0 && !effect.forced {
         let used = account.balances.debits_posted.saturating_add(account.balances.debits_pending);
         let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().debit_nets);
-        match margin(used, account.balances.credits_posted, doubt, effect.debit_net().takes) {
-            Err(()) => return Fit::Never(Reason::ExceedsCredits),
+        let granted = account.balances.credits_posted.saturating_add(terms.overdraft_limit);
+        match margin(used, granted, doubt, effect.debit_net().takes) {
+            Err(()) => return against_terms(busy, Reason::ExceedsCredits),
             Ok(None) => fit = Fit::Later,
             Ok(Some(spare)) => {
                 if busy.is_some_and(|busy| busy.has(|it| it.ahead_exceeds(ahead, spare, |claim| claim.debit))) {
@@ -250,17 +265,18 @@ fn is_limited(account: &AccountRow, effect: &AccountEffect) -> bool {
 }
 
 /// Whether a lock blocks an effect: it needs an account with nothing in doubt; or it changes the account, which is
-/// being read, closed or opened.
+/// being read, closed, opened or updated.
 fn is_locked(busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> bool {
     busy.is_some_and(|busy| {
         (effect.is_quiet() && busy.in_doubt()) || busy.has(|it| (it.readers > 0 || it.switches > 0) && effect.writes())
     })
 }
 
-/// Whether the account is closed to an effect. `Later` if a closing or opening is in doubt.
-fn closed(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Fit {
+/// Whether the account is closed or frozen to an effect. `Later` if something in doubt may change that.
+fn closed(account: &AccountRow, terms: &Terms, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Fit {
     if !effect.needs_open() || !account.flags.has(Flags::CLOSED) {
-        Fit::Now // If it is being closed, the lock blocks the effect.
+        // If it is being closed or frozen, the lock blocks the effect.
+        if effect.is_stopped_by(terms.frozen) { against_terms(busy, Reason::Frozen) } else { Fit::Now }
     } else if busy.is_some_and(|busy| busy.has(|it| it.switches > 0)) {
         Fit::Later
     } else {
@@ -268,9 +284,23 @@ fn closed(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountE
     }
 }
 
-/// The reason why an account does not allow an effect, ignoring all other operations.
-pub(crate) fn refusal(account: &AccountRow, effect: &AccountEffect) -> Option<Reason> {
-    let fits = [closed(account, None, effect), room(account, None, effect), limit(account, None, effect, Ahead::All)];
+/// What each check says about an effect on the account with this row, in the order of their precedence.
+#[inline]
+fn fits(
+    shards: &Shards,
+    row: &AccountRow,
+    busy: Option<&AccountInDoubt>,
+    effect: &AccountEffect,
+    ahead: Ahead,
+) -> [Fit; 3] {
+    let terms = terms::of(shards, effect.place, row);
+    [closed(row, &terms, busy, effect), room(row, busy, effect), limit(row, &terms, busy, effect, ahead)]
+}
+
+/// The reason why a new account does not allow an effect.
+pub(crate) fn refusal(new: &AccountRow, effect: &AccountEffect) -> Option<Reason> {
+    let terms = &Terms::default();
+    let fits = [closed(new, terms, None, effect), room(new, None, effect), limit(new, terms, None, effect, Ahead::All)];
     fits.into_iter().find_map(|fit| match fit {
         Fit::Never(reason) => Some(reason),
         Fit::Now | Fit::Later => None,
@@ -314,8 +344,8 @@ impl InDoubtEffects {
         let others = busy.others.get_or_insert_default();
         change(others);
         if others.prepared.is_empty() && others.claims.is_empty() {
-            let counts = [others.writers, others.readers, others.switches, others.waiting_quiet.len()];
-            assert!(others.sums == Sums::default() && counts == [0; 4], "no effect is in doubt without a transaction");
+            let counts = [others.writers, others.readers, others.switches, others.updates, others.waiting_quiet.len()];
+            assert!(others.sums == Sums::default() && counts == [0; 5], "no effect is in doubt without a transaction");
             busy.others = None;
             if busy.bundled == 0 {
                 self.remove(shards, place);
@@ -329,7 +359,7 @@ impl InDoubtEffects {
         shards.row_mut(place).busy = false;
     }
 
-    /// Whether an operation can proceed. If several accounts refuse it, a closed account takes precedence over a total
+    /// Whether an operation can proceed. If several accounts refuse it, a closed or frozen account takes precedence over a total
     /// without room, and that over a balance rule; then the first account's reason counts.
     pub(crate) fn judge(&self, shards: &Shards, effects: &AccountEffects, ahead: Ahead) -> Fit {
         let mut all = Fit::Now;
@@ -341,8 +371,7 @@ impl InDoubtEffects {
             if is_locked(busy, effect) {
                 all = Fit::Later;
             }
-            let fits = [closed(row, busy, effect), room(row, busy, effect), limit(row, busy, effect, ahead)];
-            for (refused, fit) in refused.iter_mut().zip(fits) {
+            for (refused, fit) in refused.iter_mut().zip(fits(shards, row, busy, effect, ahead)) {
                 match fit {
                     Fit::Now => {}
                     Fit::Later => all = Fit::Later,
@@ -397,6 +426,7 @@ impl InDoubtEffects {
                 others.writers += usize::from(effect.writes());
                 others.readers += usize::from(effect.read);
                 others.switches += usize::from(effect.switched);
+                others.updates += usize::from(effect.updated);
             });
         }
     }
@@ -410,6 +440,7 @@ impl InDoubtEffects {
                 others.writers = others.writers.checked_sub(usize::from(effect.writes())).expect(HELD);
                 others.readers = others.readers.checked_sub(usize::from(effect.read)).expect(HELD);
                 others.switches = others.switches.checked_sub(usize::from(effect.switched)).expect(HELD);
+                others.updates = others.updates.checked_sub(usize::from(effect.updated)).expect(HELD);
             });
         }
     }
@@ -422,7 +453,7 @@ impl InDoubtEffects {
         if is_locked(known, effect) || known.is_some_and(|busy| busy.has(|it| !it.waiting_quiet.is_empty())) {
             return Fit::Later;
         }
-        let fits = [closed(row, known, effect), room(row, known, effect), limit(row, known, effect, Ahead::All)];
+        let fits = fits(shards, row, known, effect, Ahead::All);
         let refused = fits.iter().find(|fit| matches!(fit, Fit::Never(_)));
         if let Some(fit) = refused.or_else(|| fits.iter().find(|fit| **fit == Fit::Later)) {
             return *fit;

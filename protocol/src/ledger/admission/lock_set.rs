@@ -6,6 +6,7 @@ use super::locks::{Lock, PartId};
 use crate::ids::AccountId;
 use crate::ledger::shards::accounts::SideChange;
 use crate::ledger::shards::{AccountRef, Shards};
+use crate::model::Freeze;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
@@ -62,11 +63,15 @@ pub(crate) struct AccountEffect {
     pub(crate) credit: SideChange,
     /// Whether the account is read.
     pub(crate) read: bool,
-    /// Whether the account is closed or opened, which requires that nothing else is in doubt.
+    /// Whether the account is closed, opened or updated, which requires that nothing else is in doubt.
     pub(crate) switched: bool,
+    /// Whether it is updated. From format level 2 on.
+    pub(crate) updated: bool,
+    /// Whether that update forces its debits.
+    pub(crate) forced: bool,
 }
 
-wire_struct!(AccountEffect { place, debit, credit, read, switched });
+wire_struct!(AccountEffect { place, debit, credit, read, switched; updated, forced });
 
 impl AccountEffect {
     /// A debit without a pending phase.
@@ -93,6 +98,16 @@ impl AccountEffect {
     pub(super) fn needs_open(&self) -> bool {
         let adds = |side: &SideChange| side.grows > 0 || side.posts > 0;
         adds(&self.debit) || planted!(Bug::ClosedForDebitsOnly => false, else adds(&self.credit))
+    }
+
+    /// Whether a freeze refuses it. Gross amounts count: a release must not hide a payment (hazard R25).
+    pub(super) fn is_stopped_by(&self, freeze: Freeze) -> bool {
+        let adds = |side: &SideChange| side.grows > 0 || side.posts > 0;
+        match freeze {
+            Freeze::No => false,
+            Freeze::Debits => self.debit.grows > 0 && !self.forced,
+            Freeze::All => (adds(&self.debit) && !self.forced) || adds(&self.credit),
+        }
     }
 
     /// The net effect under the rule "debits must not exceed credits".

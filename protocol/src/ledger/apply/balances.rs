@@ -80,7 +80,7 @@ impl Legs {
         self.legs.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
         for legs in self.legs.chunk_by(|one, other| one.place == other.place) {
             let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } =
-                state.shards.row(legs[0].place).account();
+                state.shards.scope(None).account(legs[0].place);
             let transfer = TransferId(0);
             let last =
                 BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };

@@ -398,7 +398,7 @@ impl LedgerState {
                 CreateResult::Created
             }
             Lookup::Local(place) => {
-                let same = new.is(&self.shards.row(place).account());
+                let same = new.is(&self.shards.scope(None).account(place));
                 if same { CreateResult::Exists } else { CreateResult::ExistsDifferent }
             }
         }

@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use super::balances::Legs;
+use super::terms::Aftermath;
 use crate::collections::small_map::SmallMap;
 use crate::format::SECOND;
 use crate::ids::{TransferId, TxnId};
@@ -15,7 +16,7 @@ use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::model::{
-    Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Subject, Swap, Transaction, Transfer,
+    Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Swap, Transaction, Transfer,
     Transition, Value,
 };
 use crate::placement::Share;
@@ -57,20 +58,13 @@ impl LedgerState {
         // The values that are replaced are hashed once more.
         self.admission.budget.charge_bytes(stamp.by, before.saturating_sub(self.shards.key_sums().bytes) as usize);
         let (posts, legs) = postings(self.shards.scope(listed), txn, transaction);
+        let aftermath = Aftermath::of(&mut self.shards, listed, transaction, &posts);
         for operation in &transaction.operations {
             self.carry_out_on_pending(operation, listed, stamp);
         }
         self.post_all(&posts, stamp, Some(txn));
         legs.write(self, stamp);
-        for operation in transaction.operations.iter().filter(|operation| operation.pending().is_some()) {
-            for subject in operation.subjects() {
-                if let Some(Subject::Account(account)) = subject
-                    && let Lookup::Local(place) = self.shards.scope(listed).lookup(account)
-                {
-                    self.shards.row(place).check_rules();
-                }
-            }
-        }
+        aftermath.finish(self, stamp);
         for (named, operation) in nested(self.shards.scope(listed), txn, transaction) {
             self.record(named, Some(operation.digest()), None, stamp);
         }

@@ -17,5 +17,6 @@ mod pending;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod prefetch;
+mod terms;
 mod transaction;
 mod transfer;

@@ -17,8 +17,8 @@ use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
-    Action, Blame, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
-    Transaction, Transfer, TxnName,
+    Action, Blame, Condition, Flags, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
+    Transaction, Transfer, TxnName, Update,
 };
 use crate::planted::{Bug, planted};
 
@@ -199,6 +199,7 @@ impl<'a> LockSetBuilder<'a> {
                     self.effect(place).switched = true;
                 }
             }
+            Operation::Update(update) => self.update(update)?,
             Operation::Put(put) | Operation::Append(put) => self.key(&put.key, true),
             Operation::Delete(key) => self.key(key, true),
             Operation::Add(add) => self.key(&add.key, true),
@@ -247,7 +248,7 @@ impl<'a> LockSetBuilder<'a> {
     /// decided.
     fn creation(&mut self, new: &NewAccount) -> Result<(), OperationError> {
         match self.scope.lookup(new.id) {
-            Lookup::Local(place) if !new.is(&self.state.shards.row(place).account()) => {
+            Lookup::Local(place) if !new.is(&self.state.shards.scope(None).account(place)) => {
                 return Err(because(Reason::ExistsDifferent, new.id));
             }
             Lookup::Local(_) => {}
@@ -292,6 +293,25 @@ impl<'a> LockSetBuilder<'a> {
             }
             change(effect, debit, credit)?;
         }
+        Ok(())
+    }
+
+    /// Adds an update. Like a closing, it needs an account with nothing in doubt, and locks it (hazard R14).
+    fn update(&mut self, update: &Update) -> Result<(), OperationError> {
+        let (ledger, flags, effect) = if let Some((new, effect)) = self.created.get_mut(&update.account) {
+            (new.ledger, new.flags, effect)
+        } else {
+            let Some(place) = self.account(update.account)? else { return Ok(()) };
+            let AccountRow { ledger, flags, .. } = *self.state.shards.row(place);
+            (ledger, flags, self.effect(place))
+        };
+        if ledger != update.ledger {
+            return Err(because(Reason::LedgerMismatch, update.account));
+        }
+        if update.overdraft_limit.is_some() && !flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
+            return Err(because(Reason::NoFloor, update.account));
+        }
+        (effect.switched, effect.updated, effect.forced) = (true, true, update.forced);
         Ok(())
     }
 

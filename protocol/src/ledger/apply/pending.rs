@@ -69,7 +69,7 @@ impl LedgerState {
     }
 
     /// Updates the versions of accounts that changed without a posting.
-    fn changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
+    pub(super) fn changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
         for place in debit.into_iter().chain(credit) {
             self.shards.touch(place, self.clock.applied);
             self.admission.wake(&self.shards, WaitPoint::Account(place), None);

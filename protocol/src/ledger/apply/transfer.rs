@@ -210,7 +210,7 @@ impl LedgerState {
             }
         }
         for posting in posts {
-            post::check(&self.shards, posting);
+            post::check(&self.shards, posting, transaction.is_none());
             for place in posting.places() {
                 self.shards.touch(place, self.clock.applied);
                 self.admission.wake(&self.shards, WaitPoint::Account(place), None);
@@ -240,7 +240,7 @@ impl LedgerState {
                 let (account, place) = (*account, *place);
                 if !self.is_in_doubt(place) {
                     self.admission.dequeue(&mut self.shards, turn);
-                    outputs.push(Output::Read(account, Some(self.shards.row(place).account())));
+                    outputs.push(Output::Read(account, Some(self.shards.scope(None).account(place))));
                 }
             }
             QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, turn, outputs),
@@ -318,7 +318,7 @@ impl LedgerState {
         };
         let deadline = self.clock.time + read.deadline;
         if !self.is_in_doubt(place) {
-            outputs.push(Output::Read(account, Some(self.shards.row(place).account())));
+            outputs.push(Output::Read(account, Some(self.shards.scope(None).account(place))));
         } else if let Some(key) = self.admission.queue().read(account) {
             self.admission.extend(key, deadline);
         } else if self.admission.queue().is_full() || self.shards.closing_at([account]).is_some() {

@@ -28,6 +28,8 @@ pub(crate) enum Attribute {
     Tag(Tag),
     /// Selects the rows of records whose tags take several rows.
     Spread,
+    /// Selects the updates of an account.
+    Updates(AccountId),
 }
 
 impl Indexed for Posted {

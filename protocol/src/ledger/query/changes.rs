@@ -291,7 +291,8 @@ fn page(
     rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
-        rows.iter_mut().for_each(|row| row.by = None);
+        let hides_author = |row: &&mut Change| !row.what.updated().is_some_and(|it| it.shows_author_to(by));
+        rows.iter_mut().filter(hides_author).for_each(|row| row.by = None);
         lost = None;
     }
     *withheld = found - rows.len();

@@ -64,9 +64,9 @@ impl Checking {
             return Ok(None);
         }
         while rows > 0 {
-            let done = if let Some((_, _, accounts)) = self.accounts.pop() {
-                let here = accounts.iter().filter(|row| row.residence != Residence::Departed);
-                here.for_each(|row| sums.add_account(&row.account()));
+            let done = if let Some((_, first, accounts, terms)) = self.accounts.pop() {
+                let here = accounts.iter().zip(first..).filter(|(row, _)| row.residence != Residence::Departed);
+                here.for_each(|(row, position)| sums.add_account(&row.account(terms.get(position))));
                 accounts.len()
             } else if let Some(holds) = self.holds.pop() {
                 holds.iter().flatten().for_each(|it| sums.add_hold(&it.row().pending));

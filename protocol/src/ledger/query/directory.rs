@@ -23,7 +23,7 @@ wire_enum!(Next { 1 => Opening, 2 => Row });
 
 fn live(state: &LedgerState, account: AccountId) -> Option<Account> {
     let Lookup::Local(place) = state.shards.lookup(account) else { return None };
-    Some(state.shards.row(place).account())
+    Some(state.shards.scope(None).account(place))
 }
 
 /// The next creations with an attribute in some ledgers, of accounts that are here.

@@ -1,7 +1,7 @@
 //! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file has those of postings, and decides when a list waits.
 
 use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
-use super::{directory, holds, statement};
+use super::{directory, holds, statement, updates};
 use crate::ids::TransferId;
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::BundledTransfer;
@@ -90,6 +90,7 @@ fn page(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Resu
     match list.of {
         ListOf::Pending(_) => holds::all(state, list, owner, looks),
         ListOf::Open(_) => holds::open(state, list, account),
+        ListOf::Updates(_) => updates::page(state, (list, owner), by, looks),
         ListOf::Balances(_) | ListOf::Entries(_) | ListOf::BalanceAt(_) => statement::page(state, list, owner, looks),
         _ => of_account(state, list, owner, looks),
     }

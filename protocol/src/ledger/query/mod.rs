@@ -23,6 +23,7 @@ mod statement;
 pub(super) mod sums;
 pub(super) mod timeline;
 pub(super) mod totals;
+mod updates;
 
 use crate::ids::Ballot;
 use crate::ledger::commit::table::RowCounts;

@@ -58,7 +58,7 @@ impl View<'_> {
             let reserved = self.state.shards.is_reserved(row.id);
             if row.residence != Residence::Departed && (row.has_posted || !call.changed) && (call.reserved || !reserved)
             {
-                page.accounts.push(row.account());
+                page.accounts.push(self.state.shards.scope(None).account(place));
             }
         }
         page

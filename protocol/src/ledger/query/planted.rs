@@ -9,7 +9,7 @@ impl View<'_> {
     /// The account with its posted balance, ignoring transactions in doubt.
     pub(crate) fn posted_account(self, account: AccountId) -> Option<Account> {
         match self.state.shards.lookup(account) {
-            Lookup::Local(place) => Some(self.state.shards.row(place).account()),
+            Lookup::Local(place) => Some(self.state.shards.scope(None).account(place)),
             _ => None,
         }
     }

@@ -55,7 +55,7 @@ impl View<'_> {
             Lookup::Local(place) if self.state.is_in_doubt(place) => {
                 planted!(Bug::ReadInDoubt => ReadState::Ready(self.posted_account(account)), else ReadState::InDoubt)
             }
-            Lookup::Local(place) => ReadState::Ready(Some(self.state.shards.row(place).account())),
+            Lookup::Local(place) => ReadState::Ready(Some(self.state.shards.scope(None).account(place))),
             Lookup::NotFound if self.state.is_being_created(account) => ReadState::InDoubt,
             Lookup::NotFound | Lookup::Unowned => ReadState::Ready(None),
             Lookup::Remote => ReadState::Moved,
@@ -85,7 +85,7 @@ impl View<'_> {
                 Operation::Read(account) => match lookup(self.state, by, *account) {
                     Lookup::Local(place) if settled && self.state.is_in_doubt(place) => return QueryState::InDoubt,
                     Lookup::Local(place) => {
-                        let reply = Reply::Account(self.state.shards.row(place).account());
+                        let reply = Reply::Account(self.state.shards.scope(None).account(place));
                         Found { reply, version: self.state.shards.row(place).version }
                     }
                     Lookup::NotFound if settled && self.state.is_being_created(*account) => return QueryState::InDoubt,
@@ -192,8 +192,8 @@ fn page(
         Some((_, Lookup::NotFound | Lookup::Unowned)) => Ok(Found { reply: Reply::Done(Nothing {}), version: Slot(0) }),
         // Return the account itself, because an empty page would mean that it stores its balances.
         Some((_, Lookup::Local(place))) if lacks_history(state, list, place) => {
-            let row = state.shards.row(place);
-            Ok(Found { reply: Reply::Account(row.account()), version: row.version })
+            let reply = Reply::Account(state.shards.scope(None).account(place));
+            Ok(Found { reply, version: state.shards.row(place).version })
         }
         _ if asked.is_some_and(|asked| lists::awaits(view.state, list, by, asked)) => Err(QueryState::InDoubt),
         _ => {

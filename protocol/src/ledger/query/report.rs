@@ -289,6 +289,7 @@ fn sorted(state: &LedgerState, names: &Names, pass: &SortedPass, from: u64, step
             }
         }
     }
-    let account = |(name, place): (&str, AccountRef)| Some((name.parse().ok()?, state.shards.row(place).account()));
+    let account =
+        |(name, place): (&str, AccountRef)| Some((name.parse().ok()?, state.shards.scope(None).account(place)));
     ReportAnswer::Sorted(SortedPage { accounts: found.into_iter().filter_map(account).collect(), next })
 }

@@ -81,7 +81,7 @@ impl Summing {
         }
         let mut left = rows * ACCOUNTS_PER_ROW;
         while left > 0 {
-            let Some((_, _, accounts)) = self.accounts.pop() else { return Ok(Some(self.result())) };
+            let Some((_, _, accounts, _)) = self.accounts.pop() else { return Ok(Some(self.result())) };
             left = left.saturating_sub(accounts.len());
             for row in accounts.iter().filter(|row| row.ledger == self.ledger) {
                 if row.residence != Residence::Departed && !row.id.is_definition() {

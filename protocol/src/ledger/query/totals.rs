@@ -10,11 +10,13 @@ use std::fmt;
 use crate::ids::{ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::shards::AccountRef;
-use crate::ledger::shards::accounts::AccountRow;
+use crate::ledger::shards::accounts::{self, AccountRow};
 use crate::ledger::shards::frozen::AccountsSnapshot;
 use crate::ledger::shards::pending::Held;
+use crate::ledger::shards::terms;
 use crate::ledger::state::{LedgerState, View};
 use crate::message::operator::{LedgerTotals, Totals};
+use crate::model::Terms;
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 
@@ -74,7 +76,7 @@ impl RunningTotals {
         }
     }
 
-    fn add(&mut self, shard: ShardId, position: u32, row: &AccountRow) {
+    fn add(&mut self, shard: ShardId, position: u32, row: &AccountRow, terms: Terms) {
         if row.id == ShardMap::reserved(shard) && row.has_moved() {
             self.totals.reserved_moved += 1;
         }
@@ -83,7 +85,7 @@ impl RunningTotals {
         totals.credits = totals.credits.wrapping_add(row.balances.credits_posted);
         totals.debits_pending = totals.debits_pending.wrapping_add(row.balances.debits_pending);
         totals.credits_pending = totals.credits_pending.wrapping_add(row.balances.credits_pending);
-        row.digest(shard, position, &mut self.sum);
+        accounts::digest(shard, position, &(row.account(terms), row.standing()), &mut self.sum);
     }
 
     /// Checks and returns the totals after the last account.
@@ -117,9 +119,9 @@ impl TotalsScan {
     pub fn go_on(mut self, accounts: usize) -> Result<Totals, Box<TotalsScan>> {
         let mut looked_at = 0;
         while looked_at < accounts {
-            let Some((shard, first, rows)) = self.accounts.pop() else { return Ok(self.running.end()) };
+            let Some((shard, first, rows, terms)) = self.accounts.pop() else { return Ok(self.running.end()) };
             for (row, position) in rows.iter().zip(first as u32..) {
-                self.running.add(shard, position, row);
+                self.running.add(shard, position, row, terms.get(position as usize));
             }
             looked_at += rows.len();
         }
@@ -151,7 +153,7 @@ impl View<'_> {
     pub fn totals(self) -> Totals {
         let mut running = RunningTotals::new(self);
         for (place, row) in self.state.shards.accounts_from(AccountRef::default()) {
-            running.add(place.shard, place.position, row);
+            running.add(place.shard, place.position, row, terms::of(&self.state.shards, place, row));
         }
         running.end()
     }

@@ -9,7 +9,7 @@ use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::Genesis;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::Fault;
-use crate::model::{Account, Flags, OPENING};
+use crate::model::{Account, Flags, OPENING, Terms};
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
@@ -100,15 +100,18 @@ pub(crate) enum Standing {
 }
 wire_tags!(Standing { 1 => Unused, 2 => Posted, 3 => Departed });
 
-/// An account with the data that the group stores with it. It fits two cache lines.
+/// The user data of an account, without the padding that would push its row beyond 128 bytes.
+#[derive(Clone, Copy)]
+#[repr(C, packed(4))]
+struct UserData(u128, u64, u32);
+
+/// An account with the data that the group stores with it, except for its [terms](super::terms). It fits two cache lines.
 #[derive(Clone)]
 #[repr(align(64))]
 pub(crate) struct AccountRow {
     pub(crate) id: AccountId,
     pub(crate) balances: Balances,
-    user_data_128: u128,
-    user_data_64: u64,
-    user_data_32: u32,
+    user_data: UserData,
     pub(crate) ledger: u32,
     pub(crate) code: u16,
     pub(crate) flags: Flags,
@@ -117,6 +120,8 @@ pub(crate) struct AccountRow {
     /// Whether any transfer was posted here since the account was opened.
     pub(crate) has_posted: bool,
     pub(crate) residence: Residence,
+    /// False only if the account has no terms, and is not overdrawn. Not part of the replicated state: it only saves lookups.
+    pub(crate) is_updated: bool,
     /// The slot of the last change ([`versions`](super::versions)). Not part of the replicated state.
     pub(crate) version: Slot,
 }
@@ -134,14 +139,13 @@ impl AccountRow {
         AccountRow {
             id,
             balances: Balances { debits_pending, debits_posted, credits_pending, credits_posted },
-            user_data_128,
-            user_data_64,
-            user_data_32,
+            user_data: UserData(user_data_128, user_data_64, user_data_32),
             ledger,
             code,
             flags,
             busy: false,
             has_posted: false,
+            is_updated: account.terms != Terms::default() || account.overdraft() > 0,
             residence: Residence::Native,
             version,
         }
@@ -168,7 +172,7 @@ impl AccountRow {
         AccountRow { residence: Residence::Departed, ..AccountRow::new(account, self.version) }
     }
 
-    pub(super) fn standing(&self) -> Standing {
+    pub(crate) fn standing(&self) -> Standing {
         match self.residence {
             Residence::Departed => Standing::Departed,
             _ if self.has_posted => Standing::Posted,
@@ -182,7 +186,7 @@ impl AccountRow {
         match self.residence {
             Residence::Native => true,
             Residence::Guest => can_move(),
-            Residence::Departed => can_move() && self.balances == Balances::default(),
+            Residence::Departed => can_move() && self.balances == Balances::default() && !self.is_updated,
         }
     }
 
@@ -191,9 +195,10 @@ impl AccountRow {
         self.id == account && self.residence != Residence::Departed
     }
 
-    /// The account, as clients see it.
-    pub(crate) fn account(&self) -> Account {
-        let AccountRow { id, ledger, code, flags, user_data_128, user_data_64, user_data_32, .. } = *self;
+    /// The account, if it has these terms.
+    pub(crate) fn account(&self, terms: Terms) -> Account {
+        let AccountRow { id, ledger, code, flags, .. } = *self;
+        let UserData(user_data_128, user_data_64, user_data_32) = self.user_data;
         let Balances { debits_pending, debits_posted, credits_pending, credits_posted } = self.balances;
         Account {
             id,
@@ -207,6 +212,7 @@ impl AccountRow {
             debits_posted,
             credits_pending,
             credits_posted,
+            terms,
         }
     }
 
@@ -215,13 +221,12 @@ impl AccountRow {
         let AccountRow {
             id,
             balances: Balances { debits_pending, debits_posted, credits_pending, credits_posted },
-            user_data_128,
-            user_data_64,
-            user_data_32,
+            user_data: UserData(user_data_128, user_data_64, user_data_32),
             ledger,
             code,
             flags,
             busy: _,
+            is_updated: _,
             has_posted,
             residence,
             version: _,
@@ -238,13 +243,12 @@ impl AccountRow {
         AccountRow {
             id: AccountId(id),
             balances: Balances { debits_pending, debits_posted, credits_pending, credits_posted },
-            user_data_128,
-            user_data_64: data as u64,
-            user_data_32: (data >> 64) as u32,
+            user_data: UserData(user_data_128, data as u64, (data >> 64) as u32),
             ledger: (rest >> 32) as u32,
             code: (rest >> 16) as u16,
             flags: Flags::of_bits((rest >> 8) as u8),
             busy: false,
+            is_updated: false,
             has_posted: rest & 1 == 1,
             residence: [Residence::Native, Residence::Guest, Residence::Departed][usize::from(rest as u8 >> 1)],
             version: Slot(0),
@@ -255,11 +259,11 @@ impl AccountRow {
     pub(crate) fn has_moved(&self) -> bool {
         self.has_posted || self.balances.debits_pending > 0 || self.balances.credits_pending > 0
     }
+}
 
-    /// Adds the row to a digest, except for derived data.
-    pub(crate) fn digest(&self, shard: ShardId, position: u32, sum: &mut DigestSum) {
-        sum.row(b'a', &[&self.account(), &shard, &position, &self.standing()]);
-    }
+/// Adds the row at a position to a digest, except for derived data.
+pub(crate) fn digest(shard: ShardId, position: u32, (account, standing): &(Account, Standing), sum: &mut DigestSum) {
+    sum.row(b'a', &[account, &shard, &position, standing]);
 }
 
 /// Accounts per chunk, the unit of packing after a snapshot. Smaller chunks make changes cheaper, larger ones
@@ -362,11 +366,11 @@ impl Shards {
 
 fn insert(shards: &mut Shards, id: ShardId, account: Account, version: Slot) {
     assert!(!has_id(shards, id, account.id), "an account is created only once");
-    push(shards, id, AccountRow::new(account, version));
+    push(shards, id, AccountRow::new(account, version), account.terms);
 }
 
 /// Appends a row to a shard that has none of its account.
-pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow) -> AccountRef {
+pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, terms: Terms) -> AccountRef {
     let (account, is_reserved) = (row.id, shards.is_reserved(row.id));
     let shard = shards.own.get_mut(id).expect("accounts are created in the shards of this group");
     let is_live = row.residence != Residence::Departed;
@@ -374,6 +378,7 @@ pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow) -> Account
     shards.accounts.opened += usize::from(is_live && !is_reserved);
     shard.tenants.add(&shards.map, id, &row);
     let position = u32::try_from(shard.accounts.push(row)).expect("a shard has fewer than 2^32 accounts");
+    shard.terms.set(position as usize, terms);
     shard.is_opened |= is_reserved;
     let place = AccountRef { shard: id, position };
     if !is_reserved {
@@ -500,7 +505,7 @@ pub(crate) fn load(shards: &mut Shards, row: SnapshotRow, slot: Slot, sum: &mut 
     if !row.is_possible(&shards.map) || is_twice || row_in(shards, shard, account.id).is_some() {
         return Err("an account in a shard that cannot have it, or twice");
     }
-    let place = push(shards, shard, row);
-    shards.row(place).digest(shard, place.position, sum);
+    let place = push(shards, shard, row, account.terms);
+    digest(shard, place.position, &(account, standing), sum);
     Ok(())
 }

@@ -20,6 +20,7 @@ use super::moves::Cargo;
 use super::pending::{FrozenRows, PendingRow, frozen_row};
 use super::sorted::{self, Cursor, Piece};
 use super::tenants;
+use super::terms::TermsTable;
 use super::{AccountRef, Shard, Shards};
 use crate::collections::arena::Frozen;
 use crate::ids::{AccountId, ShardId, Slot};
@@ -106,8 +107,8 @@ impl TableRow {
         }
     }
 
-    fn account(position: usize, row: &AccountRow) -> TableRow {
-        TableRow::Account((position as u32, row.account(), row.standing()))
+    fn account(position: usize, (account, standing): (Account, Standing)) -> TableRow {
+        TableRow::Account((position as u32, account, standing))
     }
 }
 
@@ -120,16 +121,22 @@ struct Sums {
 }
 
 impl Sums {
-    fn replace_account(&mut self, id: ShardId, position: u32, old: Option<&AccountRow>, new: &AccountRow) {
-        let difference = |row: &AccountRow| row.balances.debits_posted.wrapping_sub(row.balances.credits_posted);
+    fn replace_account(
+        &mut self,
+        id: ShardId,
+        position: u32,
+        old: Option<&(Account, Standing)>,
+        new: &(Account, Standing),
+    ) {
+        let difference = |account: &Account| account.debits_posted.wrapping_sub(account.credits_posted);
         if let Some(old) = old {
-            old.digest(id, position, &mut self.removed);
-            let sum = self.differences.entry(old.ledger).or_default();
-            *sum = sum.wrapping_sub(difference(old));
+            accounts::digest(id, position, old, &mut self.removed);
+            let sum = self.differences.entry(old.0.ledger).or_default();
+            *sum = sum.wrapping_sub(difference(&old.0));
         }
-        new.digest(id, position, &mut self.added);
-        let sum = self.differences.entry(new.ledger).or_default();
-        *sum = sum.wrapping_add(difference(new));
+        accounts::digest(id, position, new, &mut self.added);
+        let sum = self.differences.entry(new.0.ledger).or_default();
+        *sum = sum.wrapping_add(difference(&new.0));
     }
 
     /// Leaves out the user, whose number differs between groups.
@@ -160,6 +167,7 @@ impl Sums {
 #[derive(Clone, Default)]
 struct Image {
     accounts: Frozen<AccountRow, { accounts::CHUNK }>,
+    terms: TermsTable,
     pending: FrozenRows,
     /// The number of its rows.
     open: u64,
@@ -173,6 +181,7 @@ impl Image {
     fn of(shard: &mut Shard) -> Image {
         let Shard {
             accounts,
+            terms,
             sharers: _,
             is_opened: _,
             keys,
@@ -185,6 +194,7 @@ impl Image {
         } = shard;
         Image {
             accounts: accounts.freeze(),
+            terms: terms.clone(),
             pending: pending.freeze(),
             open: pending.len(),
             keys: keys.freeze().collect(),
@@ -274,12 +284,12 @@ impl Changes {
     fn next_account(&mut self) -> Option<TableRow> {
         let (old, new) = (&self.old.accounts, &self.new.accounts);
         let position = advance(old, new, &mut self.accounts)?;
-        let (old, new) = ((position < old.len()).then(|| old.at(position)), new.at(position));
-        let is_same = |old: &AccountRow| (old.account(), old.standing()) == (new.account(), new.standing());
-        if planted!(Bug::ChangesLeftOut => old.is_some(), else old.is_some_and(is_same)) {
+        let old = (position < old.len()).then(|| self.old.terms.stored(position, old.at(position)));
+        let new = self.new.terms.stored(position, new.at(position));
+        if planted!(Bug::ChangesLeftOut => old.is_some(), else old == Some(new)) {
             return None;
         }
-        self.sums.replace_account(self.id, position as u32, old, new);
+        self.sums.replace_account(self.id, position as u32, old.as_ref(), &new);
         Some(TableRow::account(position, new))
     }
 
@@ -348,7 +358,9 @@ impl<'a> ShardView<'a> {
     }
 
     pub(crate) fn accounts(&self) -> impl Iterator<Item = Account> + use<'a> {
-        self.shard.accounts.from(0).filter(|row| row.residence != Residence::Departed).map(AccountRow::account)
+        let shard = self.shard;
+        let here = shard.accounts.from(0).enumerate().filter(|(_, row)| row.residence != Residence::Departed);
+        here.map(move |(position, row)| row.account(shard.terms.get(position)))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a Key, &'a Value)> {
@@ -385,8 +397,10 @@ impl ShardCopy {
         let mut copy = ShardCopy::new(shards, ShardId::NONE, Stay::default());
         copy.manifest = Manifest::of(shards, Cargo::Accounts(accounts));
         for (position, AccountMove { account, .. }) in (0..).zip(accounts) {
-            let row = shards.row(shards.place(*account).expect("an account stays until its move is committed"));
-            copy.sums.replace_account(ShardId::NONE, position, None, row);
+            let place = shards.place(*account).expect("an account stays until its move is committed");
+            let (row, whole) = (shards.row(place), shards.scope(None).account(place));
+            copy.sums.replace_account(ShardId::NONE, position, None, &(whole, row.standing()));
+            copy.shard.terms.set(position as usize, whole.terms);
             copy.shard.accounts.push(row.clone());
             for row in tenants::holds(shards, *account, usize::MAX).into_iter().map(|row| row.taken_by(*account)) {
                 copy.sums.replace_pending(copy.shard.pending.len(), None, Some(&row));
@@ -437,8 +451,7 @@ impl ShardCopy {
                 Ok(())
             }
             TableRow::Account((position, account, standing)) => {
-                let row = AccountRow::stored(&shards.map, self.id, (account, standing), slot.next());
-                self.import_account(shards, position, row)
+                self.import_account(shards, position, (account, standing), slot)
             }
             TableRow::Pending((position, row))
                 if self.id == ShardId::NONE && !self.takes_hold(position, row.as_ref()) =>
@@ -471,7 +484,14 @@ impl ShardCopy {
         is_own && row.pending.sides != Sides::Both && position < MOVED_HOLDS_LIMIT as u64
     }
 
-    fn import_account(&mut self, shards: &mut Shards, position: u32, row: AccountRow) -> Result<(), Fault> {
+    fn import_account(
+        &mut self,
+        shards: &mut Shards,
+        position: u32,
+        new: (Account, Standing),
+        slot: Slot,
+    ) -> Result<(), Fault> {
+        let row = AccountRow::stored(&shards.map, self.id, new, slot.next());
         let (shard, id, hosts) = (&mut self.shard, row.id, &self.manifest.hosts);
         let is_announced = match self.id {
             ShardId::NONE => {
@@ -487,7 +507,8 @@ impl ShardCopy {
             if old.residence != row.residence {
                 return Err("an account that has moved while its shard did");
             }
-            self.sums.replace_account(self.id, position, Some(old), &row);
+            self.sums.replace_account(self.id, position, Some(&shard.terms.stored(position as usize, old)), &new);
+            shard.terms.set(position as usize, new.0.terms);
             *old = row;
             return Ok(());
         }
@@ -508,7 +529,8 @@ impl ShardCopy {
         }
         shard.is_opened |= is_reserved;
         shard.tenants.add(&shards.map, self.id, &row);
-        self.sums.replace_account(self.id, position, None, &row);
+        self.sums.replace_account(self.id, position, None, &new);
+        shard.terms.set(position as usize, new.0.terms);
         shard.accounts.push(row);
         Ok(())
     }
@@ -547,7 +569,7 @@ pub(crate) struct CopiesSnapshot(Vec<(u64, Part)>);
 
 enum Part {
     Manifest(Manifest),
-    Accounts(Frozen<AccountRow, { accounts::CHUNK }>),
+    Accounts(Frozen<AccountRow, { accounts::CHUNK }>, TermsTable),
     Pending(FrozenRows),
     Keys(Arc<Piece>),
     KeyChanges(KeyChanges),
@@ -557,10 +579,11 @@ enum Part {
 impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
-        let Image { accounts, pending, open: _, keys, key_sums: _, key_changes, outcomes } = Image::of(&mut copy.shard);
+        let Image { accounts, terms, pending, open: _, keys, key_sums: _, key_changes, outcomes } =
+            Image::of(&mut copy.shard);
         let parts = [
             Part::Manifest(copy.manifest.clone()),
-            Part::Accounts(accounts),
+            Part::Accounts(accounts, terms),
             Part::Pending(pending),
             Part::KeyChanges(key_changes),
         ]
@@ -579,7 +602,7 @@ impl Rows for CopiesSnapshot {
     fn len(&self, part: usize) -> usize {
         match &self.0[part].1 {
             Part::Manifest(_) | Part::Outcomes(_) => 1,
-            Part::Accounts(rows) => rows.len(),
+            Part::Accounts(rows, _) => rows.len(),
             Part::Pending(rows) => rows.len(),
             Part::Keys(rows) => rows.len(),
             Part::KeyChanges(rows) => rows.rows_after(&KeyChanges::default()),
@@ -591,7 +614,7 @@ impl Rows for CopiesSnapshot {
         let row = match rows {
             Part::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
             Part::Outcomes(sum) => TableRow::Outcomes(*sum),
-            Part::Accounts(rows) => TableRow::account(row, rows.at(row)),
+            Part::Accounts(rows, terms) => TableRow::account(row, terms.stored(row, rows.at(row))),
             Part::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
             Part::Keys(rows) => TableRow::Key((rows[row].key.clone(), Some(rows[row].value.clone()))),
             Part::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),

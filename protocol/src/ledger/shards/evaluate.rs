@@ -99,7 +99,7 @@ fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
         Condition::Is(is) => !scope.owns(&is.key) || scope.value(&is.key) == is.value.as_ref(),
         Condition::IsNot(is) => !scope.owns(&is.key) || scope.value(&is.key) != is.value.as_ref(),
         _ => match condition.subject().and_then(Subject::account).map(|account| scope.lookup(account)) {
-            Some(Lookup::Local(place)) => condition.holds_for(&scope.row(place).account()),
+            Some(Lookup::Local(place)) => condition.holds_for(&scope.account(place)),
             _ => true,
         },
     }
@@ -154,7 +154,7 @@ fn evaluate_operation(
         Operation::Get(key) if scope.owns(key) => Reply::Value(scope.value(key).cloned()),
         Operation::Scan(scan) if scope.owns(&scan.from) => Reply::Rows(keys::scan(scope.shards, scan)),
         Operation::Read(account) => match scope.lookup(*account) {
-            Lookup::Local(place) => Reply::Account(scope.row(place).account()),
+            Lookup::Local(place) => Reply::Account(scope.account(place)),
             _ => return Ok(None),
         },
         _ => return Ok(None),

@@ -9,7 +9,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::Shard;
-use super::accounts::{AccountRow, CHUNK, WORDS};
+use super::accounts::{self, AccountRow, CHUNK, WORDS};
+use super::terms::TermsTable;
 use crate::ids::ShardId;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::Rows;
@@ -100,6 +101,7 @@ struct Part {
     shard: ShardId,
     chunks: Arc<Chunks>,
     len: usize,
+    terms: TermsTable,
 }
 
 impl Part {
@@ -108,7 +110,7 @@ impl Part {
         let (len, chunks) = (forms.len(), Arc::new(Mutex::new(forms)));
         shard.sharers.0.retain(|copy| copy.strong_count() > 0);
         shard.sharers.0.push(Arc::downgrade(&chunks));
-        Part { shard: id, chunks, len }
+        Part { shard: id, chunks, len, terms: shard.terms.clone() }
     }
 
     fn rows(&self, chunk: usize) -> Arc<Vec<AccountRow>> {
@@ -118,7 +120,7 @@ impl Part {
     }
 }
 
-/// The accounts in a snapshot. Only the replicated fields of its rows are valid: not `busy` and `version`.
+/// The accounts in a snapshot. Only the replicated fields of its rows are valid: not `busy`, `is_updated` and `version`.
 #[derive(Clone)]
 pub(crate) struct AccountsSnapshot(Vec<Part>);
 
@@ -129,8 +131,8 @@ impl AccountsSnapshot {
         AccountsSnapshot(parts.collect())
     }
 
-    /// Removes and returns the last chunk of accounts: their shard, the position of the first, and the rows.
-    pub(crate) fn pop(&mut self) -> Option<(ShardId, usize, Arc<Vec<AccountRow>>)> {
+    /// Removes and returns the last chunk of accounts: their shard, the position of the first, the rows, and the shard's terms.
+    pub(crate) fn pop(&mut self) -> Option<(ShardId, usize, Arc<Vec<AccountRow>>, TermsTable)> {
         while self.0.pop_if(|part| part.len == 0).is_some() {}
         let part = self.0.last_mut()?;
         part.len -= 1;
@@ -138,7 +140,7 @@ impl AccountsSnapshot {
         if Arc::strong_count(&part.chunks) == 1 {
             lock(&part.chunks).truncate(part.len);
         }
-        Some((part.shard, part.len * CHUNK, rows))
+        Some((part.shard, part.len * CHUNK, rows, part.terms.clone()))
     }
 }
 
@@ -155,13 +157,17 @@ impl Rows for AccountsSnapshot {
 
     fn encode(&self, part: usize, chunk: usize, out: &mut Vec<u8>) {
         let part = &self.0[part];
-        part.rows(chunk).iter().for_each(|row| (part.shard, row.account(), row.standing()).encode(out));
+        for (row, position) in part.rows(chunk).iter().zip(chunk * CHUNK..) {
+            let (account, standing) = part.terms.stored(position, row);
+            (part.shard, account, standing).encode(out);
+        }
     }
 
     fn digest(&self, part: usize, chunk: usize, sum: &mut DigestSum) {
         let part = &self.0[part];
-        let first = (chunk * CHUNK) as u32;
-        part.rows(chunk).iter().zip(first..).for_each(|(row, position)| row.digest(part.shard, position, sum));
+        for (row, position) in part.rows(chunk).iter().zip(chunk * CHUNK..) {
+            accounts::digest(part.shard, position as u32, &part.terms.stored(position, row), sum);
+        }
     }
 }
 
@@ -172,7 +178,7 @@ mod tests {
     use super::*;
     use crate::ids::{AccountId, Slot};
     use crate::ledger::history::residents::Stay;
-    use crate::model::{Account, Flags};
+    use crate::model::{Account, Flags, Terms};
     use crate::rng::Rng;
 
     /// Three chunks, the last one not full.
@@ -181,7 +187,7 @@ mod tests {
     type Content = (Account, bool, Residence);
 
     fn content(row: &AccountRow) -> Content {
-        (row.account(), row.has_posted, row.residence)
+        (row.account(Terms::default()), row.has_posted, row.residence)
     }
 
     /// A row whose numbers have any length.
@@ -202,6 +208,7 @@ mod tests {
             debits_posted: number(),
             credits_pending: number(),
             credits_posted: number(),
+            terms: Terms::default(),
         };
         let mut row = AccountRow::new(account, Slot(0));
         row.has_posted = rng.chance(50);
@@ -225,8 +232,8 @@ mod tests {
 
     fn drain(mut copy: AccountsSnapshot) -> Vec<Content> {
         let chunks: Vec<_> = std::iter::from_fn(|| copy.pop()).collect();
-        assert!(chunks.iter().map(|(_, first, _)| *first).eq([2 * CHUNK, CHUNK, 0]));
-        chunks.iter().rev().flat_map(|(_, _, rows)| rows.iter().map(content)).collect()
+        assert!(chunks.iter().map(|(_, first, ..)| *first).eq([2 * CHUNK, CHUNK, 0]));
+        chunks.iter().rev().flat_map(|(_, _, rows, _)| rows.iter().map(content)).collect()
     }
 
     #[test]

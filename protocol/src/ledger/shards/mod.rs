@@ -21,6 +21,7 @@ pub(crate) mod reserve;
 pub(crate) mod scope;
 mod sorted;
 pub(crate) mod tenants;
+pub(crate) mod terms;
 pub(crate) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,7 @@ use own::{OutcomeSum, OwnShards};
 use pending::{PendingSnapshot, PendingTransfers};
 use sorted::Sorted;
 use tenants::{StayRow, Stays, Tenants};
+use terms::TermsTable;
 use versions::Versions;
 
 /// A reference to an account of this group.
@@ -77,6 +79,7 @@ impl AccountRef {
 #[derive(Clone)]
 struct Shard {
     accounts: Arena<AccountRow, CHUNK>,
+    terms: TermsTable,
     sharers: Sharers,
     /// Whether it has its reserved account.
     is_opened: bool,
@@ -99,6 +102,7 @@ impl Shard {
         let (key_changes, tenants) = (KeyChanges::default(), Tenants::default());
         Shard {
             accounts: Arena::new(),
+            terms: TermsTable::default(),
             sharers: Sharers::default(),
             is_opened: false,
             keys,

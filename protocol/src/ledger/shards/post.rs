@@ -87,14 +87,15 @@ impl Shards {
 }
 
 impl AccountRow {
-    /// Asserts that the account obeys its rules, as it must before and after each operation.
+    /// Asserts that the account obeys its rules, as it must before and after each operation. Whether an updated account obeys its floor
+    /// depends on the operation (hazard R16).
     pub(crate) fn check_rules(&self) {
         const FITS: &str = "what was granted can be applied";
         let AccountRow { flags, balances, .. } = self;
         let Balances { debits_pending, debits_posted, credits_pending, credits_posted } = balances;
         let debits = debits_posted.checked_add(*debits_pending).expect(FITS);
         let credits = credits_posted.checked_add(*credits_pending).expect(FITS);
-        if flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
+        if flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && !self.is_updated {
             assert!(debits <= *credits_posted, "debits exceed credits, against the account's rules");
         }
         if flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) {
@@ -104,8 +105,18 @@ impl AccountRow {
 }
 
 /// Asserts the invariants that hold after a transfer and everything that belongs to it was posted: no money is
-/// created or lost, and the accounts obey their rules.
-pub(crate) fn check(shards: &Shards, post: &Posting) {
+/// created or lost, and the accounts obey their rules. `is_alone` if it is not part of a transaction.
+pub(crate) fn check(shards: &Shards, post: &Posting, is_alone: bool) {
     shards.flows.get(&post.transfer.ledger).expect("every posted ledger has a flow").check();
-    post.places().for_each(|place| shards.row(place).check_rules());
+    for place in post.places() {
+        let row = shards.row(place);
+        row.check_rules();
+        if row.is_updated && is_alone && post.debit == Some(place) {
+            let account = shards.scope(None).account(place);
+            assert!(
+                account.overdraft() <= account.terms.overdraft_limit,
+                "a transfer takes an account below its floor"
+            );
+        }
+    }
 }

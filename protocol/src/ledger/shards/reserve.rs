@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::accounts::{Lookup, Residence};
 use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow, Terms};
 use super::scope::Scope;
+use super::terms::check_closing;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::history::{History, transitions};
@@ -204,7 +205,7 @@ pub(crate) fn at_account(
     open.or_else(|| transitions::ended(history, txn, |other| other == account))
 }
 
-/// Whether a transaction's pending transfers can be begun or ended here. Checked when the transaction votes, or
+/// Whether a transaction's pending transfers can be begun or ended here, and its periods closed. Checked when the transaction votes, or
 /// runs at once, with its locks free. Not repeated after a yes vote, because time passes.
 pub(crate) fn check_pending_transfers(
     scope: Scope<'_>,
@@ -222,6 +223,7 @@ pub(crate) fn check_pending_transfers(
             let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
             if row(transfer.debit).or(at_credit).is_some() { Err(Reason::IdConflict) } else { Ok(()) }
         }
+        Operation::Update(update) => check_closing(scope, update, today),
         _ => Ok(()),
     };
     (0..).zip(&transaction.operations).try_for_each(|(index, operation)| {

@@ -2,9 +2,9 @@
 
 use super::accounts::{AccountRow, Lookup, Residence};
 use super::pending::{PendingRow, PendingTransfers, Side};
-use super::{AccountRef, Shards};
+use super::{AccountRef, Shards, terms};
 use crate::ids::{AccountId, ShardId};
-use crate::model::{Action, Grant, Key, PendingRef, Subject, Value};
+use crate::model::{Account, Action, Grant, Key, PendingRef, Subject, Value};
 use crate::placement::Share;
 use crate::placement::guests::Hosts;
 use crate::planted::{Bug, planted};
@@ -109,6 +109,12 @@ impl<'a> Scope<'a> {
 
     pub(crate) fn row(self, place: AccountRef) -> &'a AccountRow {
         self.shards.row(place)
+    }
+
+    /// An account, as clients see it.
+    pub(crate) fn account(self, place: AccountRef) -> Account {
+        let row = self.row(place);
+        row.account(terms::of(self.shards, place, row))
     }
 
     /// The open pending transfers in the shard of an account, if that is here.

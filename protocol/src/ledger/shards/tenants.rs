@@ -15,6 +15,7 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::history::residents::{Arrived, Residents, Stay};
 use crate::ledger::section::{Fault, Row};
 use crate::message::moves::{AccountMove, HistoryCursor, ShardSummary};
+use crate::model::Terms;
 use crate::placement::guests::{GuestList, Hosts};
 use crate::placement::map::{GuestTally, Ownership, ShardMap};
 use crate::planted::{Bug, planted};
@@ -187,7 +188,7 @@ pub(crate) fn release(
         assert!(place.shard == from && !shards.row(place).busy, "nothing refers to an account that leaves");
         reserve::change(shards, from, |rows| rows.remove_account(account));
         let departed = shards.row(place).departed();
-        replace(shards, from, place.position, departed);
+        replace(shards, from, place.position, departed, Terms::default());
         shards.stays.set(account, None);
         shards.accounts.all -= 1;
         shards.accounts.opened -= 1;
@@ -198,8 +199,9 @@ pub(crate) fn release(
     Some(next_terms(shards, crossings, Term(0)))
 }
 
-fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow) {
-    let Shard { accounts, tenants, .. } = shards.own.get_mut(id).expect("only rows of this group change");
+fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow, new: Terms) {
+    let Shard { accounts, terms, tenants, .. } = shards.own.get_mut(id).expect("only rows of this group change");
+    terms.set(position as usize, new);
     let old = accounts.at_mut(position as usize);
     tenants.remove(old);
     tenants.add(&shards.map, id, &row);
@@ -228,16 +230,17 @@ pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
 /// Unless [`may_admit`].
 pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Term, slot: Slot) {
     let (hosts, mut crossings) = (copy.hosts(), BTreeMap::<ShardId, u64>::new());
-    for (row, (account, host)) in copy.shard.accounts.from(0).zip(hosts.iter().copied()) {
-        let row = AccountRow::stored(&shards.map, host, (row.account(), row.standing()), slot.next());
+    for ((position, row), (account, host)) in copy.shard.accounts.from(0).enumerate().zip(hosts.iter().copied()) {
+        let stored = copy.shard.terms.stored(position, row);
+        let (row, terms) = (AccountRow::stored(&shards.map, host, stored, slot.next()), stored.0.terms);
         match accounts::row_in(shards, host, account) {
             Some(place) => {
                 assert_eq!(shards.row(place).residence, Residence::Departed, "an account is in one shard");
-                replace(shards, host, place.position, row);
+                replace(shards, host, place.position, row, terms);
                 shards.accounts.all += 1;
                 shards.accounts.opened += 1;
             }
-            None => _ = accounts::push(shards, host, row),
+            None => _ = accounts::push(shards, host, row, terms),
         }
         shards.stays.set(account, Some((host, copy.stay())));
         let sum = crossings.entry(host).or_default();

@@ -1,0 +1,66 @@
+//! Applies the updates of a transaction, and asserts that the rest of it has obeyed the terms from before.
+
+use smallvec::SmallVec;
+
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::post::Posting;
+use crate::ledger::shards::{AccountRef, Shards, terms};
+use crate::ledger::state::LedgerState;
+use crate::ledger::users::Stamp;
+use crate::model::{Operation, Transaction, Transition, Update};
+use crate::placement::Share;
+
+/// What remains to be done at a transaction's accounts once its money has moved.
+#[derive(Default)]
+pub(super) struct Aftermath<'a> {
+    /// The accounts of its holds.
+    held: SmallVec<[AccountRef; 4]>,
+    /// The updated accounts that it debits without force, each with the greatest overdraft that it may leave there.
+    bounds: Vec<(AccountRef, u128)>,
+    updates: Vec<(AccountRef, &'a Update)>,
+}
+
+impl<'a> Aftermath<'a> {
+    /// Examines the accounts on the `listed` shards, before any of them changes.
+    pub(super) fn of(
+        shards: &mut Shards,
+        listed: Option<Share<'_>>,
+        transaction: &'a Transaction,
+        posts: &[Posting],
+    ) -> Aftermath<'a> {
+        let (scope, mut it) = (shards.scope(listed), Aftermath::default());
+        let here = |account| if let Lookup::Local(place) = scope.lookup(account) { Some(place) } else { None };
+        for operation in &transaction.operations {
+            match operation {
+                Operation::Update(update) => it.updates.extend(here(update.account).map(|place| (place, update))),
+                Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => {
+                    it.held.extend(operation.subjects().into_iter().filter_map(|subject| here(subject?.account()?)));
+                }
+                _ => {}
+            }
+        }
+        let mut forced = Vec::from_iter(it.updates.iter().filter(|(_, it)| it.forced).map(|(place, _)| *place));
+        forced.sort_unstable();
+        for place in posts.iter().filter_map(|post| post.debit).chain(it.held.iter().copied()) {
+            if scope.row(place).is_updated && forced.binary_search(&place).is_err() {
+                it.bounds.push((place, scope.account(place).greatest_overdraft()));
+            }
+        }
+        forced.into_iter().for_each(|place| shards.row_mut(place).is_updated = true);
+        it
+    }
+
+    /// Asserts the rules of the accounts, and then changes their terms.
+    pub(super) fn finish(self, state: &mut LedgerState, stamp: Stamp) {
+        self.held.iter().for_each(|place| state.shards.row(*place).check_rules());
+        for (place, bound) in self.bounds {
+            let overdraft = state.shards.scope(None).account(place).overdraft();
+            assert!(overdraft <= bound, "a transaction takes an account below its floor without force");
+        }
+        for (place, update) in self.updates {
+            let updated = Transition::Updated(terms::update(&mut state.shards, place, update));
+            state.history.add_transition(updated, stamp, state.clock.row_slot());
+            state.changed((Some(place), None));
+        }
+    }
+}
