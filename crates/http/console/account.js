@@ -1,16 +1,16 @@
-// An account: its balances with their chart, its payments, its statement, and its open holds.
+// An account: its balances with their chart, its payments, its statement, its open holds, and its updates.
 
 import { Pages, Resource, path, request, withQuery } from './api.js';
 import { balanceChart } from './balance.js';
 import { h } from './dom.js';
 import { filters, hrefWith, period, periodFields, query, tabs, viewOf } from './filter.js';
 import { amount, day, duration, isZero, words } from './format.js';
-import { description, paymentTable } from './payments.js';
+import { FREEZES, description, paymentTable } from './payments.js';
 import {
-  accountLink, badge, card, download, empty, figures, fromTo, heading, hrefs, listed, money, shown, signed, table, time, transactionLink,
+  accountLink, badge, card, download, empty, facts, figures, fromTo, heading, hrefs, listed, money, shown, signed, table, time, transactionLink,
 } from './ui.js';
 
-const VIEWS = [['payments', 'Payments'], ['statement', 'Statement'], ['holds', 'Open holds']];
+const VIEWS = [['payments', 'Payments'], ['statement', 'Statement'], ['holds', 'Open holds'], ['updates', 'Updates']];
 
 /** All pages of a statement as CSV. Only the first keeps its line of titles. */
 async function csv(entries, chosen) {
@@ -40,15 +40,30 @@ function holdTable(ledger, rows) {
 function entryTable(ledger, rows) {
   return table([
     ['Posted (UTC)', it => [time(it.at), it.effective_at && h('p.muted', `effective ${day(it.effective_at)}`)], 'tight sub'],
-    ['Transaction', it => [transactionLink(it.transaction), description(it)], 'lead'],
+    ['Transaction', it => [transactionLink(it.transaction), it.forced && badge('warn', 'Forced'), description(it)], 'lead'],
     ['Other account', it => it.other && accountLink(ledger, it.other), 'rest'],
     ['Amount', it => h('strong', signed(it.amount)), 'number sum'],
     ['Balance', it => money(it.balance), 'number aside'],
   ], rows, { kind: 'brief' });
 }
 
+function updateTable(rows) {
+  const changes = ({ before, after, metadata_changed }) => [
+    before.frozen !== after.frozen && FREEZES[after.frozen],
+    before.overdraft_limit !== after.overdraft_limit && `Overdraft limit from ${amount(before.overdraft_limit)} to ${amount(after.overdraft_limit)}`,
+    metadata_changed && 'Metadata changed',
+  ].filter(Boolean).join('; ') || 'The same terms again';
+  return table([
+    ['Changed (UTC)', it => time(it.at), 'tight'],
+    ['Transaction', it => transactionLink(it.transaction)],
+    ['Change', changes, 'wide'],
+    rows.some(it => it.by) && ['User', it => it.by],
+  ], rows);
+}
+
 const balances = (ledger, it) => figures([
   { label: 'Available', value: amount(it.available), unit: ledger, note: it.rule === 'no_credit_balance' ? 'the balance, plus what is held for it' : 'the balance, less what is held' },
+  !isZero(it.overdraft_limit ?? '0') && { label: 'Spendable', value: amount(it.spendable), unit: ledger, note: `with an overdraft limit of ${amount(it.overdraft_limit)}` },
   { label: 'Held', value: amount(it.held), unit: ledger, href: hrefWith({ view: 'holds' }),
     note: isZero(it.incoming) ? 'reserved by open holds' : `and ${amount(it.incoming)} is held for this account` },
   { label: 'Balance', value: amount(it.balance), unit: ledger, note: `${amount(it.credits)} in, ${amount(it.debits)} out` },
@@ -58,15 +73,24 @@ const sums = ({ opening, closing, complete }) => h('p.sums',
   h('span', 'Opening ', h('strong', amount(opening))), h('span', 'Closing ', h('strong', amount(closing))),
   complete ? badge('good', 'Complete') : badge('plain', 'May still grow'));
 
+function metadata(it) {
+  const pairs = Object.entries(it?.metadata ?? {}).map(([key, value]) => [h('bdi', key), h('bdi', value)]);
+  return pairs.length > 0 && card({ title: 'Metadata', note: it.metadata_truncated && 'only the first pairs' }, facts(pairs));
+}
+
+/** Updates have no effective dates. */
+const updatePeriod = () => ({ ...period(), dates: undefined });
+
 export function account(ledger, name) {
   const target = path`/ledgers/${ledger}/accounts/${name}`;
-  const own = new Resource(target);
+  const own = new Resource(withQuery(target, { include: 'metadata' }));
   const inView = (view, source) => new Pages(() => viewOf(VIEWS) === view && source());
   const payments = inView('payments', () => withQuery('/transactions', { ledger, account: name, outcome: 'any', ...period() }));
   const entries = inView('statement', () => withQuery(`${target}/entries`, { ...period(), order: 'desc' }));
   const holds = inView('holds', () => `${target}/holds`);
+  const updates = inView('updates', () => withQuery(`${target}/updates`, { ...updatePeriod(), order: 'desc' }));
   const [chart, drawPeriod, file] = [balanceChart(ledger, name), periodFields(), download(() => csv(`${target}/entries`, period()))];
-  const resources = [own, chart.resource, payments, entries, holds];
+  const resources = [own, chart.resource, payments, entries, holds, updates];
 
   const views = {
     payments: () => {
@@ -81,11 +105,15 @@ export function account(ledger, name) {
       file.failure(),
       listed(entries, rows => entryTable(ledger, rows), empty('ledger', 'No entries in this period'))),
     holds: () => card({ title: 'Open holds', note: 'now, oldest first' }, listed(holds, rows => holdTable(ledger, rows), empty('clock', 'No open holds'))),
+    updates: () => card({ title: 'Updates', note: 'newest first' }, listed(updates, updateTable, empty('account', 'No updates in this period'))),
   };
   const body = () => own.problem?.status === 404
     ? card({ title: 'Account' }, empty('plain', 'No such account', own.problem.detail))
-    : [shown(own, it => balances(ledger, it)), filters('Period', drawPeriod()), chart.draw(), tabs(VIEWS), views[viewOf(VIEWS)]()];
-  const labels = it => [it.closed && badge('warn', 'Closed'), h('span.tag', it.rule === 'none' ? 'No rule' : words(it.rule)), h('span.tag', `Code ${it.code}`)];
+    : [shown(own, it => balances(ledger, it)), filters('Period', drawPeriod()), chart.draw(), tabs(VIEWS), views[viewOf(VIEWS)](), metadata(own.data)];
+  const labels = it => [
+    it.closed && badge('warn', 'Closed'), it.frozen && it.frozen !== 'no' && badge('bad', FREEZES[it.frozen]),
+    h('span.tag', it.rule === 'none' ? 'No rule' : words(it.rule)), h('span.tag', `Code ${it.code}`),
+  ];
   const trail = [['Ledgers', '#/ledgers'], [ledger, hrefs.ledger(ledger)]];
   return { title: name, resources, draw: () => [heading({ title: name, trail, beside: own.data && labels(own.data), resources }), body()] };
 }

@@ -46,7 +46,7 @@ function trialTable(total) {
 }
 
 const accountTable = rows => table([
-  ['Account', it => [accountLink(it.ledger, it.name), it.closed && badge('plain', 'Closed')], 'wide lead'],
+  ['Account', it => [accountLink(it.ledger, it.name), it.closed && badge('plain', 'Closed'), it.frozen && it.frozen !== 'no' && badge('bad', 'Frozen')], 'wide lead'],
   ['Code', it => it.code],
   ['Rule', it => h('span.muted', words(it.rule)), 'tight'],
   ...['held', 'available'].map(key => [words(key), it => it[key] && money(it[key]), 'number']),

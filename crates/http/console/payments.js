@@ -11,11 +11,14 @@ const REASONS = {
   exceeds_credits: 'insufficient funds', exceeds_debits: 'balance would be positive', condition: 'a condition did not hold',
   closed: 'account closed', pending_expired: 'hold expired', pending_already_posted: 'hold already captured',
   pending_already_voided: 'hold already released', exceeds_pending_amount: 'more than was held', exceeds_reversible: 'more than was paid',
+  frozen: 'account frozen', no_floor: 'the account cannot have an overdraft limit',
 };
 const MOVING = ['posted', 'captured', 'reversed'];
 const KINDS = {
   posted: ['good', 'Paid'], captured: ['good', 'Capture'], reversed: ['plain', 'Refund'], held: ['info', 'Hold'], released: ['plain', 'Release'],
 };
+
+export const FREEZES = { no: 'Not frozen', debits: 'Debits frozen', all: 'Frozen' };
 
 export const reason = code => REASONS[code] ?? words(code).toLowerCase();
 
@@ -57,6 +60,7 @@ export function amounts(it, { ledger, account } = {}) {
 /** What a transaction has done. Lists do not know what has become of it since. */
 export function status(it) {
   if (it.outcome !== 'committed') return it.code === 'cancelled' ? badge('plain', 'Cancelled') : badge('bad', 'Rejected');
+  if (it.transfers.some(leg => leg.forced)) return badge('warn', 'Forced');
   return badge(...(KINDS[mainLegs(it)[0]?.effect] ?? ['plain', 'Committed']));
 }
 
@@ -70,6 +74,7 @@ export function paymentTable(rows, about = {}) {
   const accounts = it => {
     const legs = mainLegs(it).toSorted((one, other) => (one.ledger === other.ledger ? other.amount - one.amount : 0));
     const leg = legs.find(({ from, to }) => [from, to].includes(about.account)) ?? legs[0];
+    if (!leg && it.updated) return h('span.muted', `Updates ${plural(it.updated.length, 'account')}`);
     if (!leg) return it.created && h('span.muted', `Creates ${plural(it.created.length, 'account')}`);
     return [
       fromTo(accountLink(leg.ledger, leg.from), accountLink(leg.ledger, leg.to)),

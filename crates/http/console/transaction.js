@@ -4,7 +4,7 @@ import { Resource, get, isTransient, path } from './api.js';
 import { ageOf, cluster, isStale } from './cluster.js';
 import { h } from './dom.js';
 import { amount, date, duration, isZero, list, total, words } from './format.js';
-import { amounts, description, gross, reason, status, withEffect } from './payments.js';
+import { FREEZES, amounts, description, gross, reason, status, withEffect } from './payments.js';
 import { accountLink, badge, banner, card, facts, figures, fromTo, heading, hrefs, money, shown, table, time, transactionLink } from './ui.js';
 
 const HOLD_TONES = { open: 'info', captured: 'good' };
@@ -96,6 +96,7 @@ function legs({ transfers, pointer, code }) {
     ['Leg', (leg, at) => `${at + 1}. ${KINDS[leg.effect]}`, 'tight'],
     ['Accounts', (leg, at) => [
       fromTo(accountLink(leg.ledger, leg.from), accountLink(leg.ledger, leg.to)),
+      leg.forced && badge('warn', 'Forced'),
       isFailing(at) && badge('bad', `Failed: ${reason(code)}`),
     ], 'wide'],
     ['Code', leg => leg.code, 'number'],
@@ -103,6 +104,14 @@ function legs({ transfers, pointer, code }) {
       transfers.some(leg => leg[key] && !isZero(leg[key])) && [key === 'reversed' ? 'Refunded' : 'Captured', leg => leg[key] && money(leg[key]), 'number']),
     ['Amount', leg => h('strong', money(leg.amount, leg.ledger)), 'number'],
   ], transfers, { tone: (_, at) => isFailing(at) && 'failing' });
+}
+
+function updates({ updated, pointer, code }) {
+  const terms = it => [it.frozen && FREEZES[it.frozen], it.overdraft_limit && `Overdraft limit ${amount(it.overdraft_limit)}`].filter(Boolean).join('; ') || 'Metadata';
+  return table([
+    ['Account', (it, at) => [accountLink(it.ledger, it.name), pointer === `#/update/${at}` && badge('bad', `Failed: ${reason(code)}`)]],
+    ['Change', terms, 'wide'],
+  ], updated);
 }
 
 function record(it, related) {
@@ -129,6 +138,7 @@ function record(it, related) {
     it.outcome === 'committed' && sums(it, related.data?.members),
     related.target && card({ title: 'Timeline', note: 'oldest first, in UTC' }, shown(related, found => timeline(it.id, found))),
     it.transfers.length > 0 && card({ title: 'Legs', note: 'all or nothing' }, legs(it)),
+    it.updated && card({ title: 'Updates of accounts' }, updates(it)),
     h('.pair', card({ title: 'Details' }, details), card({ title: 'Metadata' }, pairs.length ? facts(pairs) : h('p.nothing', 'None.'))),
   ];
 }
