@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use drachma_client::books::Rule;
-use drachma_protocol::model::{ChangeFilter, Flags, PendingTransfer, Transfer};
+use drachma_protocol::model::{ChangeFilter, Flags, PendingTransfer, Transfer, Updated};
 use drachma_protocol::time::Date;
 
 pub(crate) use self::sheet::FileFormat;
@@ -69,6 +69,23 @@ const MOVEMENT: [&str; 16] = [
 ];
 const TRANSFER: [&str; 1] = ["posted_at"];
 const HOLD: [&str; 6] = ["state", "made_at", "expires_at", "ended_at", "ended_by", "posted"];
+const UPDATE: [&str; 15] = [
+    "transaction",
+    "name",
+    "reference",
+    "author",
+    "ledger",
+    "account",
+    "account_name",
+    "previous_frozen",
+    "frozen",
+    "previous_overdraft_limit",
+    "overdraft_limit",
+    "metadata_changed",
+    "forced",
+    "closed_before",
+    "updated_at",
+];
 
 /// `drachma export`.
 #[derive(Args, Clone, Debug)]
@@ -110,7 +127,7 @@ pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format:
         End::Cursor(cursor) => (Cell::None, Cell::text(cursor)),
         End::Effective(date, cursor) => (Cell::moment(date), Cell::text(cursor)),
     };
-    let headers = ["ledgers", "accounts", "transfers", "holds", "at", "cursor"];
+    let headers = ["ledgers", "accounts", "transfers", "holds", "updates", "at", "cursor"];
     let summary = Vec::from_iter(counts.map(Cell::number).into_iter().chain([at, cursor]));
     let publish = || {
         let mut file = create_private(&partial.path().join("export.json"))?;
@@ -133,6 +150,7 @@ struct Files {
     accounts: Sheet<File>,
     transfers: Sheet<File>,
     holds: Sheet<File>,
+    updates: Sheet<File>,
 }
 
 impl Files {
@@ -146,6 +164,7 @@ impl Files {
             accounts: sheet("accounts", &[&ACCOUNT])?,
             transfers: sheet("transfers", &[&MOVEMENT, &TRANSFER])?,
             holds: sheet("holds", &[&MOVEMENT, &HOLD])?,
+            updates: sheet("updates", &[&UPDATE])?,
         })
     }
 
@@ -154,6 +173,7 @@ impl Files {
             Event::Posted(transfer, at, naming) => {
                 self.transfers.add(movement(tally, transfer, naming).into_iter().chain([Cell::moment(at)]))
             }
+            Event::Updated(updated, at, naming) => self.updates.add(update(tally, updated, at, naming)),
             Event::Hold(hold, naming) => {
                 let PendingTransfer { transfer, state, made_at, expires_at, ended_at, ended_by, posted, .. } = *hold;
                 let own: [Cell; HOLD.len()] = [
@@ -170,7 +190,7 @@ impl Files {
     }
 
     /// Writes the rows that are known only at the end, and returns the number of rows in each file.
-    fn finish(mut self, tally: &Tally) -> io::Result<[u64; 4]> {
+    fn finish(mut self, tally: &Tally) -> io::Result<[u64; 5]> {
         for (hold, naming) in tally.open_holds() {
             self.add(tally, Event::Hold(hold, naming))?;
         }
@@ -202,12 +222,39 @@ impl Files {
             self.accounts.add(cells)?;
         }
         let close = |sheet: Sheet<File>| sheet.finish().and_then(|(file, rows)| file.sync_all().map(|()| rows));
-        Ok([close(self.ledgers)?, close(self.accounts)?, close(self.transfers)?, close(self.holds)?])
+        Ok([
+            close(self.ledgers)?,
+            close(self.accounts)?,
+            close(self.transfers)?,
+            close(self.holds)?,
+            close(self.updates)?,
+        ])
     }
 }
 
 fn moment(date: Option<Date>) -> Cell {
     date.map_or(Cell::None, Cell::moment)
+}
+
+fn update(tally: &Tally, it: &Updated, at: Date, naming: &Naming) -> [Cell; UPDATE.len()] {
+    let is_closing = it.account.is_definition();
+    [
+        Cell::text(naming.txn),
+        Cell::maybe(naming.name.as_ref()),
+        Cell::maybe(naming.reference.as_ref()),
+        Cell::maybe(naming.author.as_ref()),
+        Cell::number(it.ledger),
+        if is_closing { Cell::None } else { Cell::number(it.account) },
+        Cell::maybe(tally.name(it.account)),
+        Cell::text(it.before.frozen),
+        Cell::text(it.after.frozen),
+        Cell::number(it.before.overdraft_limit),
+        Cell::number(it.after.overdraft_limit),
+        Cell::Bool(it.metadata),
+        Cell::Bool(it.forced),
+        moment(is_closing.then_some(it.after.closed_before)),
+        Cell::moment(at),
+    ]
 }
 
 fn movement(tally: &Tally, it: &Transfer, naming: &Naming) -> [Cell; MOVEMENT.len()] {

@@ -13,7 +13,7 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
 use drachma_protocol::model::{
     Account, AccountName, Change, ChangeFilter, Changed, Chart, Flags, Label, LedgerDefinition, LineKey, LineSums,
-    PendingState, PendingTransfer, Transfer, Transition, Turnover, TxnName, UserName,
+    PendingState, PendingTransfer, Transfer, Transition, Turnover, TxnName, Updated, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::stream::Replay;
@@ -38,6 +38,8 @@ pub(super) enum Event<'a> {
     Posted(&'a Transfer, Date, &'a Naming),
     /// A hold, with the transaction that began it.
     Hold(&'a PendingTransfer, &'a Naming),
+    /// An update of an account, a forced debit, or the closing of a period.
+    Updated(&'a Updated, Date, &'a Naming),
 }
 
 /// An account with the sums of the report's rows.
@@ -74,7 +76,7 @@ impl Tally {
         Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new() }
     }
 
-    /// Adds a transaction, and passes its postings and ended holds to `each` if the report has it.
+    /// Adds a transaction, and passes its postings, updates and ended holds to `each` if the report has it.
     pub(super) fn add(
         &mut self,
         rows: &[Change],
@@ -120,7 +122,12 @@ impl Tally {
                         self.mention(hold.transfer.credit)?;
                         each(self, Event::Hold(hold, begun.as_ref().map_or(&naming, |(_, naming, _)| naming)))?;
                     }
-                    Transition::Switched(_) | Transition::Hold(_) => {}
+                    Transition::Updated(updated) if counts => {
+                        // A manager gets the author of this row, but not that of the transaction's others.
+                        let naming = Naming { author: row.by.clone(), ..naming.clone() };
+                        each(self, Event::Updated(updated, row.at.date, &naming))?;
+                    }
+                    Transition::Switched(_) | Transition::Hold(_) | Transition::Updated(_) => {}
                 },
                 _ => {}
             }
