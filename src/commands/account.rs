@@ -1,4 +1,4 @@
-//! `drachma account`: create, show, list, close, open, history, move.
+//! `drachma account`: create, show, update, list, close, open, history, move.
 
 use clap::{Args, Subcommand};
 use drachma_client::Status;
@@ -16,6 +16,7 @@ use super::level::WriteArgs;
 use super::lists::HistoryArgs;
 use super::paging::{self, PageArgs};
 use super::reshard::{self, MoveArgs};
+use super::update::{self, UpdateArgs, UpdatesArgs};
 use super::{Context, balance, context::unexpected, lists, statement, transfer, txn};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::named::{LedgerArg, Target, request, rows};
@@ -32,7 +33,14 @@ pub(crate) enum AccountCommand {
         account: Word,
         #[command(flatten)]
         ledger: LedgerArg,
+        /// Add its metadata; needs --ledger
+        #[arg(long, requires = "ledger")]
+        metadata: bool,
     },
+    /// Freeze an account, give it an overdraft limit, or set its metadata
+    Update(Box<UpdateArgs>),
+    /// List who has changed an account's freeze, limit or metadata, and when
+    Updates(UpdatesArgs),
     /// Close an account: it accepts no more transfers
     #[command(
         after_help = "In a ledger with a name, it needs a balance of zero and no holds. A raw account can always be closed; \
@@ -87,7 +95,9 @@ impl AccountCommand {
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
             AccountCommand::Create(fields) => New::of(fields).map(drop),
-            AccountCommand::Show { account, ledger }
+            AccountCommand::Update(args) => args.payment().map(drop),
+            AccountCommand::Updates(args) => request::account(&args.ledger, &args.account).map(drop),
+            AccountCommand::Show { account, ledger, .. }
             | AccountCommand::Close(SwitchArgs { account, ledger, .. })
             | AccountCommand::Open(SwitchArgs { account, ledger, .. })
             | AccountCommand::Statement(HistoryArgs { account, ledger, .. }) => ledger.check([account]),
@@ -129,7 +139,12 @@ pub(crate) async fn account(context: &Context, command: &AccountCommand) -> Outc
             New::Raw(accounts) => create(context, &accounts).await,
             New::Named(accounts) => create_named(context, &accounts).await,
         },
-        AccountCommand::Show { account, ledger } => {
+        AccountCommand::Update(args) => update::update(context, args).await,
+        AccountCommand::Updates(args) => update::updates(context, args).await,
+        AccountCommand::Show { account, ledger: LedgerArg { ledger: Some(ledger) }, metadata: true } => {
+            show_with_metadata(context, ledger, account).await
+        }
+        AccountCommand::Show { account, ledger, .. } => {
             show(context, ledger.target(account).map_err(Failure::usage)?).await
         }
         AccountCommand::List(args) => list(context, args).await,
@@ -251,6 +266,20 @@ async fn show(context: &Context, account: Target) -> Outcome {
     let account = answer.account.map_err(|status| balance::not_read(&[id], status))?;
     let account = account.ok_or_else(|| balance::no_account(id))?;
     output::print_rows(context.format, [json::Account::from(&account)])?;
+    Ok(Exit::Done)
+}
+
+/// Exit statuses as for [`show`].
+async fn show_with_metadata(context: &Context, ledger: &LedgerWord, account: &Word) -> Outcome {
+    let (books, timeout) = (&context.books, Some(context.timeout));
+    let (ledger, account) = (request::ledger(ledger), request::account(ledger, account).map_err(Failure::usage)?);
+    let row = rows::account(&books.account(&ledger, &account, timeout).await?);
+    let books::Metadata { pairs, is_truncated } = books.metadata(&ledger, &account, timeout).await?;
+    let (count, metadata) = (pairs.len(), Optional(Some(pairs.into_iter().collect())));
+    output::print_rows(context.format, [named::Account { metadata, ..row }])?;
+    if is_truncated {
+        output::remark(format!("These are only the first {count} pairs; deleting some shows the next"));
+    }
     Ok(Exit::Done)
 }
 

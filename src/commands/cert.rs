@@ -93,7 +93,7 @@ struct UserArgs {
 /// The rights of a new user.
 #[derive(Args, Clone, Debug)]
 pub(super) struct RightsArgs {
-    /// reader, poster, importer, manager, operator or admin; several are comma-separated
+    /// reader, poster, importer, forcer, manager, operator or admin; several are comma-separated
     #[arg(long, value_delimiter = ',')]
     role: Vec<UserRole>,
     /// The user's ledgers, comma-separated, such as `EUR,840`; names need a running cluster [default: all]
@@ -132,7 +132,9 @@ impl RightsArgs {
             None => None,
         };
         let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
-        let posts = roles.iter().any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer));
+        let posts = roles
+            .iter()
+            .any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer | UserRole::Forcer));
         if max_amount.is_some()
             && users_level(users, globals).await.is_some_and(|level| MaxAmount::default_at(level).is_none())
         {

@@ -54,6 +54,7 @@ pub mod transactions;
 pub mod transfer;
 pub mod txn;
 pub mod up;
+mod update;
 pub mod upgrade;
 mod users;
 mod verdict;

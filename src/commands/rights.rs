@@ -80,11 +80,12 @@ fn name(grant: &Grant) -> &str {
 
 /// The right that the user lacks for an operation, as far as that is known without the accounts.
 fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
-    let role = operation.role();
+    let role = operation.missing_role(grant).unwrap_or_else(|| operation.role());
     let verb = match role {
         UserRole::Manager => "create, close or open accounts",
         UserRole::Poster if matches!(operation.subjects()[0], Some(Subject::Key(_))) => "write",
         UserRole::Poster => "post",
+        UserRole::Forcer => "force transfers",
         UserRole::Importer => "set effective dates",
         UserRole::Reader | UserRole::Operator | UserRole::Admin => "read",
     };

@@ -1,12 +1,16 @@
 //! Turns written transactions and the rows of run files into requests of the named API.
 
+use std::collections::BTreeMap;
+
 use drachma_client::books::{
-    AccountRef, Action, Amount, Amounts, Bound, Check, Create, Hold, LedgerRef, Leg, Measure, Payment, Quantity, Rule,
-    Write,
+    AccountRef, AccountUpdate, Action, Amount, Amounts, Bound, Check, Create, Hold, LedgerRef, Leg, Measure, Payment,
+    Quantity, Rule, Write,
 };
 use drachma_formats::literals::{self, LedgerWord, Word};
 use drachma_formats::run_file;
-use drachma_formats::transaction::fields::{self, AccountBalance, CreateFields, EarlierFields, TransferFields};
+use drachma_formats::transaction::fields::{
+    self, AccountBalance, CreateFields, EarlierFields, TransferFields, UpdateFields,
+};
 use drachma_formats::transaction::{Draft, Step};
 use drachma_protocol::model::{Condition, Operation, Transaction, TxnName};
 
@@ -50,14 +54,20 @@ pub fn payment(draft: &Draft) -> Result<Payment, String> {
         return Err(NO_ID.to_owned());
     }
     let (reference, effective_at) = (draft.naming.reference.clone(), draft.naming.effective_at);
-    let mut payment = Payment { reference, effective_at, ..Payment::default() };
-    for (key, value) in &draft.naming.metadata {
-        if payment.metadata.insert(key.clone(), value.clone()).is_some() {
+    let metadata = metadata(&draft.naming.metadata)?;
+    let mut payment = Payment { reference, metadata, effective_at, ..Payment::default() };
+    draft.each(|step| add(&mut payment, step, &draft.ledger))?;
+    Ok(payment)
+}
+
+fn metadata(pairs: &[(String, String)]) -> Result<BTreeMap<String, String>, String> {
+    let mut metadata = BTreeMap::new();
+    for (key, value) in pairs {
+        if metadata.insert(key.clone(), value.clone()).is_some() {
             return Err(format!("the metadata has the key `{key}` twice"));
         }
     }
-    draft.each(|step| add(&mut payment, step, &draft.ledger))?;
-    Ok(payment)
+    Ok(metadata)
 }
 
 fn add(payment: &mut Payment, step: &Step, usual: &LedgerWord) -> Result<(), String> {
@@ -74,6 +84,7 @@ fn add(payment: &mut Payment, step: &Step, usual: &LedgerWord) -> Result<(), Str
         Step::Condition(_) | Step::Operation(_) => return Err(ONLY_RAW.to_owned()),
         Step::Transfer(fields) => add_transfer(payment, fields, usual)?,
         Step::Create(fields) => payment.create.extend(creations(fields, usual)?),
+        Step::Update(fields) => payment.update.push(update(fields, usual)?),
         Step::Capture(_) | Step::Release(_) | Step::Reverse(_) if payment.action != Action::Pay => {
             return Err("a transaction can capture, release or reverse only one other".to_owned());
         }
@@ -101,12 +112,8 @@ fn add_transfer(payment: &mut Payment, fields: &TransferFields, usual: &LedgerWo
         return Err("a named transaction holds all its transfers for the same time, or none of them".to_owned());
     }
     payment.hold = hold;
-    payment.transfers.push(leg(
-        fields.ledger(usual),
-        [&fields.debit, &fields.credit],
-        fields.amount.as_ref(),
-        fields.code(),
-    )?);
+    let leg = leg(fields.ledger(usual), [&fields.debit, &fields.credit], fields.amount.as_ref(), fields.code())?;
+    payment.transfers.push(Leg { force: fields.force, ..leg });
     Ok(())
 }
 
@@ -126,6 +133,28 @@ pub fn creations(fields: &CreateFields, usual: &LedgerWord) -> Result<Vec<Create
     let create =
         |word| Ok(Create { ledger: self::ledger(ledger), account: account(ledger, word)?, rule, code, history });
     fields.accounts.iter().map(create).collect()
+}
+
+/// The change to an account.
+///
+/// # Errors
+/// If a word is invalid, or it changes nothing.
+pub fn update(fields: &UpdateFields, usual: &LedgerWord) -> Result<AccountUpdate, String> {
+    if fields.frozen.is_none() && fields.overdraft_limit.is_none() && fields.pairs.is_empty() {
+        return Err("an update needs --frozen, --overdraft-limit or --metadata".to_owned());
+    }
+    let ledger = fields.ledger(usual);
+    let limit = |word: &Word| match ledger {
+        LedgerWord::Name(_) => word.named::<Amount>(),
+        LedgerWord::Number(_) => word.raw::<literals::Amount>().map(|units| Amount::of(units.0, 0)),
+    };
+    Ok(AccountUpdate {
+        ledger: self::ledger(ledger),
+        account: account(ledger, &fields.account)?,
+        frozen: fields.frozen.map(|frozen| frozen.0),
+        overdraft_limit: fields.overdraft_limit.as_ref().map(limit).transpose()?,
+        metadata: metadata(&fields.pairs)?,
+    })
 }
 
 /// The payment in a row of a run file.
@@ -168,7 +197,7 @@ fn leg(ledger: &LedgerWord, [from, to]: [&Word; 2], amount: Option<&Word>, code:
         (LedgerWord::Number(_), Some(amount)) => Amount::of(amount.raw::<literals::Amount>()?.0, 0).into(),
         (LedgerWord::Number(_), None) => return Err(fields::SWEEP_NEEDS_NAME.to_owned()),
     };
-    Ok(Leg { ledger: self::ledger(ledger), from, to, amount, code })
+    Ok(Leg { ledger: self::ledger(ledger), from, to, amount, code, force: false })
 }
 
 fn bound(fields: &AccountBalance, usual: &LedgerWord) -> Result<Bound, String> {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use drachma_client::books::{self, Amount, Books, Details, Effect, Error, Kind, Ledger, Line, OpenHold, Receipt, Rule};
+use drachma_client::books::{
+    self, Amount, Books, Details, Effect, Error, Freeze, Kind, Ledger, Line, OpenHold, Receipt, Rule,
+};
 use drachma_formats::json::{Blame, Decimal, Optional, Verdict, named};
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{Outcome, PendingState, PendingTransfer, Posted, Transfer};
@@ -35,6 +37,8 @@ pub fn rule(rule: Rule) -> &'static str {
 
 /// An account.
 pub fn account(account: &books::Account) -> named::Account {
+    let has_limit = account.raw.terms.overdraft_limit > 0;
+    let with_limit = |amount: Option<Amount>| Optional(amount.filter(|_| has_limit).map(decimal));
     named::Account {
         account: account.name.to_string(),
         ledger: account.ledger.to_string(),
@@ -42,11 +46,29 @@ pub fn account(account: &books::Account) -> named::Account {
         rule: rule(account.rule),
         history: account.has_history(),
         closed: account.is_closed(),
+        frozen: Optional((account.frozen != Freeze::No).then(|| account.frozen.word())),
         balance: decimal(account.balance),
         available: decimal(account.available),
+        overdraft_limit: with_limit(account.overdraft_limit),
+        spendable: with_limit(account.spendable),
         held: decimal(account.held),
         incoming: decimal(account.incoming),
         number: Optional(Some(account.raw.id)),
+        metadata: Optional(None),
+    }
+}
+
+/// A change to an account.
+pub fn update(change: books::TermsChange) -> named::Update {
+    named::Update {
+        at: change.at,
+        transaction: change.transaction,
+        by: Optional(change.by),
+        previous_frozen: change.before.frozen.word(),
+        frozen: change.after.frozen.word(),
+        previous_overdraft_limit: decimal(change.before.overdraft_limit),
+        overdraft_limit: decimal(change.after.overdraft_limit),
+        metadata_changed: flag(change.metadata_changed),
     }
 }
 
@@ -67,6 +89,14 @@ fn some<T>(items: Vec<T>) -> Optional<Vec<T>> {
     Optional((!items.is_empty()).then_some(items))
 }
 
+fn flag(is_set: bool) -> Optional<bool> {
+    Optional(is_set.then_some(true))
+}
+
+fn updated(receipt: &Receipt) -> Optional<Vec<String>> {
+    some(receipt.updated.iter().map(|update| update.account.to_string()).collect())
+}
+
 /// A transaction in a list: a row for each of its transfers, or one if it has none.
 pub fn transaction(receipt: &Receipt, verdict: &Verdict) -> Vec<named::ListedTransaction> {
     let row = |line: Option<&Line>| named::ListedTransaction {
@@ -79,6 +109,8 @@ pub fn transaction(receipt: &Receipt, verdict: &Verdict) -> Vec<named::ListedTra
         ledger: line.map(|line| line.ledger.to_string()),
         code: line.map(|line| line.code),
         effect: line.and_then(|line| effect(receipt, line).0),
+        forced: flag(line.is_some_and(|line| line.forced)),
+        updated: updated(receipt),
         of: Optional(match &receipt.kind {
             Kind::Capture(of) | Kind::Release(of) | Kind::Reversal(of) => Some(of.clone()),
             Kind::Payment | Kind::Other => None,
@@ -118,6 +150,7 @@ pub fn details(details: &Details, verdict: Verdict) -> (named::Transaction, Vec<
         metadata: some(receipt.metadata.clone().into_iter().collect()),
         effective_at: Optional(receipt.effective_at),
         created: some(receipt.created.iter().map(|create| create.account.to_string()).collect()),
+        updated: updated(receipt),
         by: Optional(details.by.clone()),
     };
     let later = |amounts: &[Option<Amount>], index: usize| Optional(amounts.get(index).copied().flatten().map(decimal));
@@ -165,6 +198,7 @@ pub fn entry(entry: books::Entry) -> named::Entry {
         amount: decimal(entry.amount),
         balance: decimal(entry.balance),
         code: entry.code,
+        forced: flag(entry.forced),
         reference: Optional(entry.reference),
         metadata: some(entry.metadata.into_iter().collect()),
     }
@@ -172,7 +206,8 @@ pub fn entry(entry: books::Entry) -> named::Entry {
 
 fn line(line: &Line) -> named::Transfer {
     let (from, to, ledger) = (line.from.to_string(), line.to.to_string(), line.ledger.to_string());
-    named::Transfer { from, to, amount: decimal(line.amount), ledger, code: line.code, ..named::Transfer::default() }
+    let (amount, forced) = (decimal(line.amount), flag(line.forced));
+    named::Transfer { from, to, amount, ledger, code: line.code, forced, ..named::Transfer::default() }
 }
 
 fn effect(receipt: &Receipt, line: &Line) -> Optional<&'static str> {

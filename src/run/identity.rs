@@ -232,7 +232,8 @@ fn named_content(payment: &Payment) -> String {
         text => text,
     };
     let mut text = String::new();
-    for Leg { ledger, from, to, amount, code } in &payment.transfers {
+    // A row cannot force a transfer.
+    for Leg { ledger, from, to, amount, code, force: _ } in &payment.transfers {
         let amount = if let Quantity::Exactly(amount) = amount { shortest(amount) } else { "all".to_owned() };
         // Writing to a string cannot fail.
         let _ = write!(text, "pay {ledger} {from} {to} {amount} {code};");

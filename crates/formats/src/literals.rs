@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::str::FromStr;
 
 use drachma_types::ids::{AccountId, TransferId};
-use drachma_types::model::{Balance, LedgerName, TxnName};
+use drachma_types::model::{Balance, Freeze, LedgerName, TxnName};
 use drachma_types::time::{Date, Span};
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
@@ -52,6 +52,15 @@ pub fn not_an_option(text: &str) -> Result<String, Expected> {
 /// The allowed values.
 pub fn name_argument(text: &str) -> Result<TxnName, Expected> {
     read(&not_an_option(text)?)
+}
+
+impl Literal for Freeze {
+    const EXPECTED: &'static str = "no, debits or all";
+    const IS_NUMBER: bool = false;
+
+    fn parse(text: &str) -> Option<Freeze> {
+        text.parse().ok()
+    }
 }
 
 macro_rules! numbers {

@@ -3,7 +3,7 @@
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use drachma_formats::literals;
 use drachma_formats::transaction::Step;
-use drachma_formats::transaction::fields::{CreateFields, NO_ID, WrittenCondition};
+use drachma_formats::transaction::fields::{CreateFields, NO_ID, UpdateFields, WrittenCondition};
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Operation, Transaction};
 
@@ -45,6 +45,8 @@ enum Word {
     Open(SwitchArgs),
     /// Create accounts, which the transfers of the transaction may use
     Create(Box<CreateFields>),
+    /// Freeze an account, give it an overdraft limit, or set its metadata
+    Update(Box<UpdateFields>),
 }
 
 /// The conditions and operations in the words of a line.
@@ -102,6 +104,7 @@ impl Word {
             Word::Close(args) => vec![raw(Operation::Close, &args.ledger, &args.account)?],
             Word::Open(args) => vec![raw(Operation::Open, &args.ledger, &args.account)?],
             Word::Create(fields) => vec![Step::Create(fields)],
+            Word::Update(fields) => vec![Step::Update(fields)],
         })
     }
 }

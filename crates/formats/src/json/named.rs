@@ -74,16 +74,24 @@ row! {
         history: bool,
         /// Whether it is closed.
         closed: bool,
+        /// If it is frozen: `debits` or `all`.
+        frozen: Optional<&'static str>,
         /// Posted credits less posted debits.
         balance: Decimal,
         /// The balance less `held`; with the rule `no-credit-balance`, plus `incoming`.
         available: Decimal,
+        /// Its overdraft limit, if it has one.
+        overdraft_limit: Optional<Decimal>,
+        /// With a limit: `available` plus that.
+        spendable: Optional<Decimal>,
         /// Reserved by holds from it.
         held: Decimal,
         /// Reserved by holds for it.
         incoming: Decimal,
         /// Its number, for raw requests; not in the table of a list.
         number: Optional<AccountId>,
+        /// With `account show --metadata`: its metadata.
+        metadata: Optional<Vec<(String, String)>>,
     }
 }
 
@@ -136,6 +144,8 @@ row! {
         effective_at: Optional<Date>,
         /// The accounts that it creates.
         created: Optional<Vec<String>>,
+        /// The accounts that it updates.
+        updated: Optional<Vec<String>>,
         /// For operators: the user who sent it.
         by: Optional<UserName>,
     }
@@ -182,6 +192,8 @@ row! {
         code: u16,
         /// What its transaction does with it: `posted`, `held`, `captured`, `released`, `reversed`, or `none` if it was rejected.
         effect: Optional<&'static str>,
+        /// `true` if it is forced; never `false`.
+        forced: Optional<bool>,
         /// In a list of holds: `open`, `captured`, `released` or `expired`.
         hold: Optional<&'static str>,
         /// The part of a hold that was captured.
@@ -212,6 +224,30 @@ row! {
         closing: Decimal,
         /// Whether the period has ended and nothing in it is in doubt, so that the statement never changes.
         complete: bool,
+        /// The number of the period's [updates](Update) that the first page has, if there are any.
+        updates: Optional<usize>,
+    }
+}
+
+row! {
+    /// A change to an account: `account updates`.
+    Update {
+        /// When it took effect.
+        at: Date,
+        /// The name of its transaction.
+        transaction: Option<TxnName>,
+        /// For the ledger's managers, and users who may read everything: the user who sent it.
+        by: Optional<UserName>,
+        /// The freeze before it.
+        previous_frozen: &'static str,
+        /// The freeze after it.
+        frozen: &'static str,
+        /// The overdraft limit before it.
+        previous_overdraft_limit: Decimal,
+        /// The overdraft limit after it.
+        overdraft_limit: Decimal,
+        /// `true` if it has set or deleted metadata; never `false`.
+        metadata_changed: Optional<bool>,
     }
 }
 
@@ -234,6 +270,8 @@ row! {
         balance: Decimal,
         /// The user's transfer type.
         code: u16,
+        /// `true` if it was forced; never `false`.
+        forced: Optional<bool>,
         /// Its transaction's reference.
         reference: Optional<String>,
         /// Its transaction's metadata.
@@ -262,8 +300,12 @@ row! {
         code: Option<u16>,
         /// As in a [`Transfer`].
         effect: Option<&'static str>,
+        /// As in a [`Transfer`].
+        forced: Optional<bool>,
         /// The payment that it captures, releases or reverses.
         of: Optional<TxnName>,
+        /// The accounts that it updates.
+        updated: Optional<Vec<String>>,
         /// Its effective date.
         effective_at: Optional<Date>,
         /// Its reference.

@@ -6,7 +6,8 @@ use drachma_types::model::{Condition, KeyIs, Operation, SCAN_LIMIT, Scan, Transa
 use drachma_types::time::Date;
 
 use super::fields::{
-    AccountBalance, CreateFields, EarlierFields, NO_ID, OneKey, TransferFields, WrittenCondition, WrittenOperation, or,
+    AccountBalance, CreateFields, EarlierFields, NO_ID, OneKey, TransferFields, UpdateFields, WrittenCondition,
+    WrittenOperation, or, pair,
 };
 use crate::literals::{LedgerWord, name_argument, read};
 
@@ -41,10 +42,6 @@ pub struct NameFields {
     /// The date for which the transfers count, such as 2026-11-01; needs the role importer [default: the date of posting]
     #[arg(long, value_name = "DATE", value_parser = read::<Date>)]
     pub effective_at: Option<Date>,
-}
-
-fn pair(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected KEY=VALUE")
 }
 
 impl NameFields {
@@ -85,6 +82,8 @@ pub enum Step {
     Transfer(Box<TransferFields>),
     /// Creates accounts.
     Create(Box<CreateFields>),
+    /// Changes the terms or the metadata of an account.
+    Update(Box<UpdateFields>),
     /// Captures a named hold.
     Capture(EarlierFields),
     /// Releases a named hold.
@@ -137,6 +136,7 @@ impl WrittenOperation {
                 return Ok(Step::Transfer(fields.into()));
             }
             WrittenOperation::Create(fields) => return Ok(Step::Create(fields.into())),
+            WrittenOperation::Update(fields) => return Ok(Step::Update(fields.into())),
             WrittenOperation::Capture(fields) => return Ok(Step::Capture(fields)),
             WrittenOperation::Release(name) => return Ok(Step::Release(name.of.0)),
             WrittenOperation::Reverse(fields) => return Ok(Step::Reverse(fields)),
@@ -150,7 +150,8 @@ impl Draft {
         let is_named = |step: &Step| {
             let ledger = match step {
                 Step::Condition(_) | Step::Operation(_) | Step::Committed(_) => return false,
-                Step::Capture(_) | Step::Release(_) | Step::Reverse(_) => return true,
+                Step::Capture(_) | Step::Release(_) | Step::Reverse(_) | Step::Update(_) => return true,
+                Step::Transfer(fields) if fields.force => return true,
                 Step::AtLeast(fields) | Step::AtMost(fields) => fields.ledger(&self.ledger),
                 Step::Transfer(fields) => fields.ledger(&self.ledger),
                 Step::Create(fields) => fields.ledger(&self.ledger),
@@ -191,7 +192,9 @@ impl Draft {
                 Step::Create(fields) => {
                     operations.extend(fields.accounts(&self.ledger)?.into_iter().map(Operation::Create))
                 }
-                Step::Capture(_) | Step::Release(_) | Step::Reverse(_) => return Err(NEEDS_NAME.to_owned()),
+                Step::Capture(_) | Step::Release(_) | Step::Reverse(_) | Step::Update(_) => {
+                    return Err(NEEDS_NAME.to_owned());
+                }
             }
             Ok(())
         })?;

@@ -3,14 +3,15 @@
 //! All forms share these fields: `serde` reads them from the tables of a file, and `clap` from the words of a command or
 //! of a line in a shell, in this order.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand, ValueEnum};
 use drachma_types::ids::{AccountId, TransferId};
 use drachma_types::model::{
-    Add, Balance, BalanceIs, Condition, Flags, HeldIs, Key, KeyIs, NewAccount, Operation, Pend, PostPending, Put, Swap,
-    Transfer, TxnName, Value, VoidPending,
+    Add, Balance, BalanceIs, Condition, Flags, Freeze, HeldIs, Key, KeyIs, NewAccount, Operation, Pend, PostPending,
+    Put, Swap, Transfer, TxnName, Value, VoidPending,
 };
 use drachma_types::time::{Date, Span};
 use serde::Deserialize;
@@ -65,6 +66,7 @@ pub(super) enum WrittenOperation {
     Close(Written<AccountId>),
     Open(Written<AccountId>),
     Create(CreateFields),
+    Update(UpdateFields),
     Capture(EarlierFields),
     Release(OneName),
     Reverse(EarlierFields),
@@ -246,6 +248,10 @@ pub struct TransferFields {
     #[arg(long, conflicts_with = "amount")]
     #[serde(default)]
     sweep: bool,
+    /// Post it even if the debit account lacks the money or is frozen; needs the role forcer
+    #[arg(long, conflicts_with = "pending")]
+    #[serde(default)]
+    pub force: bool,
     /// The ledger (currency) of both accounts. With a name, such as EUR, accounts are names and amounts are decimal; with a
     /// number, both are whole numbers [default: 1]
     #[arg(long)]
@@ -315,6 +321,42 @@ impl TransferFields {
             (false, _) => Ok(Operation::Transfer(transfer)),
         }
     }
+}
+
+/// A change to an account.
+#[derive(Args, Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UpdateFields {
+    /// The account
+    pub account: Word,
+    /// The account's ledger
+    #[arg(long)]
+    ledger: Option<Written<LedgerWord>>,
+    /// What it rejects: `debits` for new debits and holds, `all` also for credits and captures, `no` for nothing
+    #[arg(long, value_name = "no|debits|all")]
+    pub frozen: Option<Written<Freeze>>,
+    /// How far its available amount may fall below zero; needs the rule no-overdraft
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true)]
+    pub overdraft_limit: Option<Word>,
+    /// Your own data about the account, which can be erased; an empty value deletes the key; may be repeated
+    #[arg(long = "metadata", value_name = "KEY=VALUE", value_parser = pair)]
+    #[serde(default, rename = "metadata", deserialize_with = "pairs")]
+    pub pairs: Vec<(String, String)>,
+}
+
+impl UpdateFields {
+    /// Its own ledger, or else the usual one.
+    pub fn ledger<'a>(&'a self, usual: &'a LedgerWord) -> &'a LedgerWord {
+        self.ledger.as_ref().map_or(usual, |ledger| &ledger.0)
+    }
+}
+
+pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected KEY=VALUE")
+}
+
+fn pairs<'de, D: Deserializer<'de>>(table: D) -> Result<Vec<(String, String)>, D::Error> {
+    BTreeMap::<String, String>::deserialize(table).map(Vec::from_iter)
 }
 
 /// The ledger of a raw operation.
