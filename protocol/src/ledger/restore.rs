@@ -5,6 +5,7 @@
 //! in its progress: the seal covers only the tables, and this covers the history.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -25,7 +26,7 @@ use crate::ids::{AccountId, GroupId, MoveId, ShardId, Slot, Term, TransferId};
 use crate::message::command::Capacity;
 use crate::message::moves::{HistoryCursor, MoveEnd, Offer, Piece, Seal, StreamId};
 use crate::model::{
-    Account, BalancesAt, Change, Changed, Decided, Flags, Key, PendingState, PendingTransfer, Posted, Posting,
+    Account, BalancesAt, Change, Changed, Decided, Fence, Flags, Key, PendingState, PendingTransfer, Posted, Posting,
     PostingKind, Transfer, Transition, UserName, Value,
 };
 use crate::placement::layout::Layout;
@@ -70,6 +71,8 @@ pub struct ShardTables<'a> {
     holds: Vec<(PendingTransfer, Option<&'a UserName>)>,
     keys: Vec<(&'a Key, &'a Value)>,
     outcome_sum: u128,
+    /// The closing dates of all ledgers. A closing that was not recorded leaves no fence.
+    fences: Arc<[Fence]>,
 }
 
 /// The books have something that a shard cannot take.
@@ -191,10 +194,20 @@ impl Restore {
     ) -> Vec<ShardTables<'a>> {
         let empty = |shard| {
             let outcome_sum = if shard == 0 { outcome_sum } else { 0 };
-            ShardTables { shard: ShardId(shard), accounts: vec![], holds: vec![], keys: vec![], outcome_sum }
+            ShardTables {
+                shard: ShardId(shard),
+                accounts: vec![],
+                holds: vec![],
+                keys: vec![],
+                outcome_sum,
+                fences: Arc::default(),
+            }
         };
         let mut all = Vec::from_iter((0..self.lanes.len() as u16).map(empty));
+        let mut fences = Vec::new();
         for (account, has_posted) in accounts {
+            let before = account.terms.closed_before;
+            fences.extend((before > Date(0)).then_some(Fence { ledger: account.ledger, before }));
             let Some(shard) = self.map.shard_of(account.id) else { continue };
             let standing = if has_posted { Standing::Posted } else { Standing::Unused };
             all[usize::from(shard.0)].accounts.push((account, standing));
@@ -208,6 +221,8 @@ impl Restore {
         for (key, value) in keys {
             all[usize::from(self.map.shard_of_key(key).0)].keys.push((key, value));
         }
+        let fences = Arc::<[Fence]>::from(fences);
+        all.iter_mut().for_each(|tables| tables.fences = Arc::clone(&fences));
         all
     }
 
@@ -216,7 +231,7 @@ impl Restore {
     /// # Errors
     /// If a group would not take them.
     pub fn seal(&mut self, tables: ShardTables<'_>) -> Result<(), RestoreError> {
-        let ShardTables { shard, accounts, holds, keys, outcome_sum } = tables;
+        let ShardTables { shard, accounts, holds, keys, outcome_sum, fences } = tables;
         let accounts = (0..).zip(accounts).map(|(at, (account, standing))| TableRow::Account((at, *account, standing)));
         let holds = Vec::from_iter((0..).zip(holds).map(|(at, (pending, by))| {
             let row = PendingRow { pending, look_at: pending.expires_at, by: self.users.number(by) };
@@ -234,7 +249,10 @@ impl Restore {
             self.push(shard, by, &ShardRow::Table(row));
             self.finish_full();
         }
-        self.finish(shard, Some(Seal { attempt: 0, date: self.date, summary: copy.summary() }));
+        self.finish(
+            shard,
+            Some(Seal { attempt: 0, date: self.date, summary: copy.summary(), fences: fences.to_vec() }),
+        );
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use drachma_protocol::message::client::{
 use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
 use drachma_protocol::message::cut::{
     Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
-    SumsQuestion, TrialBalance,
+    SumsQuestion, TrialBalance, Unfenced,
 };
 use drachma_protocol::message::damage::{DamageStatus, Hole};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
@@ -69,7 +69,7 @@ use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefin
 use drachma_protocol::model::{
     Change, ChangeFilter, Changed, Checksums, Decided, Posting, PostingKind, Switch, Transition,
 };
-use drachma_protocol::model::{Selector, Total, Turnover};
+use drachma_protocol::model::{Fence, Selector, Total, Turnover};
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
@@ -256,12 +256,12 @@ fn every_definition_is_the_codes() {
     );
     records!(definitions, checked: AccessVersion, AccessList);
     tolerant_records!(definitions, checked: AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
-    records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals);
+    records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals, Fence);
     choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition);
     records!(definitions, checked: CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion, RowsPage);
     records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
     records!(definitions, checked: RecordsQuestion, RecordFilter, RecordsPage, ListedRecord);
-    choices!(definitions, checked, named, ALL: PostingKind, RaiseResult);
+    choices!(definitions, checked, named, ALL: PostingKind, RaiseResult, Unfenced);
     for pair in ["AmountRange", "DerivedLimit", "Moment", "Ancestor", "Creation", "KeyChange"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());

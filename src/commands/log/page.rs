@@ -131,6 +131,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
             | Command::Move(_)
             | Command::Catalog(_)
             | Command::Capacity(_)
+            | Command::Fence(_)
             | Command::Advance(_) => (None, None),
         };
         let (group, node) = (reader.group(), reader.node().to_string());
@@ -153,6 +154,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
         | Command::Move(_)
         | Command::Catalog(_)
         | Command::Capacity(_)
+        | Command::Fence(_)
         | Command::Advance(_) => false,
     };
     let mut steps: Vec<Step> = commands.iter().filter(is_meant).map(step).collect();

@@ -25,7 +25,7 @@ use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
 use drachma_protocol::model::{
-    Action, By, ChangeFilter, Cursor, Flags, Grant, Grouping, NewAccount, Reason, RecordFilter, Selector, Tag,
+    Action, By, ChangeFilter, Cursor, Fence, Flags, Grant, Grouping, NewAccount, Reason, RecordFilter, Selector, Tag,
     Transfer, UserRole,
 };
 use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -224,9 +224,13 @@ impl Draw<'_> {
         Cursor::new(&to_vec(&(Epoch(self.below(3).into()), self.history()))).expect("it is short")
     }
 
+    pub(crate) fn fence(&mut self) -> Fence {
+        Fence { ledger: self.below(3).into(), before: self.moment().date }
+    }
+
     fn cut_question(&mut self) -> CutQuestion {
         let at = self.moment();
-        match self.below(5) {
+        match self.below(6) {
             0 => CutQuestion::Now(Nothing {}),
             1 => CutQuestion::Sums(SumsQuestion {
                 ledger: self.below(3).into(),
@@ -235,6 +239,7 @@ impl Draw<'_> {
             }),
             2 => CutQuestion::Complete(CompleteQuestion { account: self.txn().first, until: at.date }),
             3 => CutQuestion::Reach(at),
+            5 => CutQuestion::Fence(self.fence()),
             _ => CutQuestion::Check(CheckQuestion { cut: at.timestamp, bookmark: self.bookmark() }),
         }
     }
@@ -584,6 +589,7 @@ impl Draw<'_> {
             11 => Command::Bundle(self.bundle()),
             12 => Command::BundleEnd(self.bundle_end()),
             13 if self.once_in(8) => Command::Advance(self.moment().timestamp),
+            13 if self.once_in(8) => Command::Fence(self.fence()),
             13 if self.once_in(2) => Command::Catalog(Box::new((self.number(), crate::placement::command(self)))),
             _ => Command::Move(self.move_command()),
         }

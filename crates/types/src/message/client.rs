@@ -16,7 +16,7 @@ use crate::wire::tolerant::{strict, tolerant};
 
 use super::changes::{ChangesAnswer, ChangesCall};
 use super::command::{ClientCommand, CommandKind};
-use super::cut::{CutAnswer, CutCall};
+use super::cut::{CutAnswer, CutCall, CutQuestion};
 use super::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
@@ -89,6 +89,7 @@ impl Call {
     pub fn role(&self) -> Option<UserRole> {
         Some(match self {
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) | Call::Operator(OperatorCall::Access(_)) => return None,
+            Call::Cut(CutCall { question: CutQuestion::Fence(_), .. }) => UserRole::Manager,
             Call::Read(_)
             | Call::Lookup(_)
             | Call::Query(_)

@@ -7,7 +7,8 @@ use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnI
 use crate::message::bundle::TxnBundle;
 use crate::message::moves::MoveCommand;
 use crate::model::{
-    EncodedAction, Grant, Member, Members, OperationReply, Outcome, Rejection, Reply, TransferResult, TxnName, UserName,
+    EncodedAction, Fence, Grant, Member, Members, OperationReply, Outcome, Rejection, Reply, TransferResult, TxnName,
+    UserName,
 };
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogCommand;
@@ -198,10 +199,12 @@ pub enum Command {
     TxnBundle(TxnBundle),
     /// From format level 2 on: the limits of a leader whose first entry had level 1.
     Capacity(Capacity),
+    /// From format level 2 on: raises the group's fence for a ledger, unless the date is still to come.
+    Fence(Fence),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 14 => Capacity, 20 => Catalog,
+    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 14 => Capacity, 15 => Fence, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -229,6 +232,7 @@ impl Command {
             | Command::Move(_)
             | Command::Catalog(_)
             | Command::Capacity(_)
+            | Command::Fence(_)
             | Command::Advance(_) => &[],
         }
     }

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use crate::ids::AccountId;
-use crate::model::{Checksums, Cursor, Key, Total};
+use crate::model::{Checksums, Cursor, Fence, Key, Total};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Span, Timestamp};
-use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct, wire_tags};
 
 /// A question to a group's leader, which answers it after a quorum has confirmed it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -39,8 +39,11 @@ pub enum CutQuestion {
     Check(CheckQuestion),
     /// Whether the group still waits for a shard from a backup.
     AwaitsRestore(Nothing),
+    /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date, and needs a manager
+    /// of the ledger. With the date 0, it only tells whether the group would take a fence.
+    Fence(Fence),
 }
-wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore });
+wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore, 7 => Fence });
 
 /// Asks for the digests of the state at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -127,8 +130,20 @@ pub enum CutAnswer {
     Check(Check),
     /// True until the restore has committed the group's last shard.
     AwaitsRestore(bool),
+    /// The group cannot take the fence.
+    Unfenced(Unfenced),
 }
-wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check, 6 => AwaitsRestore });
+wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check, 6 => AwaitsRestore, 7 => Unfenced });
+
+/// Why a group cannot take a fence.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Unfenced {
+    /// It has format level 1.
+    Level,
+    /// It has fences for [`LEDGERS_LIMIT`](crate::model::LEDGERS_LIMIT) other ledgers.
+    Full,
+}
+wire_tags!(Unfenced { 1 => Level, 2 => Full });
 
 /// How far a group is.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::command::Capacity;
 use super::members::CloseResult;
 use crate::ids::{Ballot, GroupId, MoveId, ShardId, Term};
+use crate::model::Fence;
 use crate::placement::event::Pace;
 use crate::placement::guests::CLUSTER_GUESTS_LIMIT;
 use crate::placement::map::ShardMap;
@@ -372,8 +373,10 @@ pub struct Seal {
     pub date: Date,
     /// The contents of the shard.
     pub summary: ShardSummary,
+    /// The source's fences, which the target takes over (hazard R10). None at format level 1.
+    pub fences: Vec<Fence>,
 }
-wire_struct!(Seal { attempt, date, summary });
+wire_struct!(Seal { attempt, date, summary; fences });
 
 /// Counts and sums over the accounts, keys and pending transfers of a shard, or of the accounts of a move.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -29,7 +29,7 @@ impl Key {
     pub const RESERVED: &'static [u8] = b"\xffdrachma:";
 
     /// One of a ledger's keys: the reserved start, the ledger's number, a `/` and the name.
-    pub fn of_ledger(ledger: u32, name: &'static str) -> Key {
+    pub fn of_ledger(ledger: u32, name: &str) -> Key {
         Key([Key::RESERVED, format!("{ledger}/{name}").as_bytes()].concat().into())
     }
 

@@ -16,6 +16,7 @@ mod name;
 mod operation;
 mod outcome;
 mod pending;
+mod period;
 mod record;
 mod reply;
 mod standing;
@@ -48,6 +49,7 @@ pub use operation::{Add, BalanceIs, Condition, HeldIs, KeyIs, Operation, Put, SC
 pub use outcome::{Outcome, Reason, Status};
 pub use pending::PendingRef;
 pub use pending::{Expire, Pend, PendingState, PendingTransfer, PostPending, VoidPending};
+pub use period::{Fence, KeptTotals};
 pub use record::{Blame, Decision, Naming, RECORD_LIMIT, Record, RecordReply, Rejection};
 pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
 pub use reply::{REQUESTERS_LIMIT, ROW_BYTES};

@@ -4,6 +4,7 @@
 //! are free, and it overtakes no operation with precedence. Otherwise it waits for whatever blocks it, or is rejected.
 
 pub(crate) mod budget;
+pub(crate) mod fences;
 pub(crate) mod in_doubt;
 pub(crate) mod lock_set;
 pub(crate) mod locks;
@@ -21,6 +22,7 @@ use crate::ledger::users::UserNumber;
 use crate::model::{Blame, Reason, Rejection};
 use crate::time::LogTime;
 use budget::{Budget, STEPS_PER_USER};
+use fences::Fences;
 use in_doubt::{AccountInDoubt, InDoubtEffects};
 use lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use locks::{Lock, Locks};
@@ -42,7 +44,7 @@ pub(crate) enum Fit {
     Never(Reason),
 }
 
-/// The in-doubt effects, locks and waiting operations of a group.
+/// The in-doubt effects, locks, fences and waiting operations of a group.
 #[derive(Clone)]
 pub(crate) struct Admission {
     in_doubt: InDoubtEffects,
@@ -50,6 +52,7 @@ pub(crate) struct Admission {
     queue: Queue,
     woken: WakeList,
     pub(crate) budget: Budget,
+    pub(crate) fences: Fences,
 }
 
 /// Whether an operation may proceed.
@@ -62,6 +65,7 @@ impl Admission {
             queue: Queue::new(seed, limit),
             woken: WakeList::default(),
             budget: Budget::default(),
+            fences: Fences::default(),
         }
     }
 
@@ -310,8 +314,8 @@ impl Admission {
     /// # Panics
     /// If any of them still has to be reconsidered, which never happens between two entries.
     pub(crate) fn snapshot(&self) -> Vec<(QueuePosition, Arc<QueuedOperation>)> {
-        // In-doubt effects and locks are derived from the prepared and waiting operations.
-        let Admission { in_doubt: _, locks: _, queue, woken, budget: _ } = self;
+        // In-doubt effects and locks are derived from the prepared and waiting operations. Fences have their own section.
+        let Admission { in_doubt: _, locks: _, queue, woken, budget: _, fences: _ } = self;
         assert!(woken.is_empty(), "no operation has to be reconsidered between two entries");
         queue.snapshot()
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::departure::output;
-use crate::format::NEXT;
+use crate::format::{NEXT, SECOND};
 use crate::ids::{GroupId, MoveId, ShardId, Term};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
@@ -22,7 +22,7 @@ use crate::message::moves::{
     StreamId,
 };
 use crate::message::output::Output;
-use crate::model::{Outcome, Reason};
+use crate::model::{Fence, Outcome, Reason};
 use crate::placement::guests::GUESTS_LIMIT;
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Span};
@@ -234,11 +234,16 @@ impl Importing {
             Some(_) if !has_room(state, needed(id, copy)) || !state.shards.has_room_for(copy.ledgers()) => {
                 CopyState::NoRoom
             }
+            // A restore must not fail for a limit that each of the old groups has kept.
+            Some(seal) if id.source != GroupId::NONE && !state.admission.fences.has_room_for(&seal.fences) => {
+                CopyState::NoRoom
+            }
             Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
             Some(_) => CopyState::Complete,
         };
         if progress.state == CopyState::Complete {
             copy.ledgers().for_each(|ledger| state.shards.add_ledger(ledger)); // The yes cannot be taken back.
+            seal.iter().for_each(|seal| take_fences(state, seal));
         }
         (progress.pieces, progress.history) = (progress.pieces + 1, *history);
         let progress = *progress;
@@ -249,6 +254,15 @@ impl Importing {
             else {}
         );
         None
+    }
+}
+
+/// Takes over the source's fences, because this group may have had no shard when they were set (hazard R10). They stay if the move
+/// is cancelled: a manager has asked for them.
+fn take_fences(state: &mut LedgerState, seal: &Seal) {
+    if state.clock.level() >= SECOND {
+        let fences = seal.fences.iter().map(|it| Fence { before: it.before.min(seal.date), ..*it });
+        fences.for_each(|fence| state.admission.fences.raise(fence));
     }
 }
 

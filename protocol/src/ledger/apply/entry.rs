@@ -11,7 +11,7 @@ use super::bundle::{Ending, Preparing};
 use super::decoded::{Decoded, DecodedEntry, Position};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
-use crate::format::{FIRST, NEXT};
+use crate::format::{FIRST, NEXT, SECOND};
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
 use crate::ledger::admission::budget::Budget;
 use crate::ledger::admission::lock_set::WaitPoint;
@@ -27,7 +27,7 @@ use crate::message::client::Why;
 use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use crate::message::moves::{MoveCommand, MoveOutput};
 use crate::message::output::{ClientOutput, CommandResult, Output};
-use crate::model::{Action, Members};
+use crate::model::{Action, Fence, Members};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 use crate::wal::entry;
@@ -308,6 +308,7 @@ impl LedgerState {
                 outputs.push(Output::Catalog(number, Arc::make_mut(&mut self.catalog).apply(command, self.clock.date)));
             }
             Command::Capacity(capacity) => self.capacity = capacity.at(self.clock.level()),
+            Command::Fence(fence) => raise_fence(self, fence),
             Command::Advance(timestamp) => self.clock.raise(timestamp),
             Command::Read(read) => self.read_in_turn(read, outputs),
             Command::Cancel(cancel) => {
@@ -440,6 +441,14 @@ fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<O
     // A seal of the level before no longer describes the shard.
     departure::reopen_all(state, outputs);
     outputs.push(departure::output(MoveOutput::Raised(level)));
+}
+
+/// Takes a fence whose date has come. Transfers without an effective date then need no check.
+fn raise_fence(state: &mut LedgerState, fence: Fence) {
+    let fences = &mut state.admission.fences;
+    if state.clock.level() >= SECOND && fence.before <= state.clock.date && fences.has_room_for(&[fence]) {
+        fences.raise(fence);
+    }
 }
 
 fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut Vec<Output>) -> Option<Job> {

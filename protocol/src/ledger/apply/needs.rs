@@ -326,6 +326,11 @@ impl<'a> LockSetBuilder<'a> {
         let free = !self.state.admission.is_locked(&lock);
         let same = |row: &PendingRow| row.pending.transfer.credit == named.credit;
         let pending = self.scope.pending(named).filter(|_| free).filter(same);
+        // A posting gets the effective date of its hold (hazard R11).
+        if let Some(row) = pending.as_ref().filter(|_| amount.is_some()) {
+            let checked = self.state.admission.fences.check(&row.pending.transfer);
+            checked.map_err(|reason| OperationError::Never(reason.into()))?;
+        }
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
         let none = SideChange::default();
         let mut here = false;

@@ -34,6 +34,7 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Move(_)
         | Command::Catalog(_)
         | Command::Capacity(_)
+        | Command::Fence(_)
         | Command::Advance(_) => return,
     };
     history.prefetch(txn);

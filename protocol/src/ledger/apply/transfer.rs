@@ -247,6 +247,7 @@ impl LedgerState {
             QueuedKind::Transfer(waiting) => {
                 let QueuedTransfer { transfer, effects, by } = (**waiting).clone();
                 let rejection = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(turn)) {
+                    _ if self.admission.fences.check(&transfer).is_err() => Some(Reason::PeriodClosed.into()),
                     Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &effects.into()),
                     Fit::Never(reason) => Some(self.admission.rejection(&self.shards, &effects, reason)),
                     Fit::Now => None,
@@ -379,6 +380,7 @@ pub(crate) fn check_content(state: &LedgerState, transfer: &Transfer) -> Result<
     if transfer.is_too_late() && state.clock.level() >= SECOND {
         return Err(OperationError::Never(Reason::Overflow.into()));
     }
+    state.admission.fences.check(transfer).map_err(|reason| OperationError::Never(reason.into()))?;
     if transfer.amount == 0 {
         return Err(OperationError::Never(Reason::ZeroAmount.into()));
     }

@@ -154,7 +154,9 @@ impl Export {
             }
         }
         let seal = round.frozen.filter(|_| is_done);
-        let seal = seal.map(|attempt| Seal { attempt, date: round.date, summary: self.changes.summary() });
+        let fences = || state.admission.fences.all();
+        let seal =
+            seal.map(|attempt| Seal { attempt, date: round.date, summary: self.changes.summary(), fences: fences() });
         let rows = std::mem::take(&mut self.rows).into();
         let piece = Piece { stream: self.stream, number: self.number, rows, history: self.history, seal };
         (self.number, self.examined, self.round) = (self.number + 1, 0, Some(round).filter(|_| !is_done));

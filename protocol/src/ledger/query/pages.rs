@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::{History, ROW_DISK_BYTES};
+use crate::ledger::section::Row;
 use crate::ledger::shards::accounts::Residence;
 use crate::ledger::shards::{AccountRef, keys, moves};
 use crate::ledger::state::View;
@@ -192,6 +193,7 @@ impl View<'_> {
         for (turn, waiter) in self.state.admission.queue().iter() {
             waiter.digest(*turn, sum);
         }
+        self.state.admission.fences.all().iter().for_each(|fence| Row::digest(fence, sum));
         let arrivals = self.state.admission.queue().arrivals();
         self.state.clock.digest(arrivals, self.state.capacity, self.map().epoch, sum);
     }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::changes::{self, Budget, Reading};
 use super::cursor::cursor;
+use crate::format::SECOND;
 use crate::ids::{GroupId, ShardId};
 use crate::ledger::Ledger;
 use crate::ledger::access::Access;
@@ -12,9 +13,9 @@ use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::key_changes::{self, ChangeQueue};
 use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
-use crate::message::cut::{CompleteQuestion, GroupNow};
-use crate::message::moves::HistoryCursor;
-use crate::model::{Change, Grant, KeyParts, Subject, UserName, UserRole};
+use crate::message::cut::{CompleteQuestion, GroupNow, Unfenced};
+use crate::message::moves::{DeparturePhase, HistoryCursor};
+use crate::model::{Change, Fence, Grant, KeyParts, Subject, UserName, UserRole};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
@@ -97,6 +98,28 @@ impl<'a> Timeline<'a> {
             _ => state.is_being_created(account),
         };
         Ok(until <= state.clock.date && planted!(Bug::CompleteInDoubt => true, else !is_in_doubt))
+    }
+
+    /// The earliest effective date that the group admits in a ledger; 0 if it has no fence.
+    pub fn fence(self, ledger: u32) -> Date {
+        self.state.admission.fences.of(ledger)
+    }
+
+    /// Whether the shards that are here will never admit another transfer that counts before a fence, in this group or a later one.
+    /// A frozen shard may have been sealed before the fence was set, and would leave without it (hazard R10).
+    ///
+    /// # Errors
+    /// If the group cannot take the fence.
+    pub fn is_fenced(self, fence: Fence) -> Result<bool, Unfenced> {
+        let LedgerState { clock, admission, moves, .. } = self.state;
+        if clock.level() < SECOND {
+            return Err(Unfenced::Level);
+        }
+        if !admission.fences.has_room_for(&[fence]) {
+            return Err(Unfenced::Full);
+        }
+        let is_sealed = moves.undecided().any(|it| matches!(it.phase, DeparturePhase::Frozen(_)));
+        Ok(fence.before == Date(0) || (fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed))
     }
 
     /// The rows of the history from a position on that count for this group, log by log. For checkers.

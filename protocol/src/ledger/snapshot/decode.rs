@@ -435,6 +435,7 @@ impl SnapshotDecoder {
             }
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
             Section::Flows => flows::load(&mut ledger.shards, decode(reader)?),
+            Section::Fences => ledger.admission.fences.load(decode(reader)?),
             Section::Sessions => ledger.sessions.load(decode(reader)?),
             Section::Records => ledger.commits.load_record(decode(reader)?, ledger.shards.group()),
             Section::Held => load_held(ledger, decode(reader)?),
@@ -448,10 +449,7 @@ impl SnapshotDecoder {
             Section::Catalog => Arc::make_mut(&mut ledger.catalog).load(decode(reader)?),
             Section::End => {
                 let End { digest } = decode(reader)?;
-                match self.digest.replace(digest) {
-                    None => Ok(()),
-                    Some(_) => Err("two ends"),
-                }
+                self.digest.replace(digest).map_or(Ok(()), |_| Err("two ends"))
             }
         }
         .map_err(SnapshotDecodeError::Fault)

@@ -51,7 +51,7 @@ use crate::ledger::state::{Clock, LedgerState};
 use crate::ledger::users::UserNumber;
 use crate::lsm::RowFile;
 use crate::message::command::{BundleEnd, Capacity};
-use crate::model::{Members, UserName};
+use crate::model::{Fence, Members, UserName};
 use crate::placement::catalog::CatalogRow;
 use crate::placement::map::ShardMap;
 use crate::time::LogTime;
@@ -88,6 +88,7 @@ enum Section {
     Transitions,
     NameRecords,
     Flows,
+    Fences,
     Sessions,
     Records,
     Held,
@@ -104,7 +105,7 @@ enum Section {
 wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
     4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
-    6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 43 => LastBundles,
+    6 => Flows, 50 => Fences, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 43 => LastBundles,
     10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
@@ -271,7 +272,8 @@ struct Parts {
     commits: (Vec<Arc<CoordinatorRecord>>, Vec<Arc<Participation>>),
     /// The open bundles, the ends, and the last bundle of each other group.
     bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>),
-    queue: Vec<(QueuePosition, Arc<QueuedOperation>)>,
+    /// The waiting operations, and the fences.
+    admission: (Vec<(QueuePosition, Arc<QueuedOperation>)>, Vec<Fence>),
     replies: RepliesSnapshot,
     /// The records of moves, and the rows of the copies.
     moves: (Vec<MoveRecord>, CopiesSnapshot),
@@ -299,13 +301,14 @@ impl Parts {
             Section::Transitions => self.history.rows(Log::Transitions),
             Section::NameRecords => self.history.rows(Log::Records),
             Section::Flows => &self.shards.flows,
+            Section::Fences => &self.admission.1,
             Section::Sessions => &self.sessions,
             Section::Records => &self.commits.0,
             Section::Held => &self.commits.1,
             Section::Bundles => &self.bundles.0,
             Section::BundleEnds => &self.bundles.1,
             Section::LastBundles => &self.bundles.2,
-            Section::Queue => &self.queue,
+            Section::Queue => &self.admission.0,
             Section::Replies => &self.replies,
             Section::Moves => &self.moves.0,
             Section::Copies => &self.moves.1,
@@ -400,7 +403,7 @@ impl LedgerState {
             sessions: sessions.snapshot(),
             commits: commits.snapshot(),
             bundles: commits.bundles.snapshot(),
-            queue: admission.snapshot(),
+            admission: (admission.snapshot(), admission.fences.all()),
             replies: replies.snapshot(),
             moves: moves.snapshot(),
             catalog: catalog.rows(),

@@ -10,6 +10,7 @@ mod closing;
 mod costs;
 mod creations;
 mod decoding;
+mod fences;
 mod handover;
 mod hazards;
 mod holes;

@@ -17,7 +17,7 @@ use crate::message::command::Command;
 use crate::message::cut::{CutAnswer, CutQuestion};
 use crate::message::local::CutTicket;
 use crate::message::moves::HistoryCursor;
-use crate::model::{Cursor, Grant, UserRole, is_within_share};
+use crate::model::{Cursor, Fence, Grant, UserRole, is_within_share};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
 use crate::time::{Date, Moment, Span, Time, Timestamp};
@@ -55,6 +55,8 @@ pub(super) struct Cuts {
 struct Waiting {
     ticket: Box<CutTicket>,
     since: Time,
+    /// Whether its fence is on its way into the log.
+    is_proposed: bool,
 }
 
 /// An answer that is computed in slices.
@@ -70,6 +72,8 @@ enum Step {
     Run(Running),
     /// It waits, and may need the group's next moment to be at least this.
     Wait(Moment),
+    /// It waits for this fence, which the group can take now.
+    Fence(Fence),
 }
 
 impl Waiting {
@@ -119,7 +123,24 @@ impl Waiting {
                     |from| Step::Run(Running::Check(Box::new(Checking::begin(ledger, it.cut, from)))),
                 )
             }
-            CutQuestion::Sums(_) | CutQuestion::Check(_) => Step::Answer(Err(Why::Denied)),
+            CutQuestion::Fence(it) if by.has_in_ledger(UserRole::Manager, it.ledger) => self.at_fence(ledger, *it, now),
+            CutQuestion::Sums(_) | CutQuestion::Check(_) | CutQuestion::Fence(_) => Step::Answer(Err(Why::Denied)),
+        }
+    }
+
+    /// Waits for the fence's date, then for its entry, and last for a handover in progress.
+    fn at_fence(&self, ledger: &Ledger, fence: Fence, now: Time) -> Step {
+        let timeline = ledger.timeline();
+        match timeline.is_fenced(fence) {
+            Err(why) => Step::Answer(Ok(CutAnswer::Unfenced(why))),
+            Ok(true) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
+            Ok(false) if fence.before > ledger.date() && fence.before <= self.today(now) => {
+                Step::Wait(Moment { date: fence.before, ..Moment::default() })
+            }
+            Ok(false) if fence.before <= ledger.date() && fence.before > timeline.fence(fence.ledger) => {
+                Step::Fence(fence)
+            }
+            Ok(false) => Step::Wait(Moment::default()),
         }
     }
 
@@ -159,7 +180,7 @@ impl Cuts {
         let (user, free) = (ticket.by.user(), WAITING_LIMIT - self.waiting.len());
         let own = self.all().filter(|other| other.ticket.by.user() == user).count();
         if free > 0 && is_within_share(user.is_some(), own, free) {
-            return self.waiting.push(Waiting { ticket, since: cx.common.now });
+            return self.waiting.push(Waiting { ticket, since: cx.common.now, is_proposed: false });
         }
         let refused = Refused { why: Why::Overloaded, leader: None, after: ADVANCE_EVERY };
         cx.effects.reply(ticket.origin, Response::Refused(refused));
@@ -201,6 +222,12 @@ impl Cuts {
                 Step::Wait(least) => {
                     wanted = wanted.latest(least);
                     self.waiting.push(waiting);
+                }
+                Step::Fence(fence) => {
+                    if !waiting.is_proposed {
+                        cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(vec![Command::Fence(fence)]));
+                    }
+                    self.waiting.push(Waiting { is_proposed: true, ..waiting });
                 }
             }
         }
@@ -281,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_need_a_reader_of_their_ledger_and_checks_a_reader_of_everything() {
+    fn sums_need_a_reader_of_their_ledger_checks_one_of_everything_and_fences_a_manager() {
         let mut ledger = Ledger::new(1, &genesis());
         let (cut, bookmark) = (Timestamp(1), ledger.timeline().now().bookmark);
         let by = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
@@ -290,10 +317,16 @@ mod tests {
         let is_denied = |question| {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today: Date(0), by: by.clone() });
-            let step = Waiting { ticket, since: Time(0) }.examine(&mut ledger, Timestamp(0), true, Time(0));
+            let step = Waiting { ticket, since: Time(0), is_proposed: false }.examine(
+                &mut ledger,
+                Timestamp(0),
+                true,
+                Time(0),
+            );
             matches!(step, Step::Answer(Err(Why::Denied)))
         };
-        assert_eq!(questions.map(is_denied), [false, true, true]);
+        let fence = CutQuestion::Fence(Fence { ledger: 2, before: Date(1) });
+        assert_eq!(Vec::from_iter(questions.into_iter().chain([fence]).map(is_denied)), [false, true, true, true]);
     }
 
     #[test]
@@ -310,7 +343,12 @@ mod tests {
         ] {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
-            let step = Waiting { ticket, since: Time(0) }.examine(&mut ledger, Timestamp(0), true, Time(0));
+            let step = Waiting { ticket, since: Time(0), is_proposed: false }.examine(
+                &mut ledger,
+                Timestamp(0),
+                true,
+                Time(0),
+            );
             assert!(matches!(step, Step::Wait(entry) if entry != Moment::default()), "only an entry moves the mark");
         }
     }

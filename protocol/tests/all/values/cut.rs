@@ -2,9 +2,9 @@
 
 use drachma_protocol::message::cut::{
     Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
-    SumsQuestion, TrialBalance,
+    SumsQuestion, TrialBalance, Unfenced,
 };
-use drachma_protocol::model::{Checksums, Total};
+use drachma_protocol::model::{Checksums, Fence, Total};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
@@ -18,10 +18,15 @@ pub(crate) fn timestamp() -> impl Strategy<Value = Timestamp> {
     u64s().prop_map(Timestamp)
 }
 
+pub(crate) fn fence() -> impl Strategy<Value = Fence> {
+    (u32s(), date()).prop_map(|(ledger, before)| Fence { ledger, before })
+}
+
 pub(crate) fn call() -> impl Strategy<Value = CutCall> {
     let question = prop_oneof![
         Just(CutQuestion::Now(Nothing {})),
         Just(CutQuestion::AwaitsRestore(Nothing {})),
+        fence().prop_map(CutQuestion::Fence),
         super::moment().prop_map(CutQuestion::Reach),
         (timestamp(), cursor()).prop_map(|(cut, bookmark)| CutQuestion::Check(CheckQuestion { cut, bookmark })),
         (u32s(), timestamp(), cursor()).prop_map(|(ledger, cut, bookmark)| CutQuestion::Sums(SumsQuestion {
@@ -46,6 +51,7 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
         })),
         (timestamp(), vec(row, 0..4), any::<bool>())
             .prop_map(|(cut, codes, overflowed)| CutAnswer::Sums(TrialBalance { cut, codes, overflowed })),
+        prop_oneof![Just(Unfenced::Level), Just(Unfenced::Full)].prop_map(CutAnswer::Unfenced),
         any::<bool>().prop_map(CutAnswer::Complete),
         any::<bool>().prop_map(CutAnswer::AwaitsRestore),
         (

@@ -122,6 +122,7 @@ impl Atomicity {
             | Command::Move(_)
             | Command::Catalog(_)
             | Command::Capacity(_)
+            | Command::Fence(_)
             | Command::Advance(_) => {}
         }
         Ok(())

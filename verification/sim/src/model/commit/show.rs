@@ -122,6 +122,7 @@ fn show_command(command: &Command) -> String {
         | Command::Cancel(_)
         | Command::Catalog(_)
         | Command::Capacity(_)
+        | Command::Fence(_)
         | Command::Advance(_) => "a client's command".to_owned(),
     }
 }

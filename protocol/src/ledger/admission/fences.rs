@@ -1,0 +1,56 @@
+//! Keeps transfers out of closed periods. `docs/internals/periods.md` explains how a period is closed.
+
+use std::collections::BTreeMap;
+
+use crate::ledger::digest::DigestSum;
+use crate::ledger::section::{Fault, Row};
+use crate::model::{Fence, LEDGERS_LIMIT, Reason, Transfer};
+use crate::time::Date;
+
+/// For each ledger, the earliest effective date that the group still admits. It only rises.
+#[derive(Clone, Default)]
+pub(crate) struct Fences(BTreeMap<u32, Date>);
+
+impl Fences {
+    /// The fence of a ledger; 0 if it has none.
+    pub(crate) fn of(&self, ledger: u32) -> Date {
+        self.0.get(&ledger).copied().unwrap_or_default()
+    }
+
+    /// Rejects a transfer that would count in a closed period. One without an effective date counts at the group's date, which has
+    /// passed the fence. Call it only for an id without an outcome, and again after each wait (hazard R11).
+    #[inline]
+    pub(crate) fn check(&self, transfer: &Transfer) -> Result<(), Reason> {
+        let is_late = transfer.effective_at != Date(0) && transfer.effective_at < self.of(transfer.ledger);
+        if is_late { Err(Reason::PeriodClosed) } else { Ok(()) }
+    }
+
+    /// Whether the group may have these fences, too.
+    pub(crate) fn has_room_for(&self, fences: &[Fence]) -> bool {
+        let new = fences.iter().filter(|it| !self.0.contains_key(&it.ledger)).count();
+        new == 0 || self.0.len() + new <= LEDGERS_LIMIT
+    }
+
+    /// Raises the fence of a ledger, unless it is that high already.
+    pub(crate) fn raise(&mut self, Fence { ledger, before }: Fence) {
+        if before > self.of(ledger) {
+            self.0.insert(ledger, before);
+        }
+    }
+
+    /// All fences, by ledger.
+    pub(crate) fn all(&self) -> Vec<Fence> {
+        self.0.iter().map(|(&ledger, &before)| Fence { ledger, before }).collect()
+    }
+
+    /// Loads the next row of a snapshot.
+    pub(crate) fn load(&mut self, Fence { ledger, before }: Fence) -> Result<(), Fault> {
+        self.0.insert(ledger, before).map_or(Ok(()), |_| Err("the fence of a ledger twice"))
+    }
+}
+
+impl Row for Fence {
+    fn digest(&self, sum: &mut DigestSum) {
+        sum.row(b'F', &[self]);
+    }
+}

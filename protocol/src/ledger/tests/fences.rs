@@ -1,0 +1,165 @@
+//! Tests the fences of closed periods: at each place that admits a posting, in snapshots, and in moves.
+
+use super::bundles::{bundle, id, refusals};
+use super::keys::of;
+use super::moving::{Moving, move_shard, reloaded};
+use super::phases::{post, void};
+use super::*;
+use crate::format::FIRST;
+use crate::ids::ShardId;
+use crate::message::cut::Unfenced;
+use crate::message::moves::{CopyState, MoveCommand};
+use crate::message::txn::Refusal;
+use crate::model::{Fence, LEDGERS_LIMIT, Operation, Pend, Transaction};
+
+const OCTOBER: Fence = Fence { ledger: 1, before: Date(50) };
+const CLOSED: TransferResult = rejected(Reason::PeriodClosed);
+
+/// A group whose date has passed the fence.
+fn november(group: GroupId) -> World {
+    let mut world = World::new(group);
+    world.time = 100;
+    world.run([]);
+    world
+}
+
+/// A transfer on the last day before the fence.
+fn late_booking(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
+    Transfer { effective_at: Date(49), ..move_money(id, debit, credit, amount) }
+}
+
+impl World {
+    /// Sets a fence, which the closing of that period needs.
+    pub(super) fn fence(&mut self, fence: Fence) {
+        self.one(Command::Fence(fence));
+        assert_eq!(self.ledger.timeline().is_fenced(fence), Ok(true));
+    }
+}
+
+fn result(world: &mut World, transaction: &Transaction) -> TransferResult {
+    world.transact(transaction).expect("it does not wait").result
+}
+
+#[test]
+fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snapshot() {
+    let mut world = november(G1);
+    world.fence(Fence { ledger: 2, before: Date(90) });
+    assert_eq!(world.transfer(late_booking(1, 1, 2, 1)), Some(COMMITTED));
+    world.fence(OCTOBER);
+    world.ledger = reloaded(&mut world);
+    let first_day = Transfer { effective_at: OCTOBER.before, ..move_money(3, 1, 2, 1) };
+    let results = [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|it| world.transfer(it));
+    assert_eq!(results, [CLOSED, COMMITTED, COMMITTED].map(Some));
+    assert_eq!(result(&mut world, &of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
+}
+
+#[test]
+fn a_fence_only_rises_and_needs_its_date_its_level_and_room() {
+    let mut world = november(G1);
+    world.run([50, 40, 101].map(|date| Command::Fence(Fence { ledger: 1, before: Date(date) })));
+    assert_eq!(world.ledger.timeline().fence(1), Date(50));
+
+    let last = Fence { ledger: LEDGERS_LIMIT as u32 + 1, ..OCTOBER };
+    world.run(Vec::from_iter((2..=last.ledger).map(|ledger| Command::Fence(Fence { ledger, ..OCTOBER }))));
+    assert_eq!(world.ledger.timeline().is_fenced(last), Err(Unfenced::Full));
+    world.fence(Fence { ledger: 1, before: Date(100) });
+
+    let mut source = november(G2);
+    source.fence(last);
+    let mut moving = Moving::start(ShardId(1), &mut source, &mut world);
+    moving.freeze(&mut source, 1);
+    assert_eq!(moving.round(&mut source, &mut world), CopyState::NoRoom);
+
+    let mut old = World::at_level(FIRST, G1, Limits::default());
+    old.time = 100;
+    old.one(Command::Fence(OCTOBER));
+    let timeline = old.ledger.timeline();
+    assert_eq!((timeline.fence(1), timeline.is_fenced(OCTOBER)), (Date(0), Err(Unfenced::Level)));
+}
+
+#[test]
+fn r9_a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_then() {
+    let (mut g2, import) = (november(G2), late_booking(1, 1, 11, 1));
+    assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes]);
+    g2.fence(OCTOBER);
+    let cut = g2.ledger.timeline().last().next();
+    assert!(g2.ledger.timeline().mark().timestamp < cut);
+    assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes], "a yes is never taken back");
+    g2.resolve(import, 1, Verdict::Commit);
+    assert_eq!((g2.balance(11), g2.ledger.timeline().mark().timestamp >= cut), (11, true));
+}
+
+#[test]
+fn r10_a_shard_takes_the_fences_of_its_group_along() {
+    let (mut g1, mut g2) = (november(G1), november(G2));
+    g1.fence(OCTOBER);
+    g2.fence(Fence { ledger: 2, before: Date(70) });
+    move_shard(ShardId(0), &mut g1, &mut g2);
+    assert_eq!([1, 2].map(|ledger| g2.ledger.timeline().fence(ledger)), [Date(50), Date(70)]);
+    assert_eq!(g2.transfer(late_booking(1, 1, 2, 1)), Some(CLOSED));
+}
+
+#[test]
+fn r10_a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
+    let (mut g1, mut g2) = (november(G1), november(G2));
+    let mut moving = Moving::start(ShardId(0), &mut g1, &mut g2);
+    moving.freeze(&mut g1, 1);
+    assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
+    g1.one(Command::Fence(OCTOBER));
+    assert_eq!((g1.ledger.timeline().is_fenced(OCTOBER), g2.ledger.timeline().fence(1)), (Ok(false), Date(0)));
+
+    let mut left = g1.clone();
+    moving.commit(&mut left, 1).expect("the shard is frozen");
+    let timeline = left.ledger.timeline();
+    assert_eq!(timeline.is_fenced(OCTOBER), Ok(true));
+    assert!(timeline.now().shards.iter().all(|it| it.shard != ShardId(0)), "the answer does not cover that shard");
+
+    g1.step(MoveCommand::Reopen(moving.attempt(1)));
+    assert_eq!(g1.ledger.timeline().is_fenced(OCTOBER), Ok(true));
+    moving.finish(&mut g1, &mut g2);
+    assert_eq!(g2.ledger.timeline().fence(1), OCTOBER.before);
+}
+
+#[test]
+fn r11_a_retry_gets_its_stored_outcome() {
+    let (mut world, import) = (november(G1), late_booking(1, 1, 2, 1));
+    let transaction = of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
+    assert_eq!((world.transfer(import), result(&mut world, &transaction)), (Some(COMMITTED), COMMITTED));
+    world.fence(OCTOBER);
+    assert_eq!((world.transfer(import), result(&mut world, &transaction)), (Some(COMMITTED), COMMITTED));
+    assert_eq!(world.balance(1), 8);
+}
+
+#[test]
+fn r11_what_has_waited_is_checked_again() {
+    let (mut world, all) = (november(G1), move_money(1, 1, 11, 10));
+    assert_eq!(world.begin(all, 1, 5), [VoteKind::Yes]);
+    let transaction = of(3, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
+    assert_eq!(world.transfer(late_booking(2, 1, 2, 1)), None);
+    assert_eq!(world.transact(&transaction), None);
+    assert_eq!(world.begin(late_booking(4, 1, 11, 1), 2, 1), []);
+    world.fence(OCTOBER);
+    let outputs = world.decide(all, 1, Verdict::Abort);
+    assert_eq!(votes(&outputs), [VoteKind::No(Reason::PeriodClosed.into())]);
+    assert_eq!((world.transfer(late_booking(2, 1, 2, 1)), result(&mut world, &transaction)), (Some(CLOSED), CLOSED));
+    assert_eq!(world.balance(1), 10);
+}
+
+#[test]
+fn r11_votes_and_bundles_are_checked() {
+    let mut g2 = november(G2);
+    g2.fence(OCTOBER);
+    assert_eq!(g2.prepare(late_booking(1, 1, 11, 1), 1, 1), [VoteKind::No(Reason::PeriodClosed.into())]);
+    let outputs = g2.one(bundle(id(1, 1), &[move_money(2, 1, 11, 1), late_booking(3, 1, 11, 1)]));
+    assert_eq!(refusals(&outputs), Some(vec![(1, Refusal::No(Reason::PeriodClosed))]));
+}
+
+#[test]
+fn r11_a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
+    let mut world = november(G1);
+    let hold = |id| of(id, &[Operation::Pend(Pend { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
+    world.committed(&hold(1));
+    world.fence(OCTOBER);
+    let results = [hold(2), post(3, (1, 1, 2), None), void(4, (1, 1, 2))].map(|it| result(&mut world, &it));
+    assert_eq!((results, world.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
+}
