@@ -7,6 +7,7 @@
 //! It also keeps values out of reserved keys, which that level does not protect. So none appears after `upgrade finish` has looked
 //! for them (hazard R20).
 
+use crate::format::FIRST;
 use crate::ids::TxnId;
 use crate::message::command::{Cancel, ClientCommand, Command, CommandKind, Submission};
 use crate::model::{Action, BATCH_LIMIT, Grant, Transaction, Transfer};
@@ -58,6 +59,10 @@ impl Door<'_> {
     }
 
     fn of(&self, transaction: &Transaction, by: &Grant) -> Option<Cancel> {
+        // The ledger refuses it as malformed, and its id stays free for a retry after the upgrade.
+        if transaction.level() > FIRST {
+            return None;
+        }
         if !transaction.sets_reserved_key() {
             transaction.misleading(|| transaction.txn(self.map), self.today)?;
         }
