@@ -1,5 +1,7 @@
 //! A recovery's use of backups: it reads one as a further source, and its result is one.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use drachma_types::ids::ClusterId;
 use drachma_types::message::changes::StreamOrigin;
@@ -52,6 +54,10 @@ impl Assembly {
     pub async fn add(&mut self, part: &Part) -> Result<(), Error> {
         let flawed = |flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw);
         self.tip.pass(part, self.backup.origin().layout.shards()).map_err(flawed)?;
+        if let Part::Changes(stretch) = part {
+            let level = stretch.rows.iter().map(|row| row.what.level()).max();
+            self.backup.store.level.fetch_max(level.unwrap_or_default(), Relaxed);
+        }
         let packed = part.pack().map_err(flawed)?;
         self.bytes += packed.len();
         self.packed.push(packed);
