@@ -447,7 +447,7 @@ impl NewUser {
         let name = NewUser::OWNER.parse().expect("a valid name");
         let mut roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator];
         // Nodes of version 0.2.0 would refuse the file.
-        roles.extend((level >= SECOND).then_some(UserRole::Admin));
+        roles.extend([UserRole::Forcer, UserRole::Admin].into_iter().filter(|_| level >= SECOND));
         NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: MaxAmount::default_at(level) }
     }
 
