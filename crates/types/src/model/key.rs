@@ -47,17 +47,7 @@ impl Key {
 
     /// The ledger of a reserved key, if its part names one.
     pub fn ledger(&self) -> Option<u32> {
-        self.owner()?.split(':').next()?.parse().ok()
-    }
-
-    /// The account of a reserved key, if its part names one.
-    pub fn account(&self) -> Option<AccountId> {
-        self.owner()?.split_once(':')?.1.parse().ok().map(AccountId)
-    }
-
-    /// The part of a reserved key, without the reserved start.
-    fn owner(&self) -> Option<&str> {
-        std::str::from_utf8(self.part().strip_prefix(Key::RESERVED)?).ok()
+        std::str::from_utf8(self.part().strip_prefix(Key::RESERVED)?).ok()?.split(':').next()?.parse().ok()
     }
 
     /// Creates a key; `None` if it is empty or too long.

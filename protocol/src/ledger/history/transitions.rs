@@ -50,7 +50,9 @@ impl Indexed for TransitionRow {
                 ([Some(Attribute::Creation), Some(Attribute::Code(new.code))], None)
             }
             Transition::Hold(hold) if hold.state == PendingState::Open => ([None; 2], Some(hold)),
-            Transition::Updated(updated) => ([Some(Attribute::Updates(updated.account)), None], None),
+            Transition::Updated(updated) if !updated.only_forces() => {
+                ([Some(Attribute::Updates(updated.account)), None], None)
+            }
             _ => ([None; 2], None),
         };
         own.into_iter().flatten().chain(begun.into_iter().flat_map(Indexed::attributes))
