@@ -240,8 +240,8 @@ fn every_definition_is_the_codes() {
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
     records!(definitions, checked: HeldIs, Naming, LedgerDefinition, Decision, Record);
     choices!(definitions, checked, owned, KINDS: Label, Blame, RecordReply);
-    records!(definitions, checked: Entry);
-    choices!(definitions, checked, named, ALL: Dated);
+    records!(definitions, checked: Entry, Terms, Update, Updated, UpdatedAt);
+    choices!(definitions, checked, named, ALL: Dated, Freeze);
     for pair in ["DatedAccount", "LedgerCode", "LabelledAccount", "AccountLabel", "RecordedOperation", "FoundRecord"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());

@@ -2,9 +2,9 @@
 
 use drachma_protocol::ids::{AccountId, ShardId, TransferId, TxnId};
 use drachma_protocol::model::{
-    AccountName, Action, Add, Balance, BalanceIs, Blame, Condition, Cursor, Filter, HeldIs, Key, KeyIs, Label,
+    AccountName, Action, Add, Balance, BalanceIs, Blame, Condition, Cursor, Filter, Freeze, HeldIs, Key, KeyIs, Label,
     LedgerDefinition, List, ListOf, NewAccount, Operation, OperationReply, Pend, PostPending, Put, Rejection, Reply,
-    Rows, Scan, Swap, Swapped, Transaction, TxnName, Value, VoidPending,
+    Rows, Scan, Swap, Swapped, Transaction, TxnName, Update, Value, VoidPending,
 };
 use drachma_protocol::time::{Date, Dated};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
@@ -72,7 +72,7 @@ impl Draw<'_> {
     pub(crate) fn history_read(&mut self) -> Operation {
         let (account, id) = (AccountId(u128::from(self.below(14))), TransferId(u128::from(self.below(14))));
         let (txn, dated) = (TxnId { id, first: account }, self.pick(&[Dated::Posted, Dated::Effective]));
-        let of = match self.below(14) {
+        let of = match self.below(15) {
             0 => return Operation::Hold(txn),
             1 => return Operation::Outcome(txn),
             2 => return Operation::Label(account),
@@ -87,6 +87,7 @@ impl Draw<'_> {
             10 => ListOf::Ledgers(Nothing {}),
             11 => ListOf::Balances(account),
             12 => ListOf::Id(id),
+            13 => ListOf::Updates(account),
             _ => ListOf::Effective(Filter { code: Some(1), ..Filter::default() }),
         };
         let [since, until] = [(); 2].map(|()| self.once_in(2).then(|| Date(self.number())));
@@ -101,7 +102,7 @@ impl Draw<'_> {
     }
 
     pub(crate) fn operation(&mut self) -> Operation {
-        match self.below(15) {
+        match self.below(16) {
             0 | 1 => {
                 let mut transfer = self.transfer();
                 if self.once_in(2) {
@@ -141,6 +142,12 @@ impl Draw<'_> {
                 let id = AccountId(u128::from(self.below(30)));
                 Operation::Create(NewAccount { id, ..self.new_account() })
             }
+            14 => Operation::Update(Update {
+                overdraft_limit: self.once_in(2).then(|| self.below(9).into()),
+                frozen: self.once_in(2).then(|| self.pick(&[Freeze::No, Freeze::No, Freeze::Debits, Freeze::All])),
+                forced: self.once_in(3),
+                ..Update::of(AccountId(u128::from(self.below(14))), 1)
+            }),
             _ if self.once_in(2) => Operation::Close(AccountId(u128::from(self.below(14)))),
             _ => Operation::Open(AccountId(u128::from(self.below(14)))),
         }

@@ -38,6 +38,7 @@ mod rules;
 mod statements;
 mod stream;
 mod tenants;
+mod terms;
 mod timeline;
 mod transactions;
 mod waiting;
@@ -186,10 +187,7 @@ impl World {
 
     /// Credits posted less debits posted.
     pub(super) fn balance(&self, account: u128) -> i128 {
-        let Lookup::Local(place) = self.ledger.shards.lookup(AccountId(account)) else {
-            panic!("account {account} is not here");
-        };
-        let account = self.ledger.shards.row(place).account();
+        let account = self.account(account);
         account.credits_posted as i128 - account.debits_posted as i128
     }
 

@@ -47,11 +47,11 @@ fn member(id: u128, debit: u128, credit: u128, amount: u128) -> Operation {
 }
 
 impl World {
-    fn account(&self, account: u128) -> Account {
+    pub(super) fn account(&self, account: u128) -> Account {
         let Lookup::Local(place) = self.ledger.shards.lookup(AccountId(account)) else {
             panic!("account {account} is not here");
         };
-        self.ledger.shards.row(place).account()
+        self.ledger.shards.scope(None).account(place)
     }
 
     /// Pending and posted debits, then pending and posted credits.
@@ -60,7 +60,7 @@ impl World {
         [it.debits_pending, it.debits_posted, it.credits_pending, it.credits_posted]
     }
 
-    fn result(&mut self, transaction: &Transaction) -> TransferResult {
+    pub(super) fn result(&mut self, transaction: &Transaction) -> TransferResult {
         self.transact(transaction).expect("it does not wait").result
     }
 
@@ -624,6 +624,7 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
         pay(900, 901, 1),
         Operation::Close(debit),
         Operation::Open(debit),
+        super::terms::limit(900, 1),
         Operation::Read(debit),
         Operation::Create(NewAccount { id: debit, ledger: 1, ..NewAccount::default() }),
     ];

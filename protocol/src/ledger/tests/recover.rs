@@ -9,12 +9,15 @@ use super::misleading::{derived, old_pair, twins};
 use super::moving::{Moving, S0, move_shard};
 use super::names::{name_in, named};
 use super::phases::{pend, post, void};
+use super::terms::{force, freeze, limit};
 use super::*;
 use crate::ids::{ClusterId, Incarnation, NodeId, ShardId};
 use crate::message::changes::StreamOrigin;
 use crate::message::command::Forget;
 use crate::message::moves::MoveCommand;
-use crate::model::{Change, Changed, Flags, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value};
+use crate::model::{
+    Change, Changed, Flags, Freeze, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value,
+};
 use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
 use crate::stream::chain::{Part, Tip};
 use crate::stream::{Replay, Verifier};
@@ -507,4 +510,46 @@ fn no_change_is_adopted_that_may_take_the_room_of_a_certain_one() {
     commit_both(&mut g1, &mut g2, of(2, &[pay(101, 11, u128::MAX - 10)]));
     let after = merge([disks(&deposed, 1, (kept, kept + 1), None), healthy(&g2)]);
     assert_eq!((after.kinds(), after.balances([102])), (vec!["dropped", "completed", "partly_lost"], [0]));
+}
+
+#[test]
+fn r31_a_change_passes_a_freeze_whose_end_is_lost_and_the_account_stays_frozen() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&of(1, &[freeze(1, Freeze::All), freeze(2, Freeze::All)]));
+    g1.committed(&of(2, &[freeze(1, Freeze::No), freeze(2, Freeze::No)]));
+    g1.committed(&of(3, &[pay(3, 1, 5)]));
+    commit_both(&mut g1, &mut g2, of(4, &[pay(1, 11, 12), pay(12, 2, 1)]));
+    let after = merge([survivor(&g1, 2), healthy(&g2)]);
+    assert_eq!(after.balances([1, 2, 11, 12, 110]), [0, 11, 22, 9, -2], "its funding is lost, too");
+    assert_eq!(after.kinds(), ["completed", "partly_lost", "suspense", "freeze_passed", "freeze_passed"]);
+    assert_eq!([1, 2].map(|id| after.books.account(AccountId(id)).unwrap().terms.frozen), [Freeze::All; 2]);
+}
+
+#[test]
+fn r31_an_update_that_survives_a_lost_one_begins_with_the_recovered_terms() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&of(1, &[limit(1, 5)]));
+    g1.committed(&of(2, &[freeze(1, Freeze::Debits)]));
+    move_accounts(&[1], ShardId(1), &mut g1, &mut g2);
+    let mut salvaged = healthy(&g2);
+    for block in salvaged.iter_mut().flat_map(|(_, blocks)| blocks) {
+        let Block::Rows(rows) = block else { continue };
+        rows.retain(|row| row.txn.id != TransferId(1));
+    }
+    let after = merge([survivor(&g1, 1), salvaged]);
+    assert_eq!(after.books.account(AccountId(1)).unwrap().terms, g2.account(1).terms);
+}
+
+#[test]
+fn r16_a_recovery_completes_updates_and_funds_no_account_that_may_be_overdrawn() {
+    let (mut g1, mut g2) = pair();
+    g2.committed(&of(1, &[limit(12, 5)]));
+    // g2 has only prepared it.
+    commit(&mut g1, &mut g2, of(2, &[pay(1, 2, 1), force(11), pay(11, 1, 30), freeze(13, Freeze::All)]));
+    g2.committed(&of(3, &[pay(12, 14, 15)]));
+    g1.committed(&of(4, &[force(3), pay(3, 4, 60)]));
+    g1.committed(&of(5, &[pay(4, 3, 10)]));
+    let after = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!((after.balances([11, 12, 3]), after.kinds()), ([-20, -5, -40], vec!["completed"]));
+    assert_eq!(after.books.account(AccountId(13)).unwrap().terms.frozen, Freeze::All);
 }

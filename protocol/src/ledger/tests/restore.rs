@@ -5,6 +5,7 @@ use super::lists::{ALL, listed};
 use super::moving::{moves, progress};
 use super::names::{found, name, named, record, run};
 use super::phases::{pend, post, void};
+use super::terms::{force, freeze, limit};
 use super::*;
 use crate::format::FORMAT;
 use crate::ids::{ClusterId, ShardId};
@@ -13,7 +14,7 @@ use crate::ledger::snapshot::SnapshotDecoder;
 use crate::message::changes::StreamOrigin;
 use crate::message::client::Response;
 use crate::message::moves::{CopyState, MoveCommand, MoveOutput};
-use crate::model::{ChangeFilter, Flags, List, ListOf};
+use crate::model::{ChangeFilter, Flags, Freeze, List, ListOf};
 use crate::stream::{Question, Reader, Replay, Step, Window};
 use crate::time::Timestamp;
 
@@ -87,6 +88,7 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         void(8, (7, 101, 12)),
         pend(9, 4, 5, 2, Span(1_000)),
         pend(10, 6, 101, 2, None),
+        of(11, &[limit(13, 5), freeze(14, Freeze::All), force(15), pay(15, 16, 12)]),
     ] {
         source.committed(&transaction);
     }
@@ -126,6 +128,7 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     let ([(g1, _), (g2, _)], source) = (&mut new, &mut old[0].0);
     assert_eq!([paid, failed, cancelled].map(|transfer| g1.transfer(transfer)), results);
     assert_eq!([g1.balance(1), g2.balance(11), g2.balance(101)], [1, 11, 101].map(|it| source.balance(it)));
+    assert_eq!([13, 14, 15].map(|it| g2.account(it)), [13, 14, 15].map(|it| source.account(it)));
     let home = if payment.txn(&old[0].1.map).first == AccountId::name_home(ShardId(0)) { &mut *g1 } else { &mut *g2 };
     let again = run(home, &payment);
     assert_eq!((again.result, again.replayed), (COMMITTED, true));

@@ -119,7 +119,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
     for (needed, asked) in operations.map(|(role, it)| (role, transaction(9, &[it]))).into_iter().chain(conditions) {
         for (role, is_within) in UserRole::OF_DATA.into_iter().flat_map(|role| [(role, true), (role, false)]) {
             let by = if is_within { user("u", &[role], 1, &[&own]) } else { user("u", &[role], 2, &[&other]) };
-            let role = if role == UserRole::Importer { Poster } else { role };
+            let role = if matches!(role, UserRole::Importer | UserRole::Forcer) { Poster } else { role };
             let is_allowed = if role == Operator { needed == Reader } else { is_within && role >= needed };
             let mut world = before.clone();
             let expected = if is_allowed { COMMITTED } else { TransferResult::Denied };

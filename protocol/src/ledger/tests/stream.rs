@@ -6,6 +6,7 @@ use super::misleading::{old_pair, twins};
 use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
 use super::phases::{pend, post};
+use super::terms::{force, freeze, limit};
 use super::*;
 use crate::ids::{ClusterId, Epoch, ShardId};
 use crate::ledger::Checking;
@@ -13,7 +14,8 @@ use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaMark, RowsPage,
 use crate::message::client::{Response, Why};
 use crate::message::cut::{Check, CutAnswer, CutQuestion};
 use crate::model::{
-    Change, ChangeFilter, Changed, Cursor, Operation, Posting, PostingKind, Reply, Sides, Transition, UserRole,
+    Change, ChangeFilter, Changed, Cursor, Freeze, Operation, Posting, PostingKind, Reply, Sides, Terms, Transition,
+    Updated, UserRole,
 };
 use crate::stream::{ChangeCursor, Opening, Question, Reader, Replay, ReplayError, Step, StreamError, Window};
 use crate::time::{Moment, Timestamp};
@@ -405,4 +407,60 @@ fn b28_postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
     };
     let read = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), usize::MAX, lose_one);
     assert!(matches!(read, Err(StreamError::Unpaired(_))), "{read:?}");
+}
+
+/// Its transactions 1 to 3 update accounts, and 4 to 6 depend on that.
+fn story_of_terms(manager: &Grant) -> Cluster {
+    let (mut g1, g2) = pair();
+    g1.committed(&pend(10, 2, 3, 4, None));
+    names::send(&mut g1, manager, &of(1, &[limit(1, 5)]));
+    g1.committed(&of(2, &[freeze(2, Freeze::Debits), pay(2, 3, 1)]));
+    g1.committed(&of(3, &[force(2), pay(2, 3, 20)]));
+    g1.committed(&of(4, &[pay(1, 3, 15), limit(1, 0)]));
+    g1.committed(&post(5, (10, 2, 3), Some(3)));
+    g1.committed(&of(6, &[pay(3, 1, 2), pay(1, 2, 1)]));
+    [g1, g2]
+}
+
+#[test]
+fn r16_r19_a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
+    let manager = names::user(&[UserRole::Manager], Some(1), None);
+    let mut cluster = story_of_terms(&manager);
+    let (origin, all) = (origin(&cluster), all_rows(&mut cluster));
+    for cut in all.iter().map(|row| row.at.timestamp.next()) {
+        assert_eq!(replay(&origin, &all, &check(&mut cluster, cut)), Ok(()), "at {cut:?}");
+    }
+
+    let end = check(&mut cluster, all[all.len() - 1].at.timestamp.next());
+    let fault = |id, alter: fn(Updated) -> Updated| {
+        let mut rows = all.clone();
+        let row = rows.iter_mut().find(|row| row.txn.id == TransferId(id) && row.what.updated().is_some()).unwrap();
+        row.what = Changed::Transition(Box::new(Transition::Updated(alter(*row.what.updated().unwrap()))));
+        replay(&origin, &rows, &end).unwrap_err().to_string()
+    };
+    assert!(fault(3, |it| Updated { forced: false, ..it }).ends_with("account 2 is frozen"));
+    assert!(fault(3, |it| Updated { before: Terms::default(), ..it }).ends_with("that its update replaces"));
+    assert!(fault(3, |it| Updated { after: Terms { frozen: Freeze::All, ..it.after }, ..it }).ends_with("is frozen"));
+    assert!(fault(4, |it| Updated { after: it.before, ..it }).contains("do not lead to the accounts"));
+
+    let mut authors = |by: &Grant| {
+        let named = rows(&mut cluster, ChangeFilter::LEDGER, by, usize::MAX).into_iter().filter(|row| row.by.is_some());
+        Vec::from_iter(named.map(|row| row.what.updated().map(|it| it.account)))
+    };
+    assert_eq!(authors(&manager), [Some(AccountId(1))]);
+    assert_eq!(authors(&names::user(&[UserRole::Poster], Some(1), None)), []);
+}
+
+#[test]
+fn a_replay_finds_a_debit_below_the_floor_and_keeps_reserved_keys_after_an_update() {
+    let mut cluster = story_of_terms(&Grant::UNRESTRICTED);
+    let (mut books, mut all) = (Replay::new(&origin(&cluster)), all_rows(&mut cluster));
+    // Without its credit, the last transaction takes 1 from an account that is at -5.
+    all.retain(|row| row.what.sided().is_none_or(|(it, _)| it.credit != AccountId(1)));
+    let window = Window { rows: all, ..Window::default() };
+    let error = window.transactions().try_for_each(|rows| books.apply(rows)).unwrap_err();
+    assert!(error.to_string().ends_with("account 1 breaks its rule"), "{error}");
+
+    books.keys.insert(crate::model::Key::of_account(1, AccountId(1), "tier").unwrap(), 1_i64.into());
+    assert_eq!((books.remove_planted_keys(), books.keys.len()), (0, 1));
 }

@@ -17,7 +17,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::cut::timestamp;
-use super::operations::{cursor, decision, key, row};
+use super::operations::{cursor, decision, key, row, updated};
 use super::{account_id, bytes, moment, one_of, transfer, txn, u16s, u32s, u64s, u128s};
 
 prop_compose! {
@@ -69,6 +69,7 @@ fn change() -> BoxedStrategy<Change> {
         (account_id(), u32s(), any::<bool>()).prop_map(|(account, ledger, is_closed)| {
             Changed::Transition(Box::new(Transition::Switched(Switch { account, ledger, is_closed })))
         }),
+        updated().prop_map(|it| Changed::Transition(Box::new(Transition::Updated(it)))),
         (row(), any::<bool>()).prop_map(|((key, value), is_set)| Changed::Key((key, is_set.then_some(value)))),
     ];
     let by = option::of(Just("shop".parse().unwrap()));

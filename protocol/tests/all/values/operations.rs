@@ -3,9 +3,10 @@
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
     Account, Action, Add, Balance, BalanceIs, BalancesAt, Blame, Condition, Cursor, Decision, Entry, Expire, Filter,
-    HeldIs, Key, KeyIs, Label, LedgerDefinition, List, ListOf, Listed, ListedRows, Naming, Operation, OperationReply,
-    Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason, Record, RecordReply, Recorded,
-    Rejection, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, TxnName, Value, VoidPending,
+    Freeze, HeldIs, Key, KeyIs, Label, LedgerDefinition, List, ListOf, Listed, ListedRows, Naming, Operation,
+    OperationReply, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason, Record,
+    RecordReply, Recorded, Rejection, Reply, Rows, Scan, Sides, Swap, Swapped, Terms, Transaction, TxnName, Update,
+    Updated, UpdatedAt, Value, VoidPending,
 };
 use drachma_protocol::time::{Date, Dated, Span};
 use drachma_protocol::wire::codec::Nothing;
@@ -86,6 +87,26 @@ pub(crate) fn decision() -> BoxedStrategy<Decision> {
     (option::of(rejection()), date()).prop_map(|(rejection, at)| Decision::of(rejection, at)).boxed()
 }
 
+prop_compose! {
+    pub(super) fn terms()(overdraft_limit in u128s(), frozen in one_of(Freeze::ALL), closed_before in date()) -> Terms {
+        Terms { overdraft_limit, frozen, closed_before }
+    }
+}
+
+fn update() -> BoxedStrategy<Update> {
+    let drawn = (account_id(), u32s(), terms(), any::<[bool; 5]>());
+    let update = drawn.prop_map(|(account, ledger, terms, [limits, freezes, closes, metadata, forced])| {
+        let (overdraft_limit, frozen) = (limits.then_some(terms.overdraft_limit), freezes.then_some(terms.frozen));
+        let closed_before = (closes && !forced).then_some(terms.closed_before);
+        Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced }
+    });
+    update.boxed()
+}
+
+pub(super) fn updated() -> BoxedStrategy<Updated> {
+    (update(), terms()).prop_map(|(update, before)| update.applied_to(before)).boxed()
+}
+
 pub(crate) fn operation() -> BoxedStrategy<Operation> {
     prop_oneof![
         transfer().prop_map(Operation::Transfer),
@@ -103,6 +124,7 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
         ending().prop_map(|(id, pending, debit, credit)| Operation::Void(VoidPending { id, pending, debit, credit })),
         account_id().prop_map(Operation::Close),
         account_id().prop_map(Operation::Open),
+        update().prop_map(Operation::Update),
         list().prop_map(Operation::List),
         new_account().prop_map(Operation::Create),
         (transfer_id(), account_id(), 0..4).prop_map(|(id, first, kind)| match kind {
@@ -136,6 +158,7 @@ fn list() -> BoxedStrategy<List> {
         u32s().prop_map(ListOf::UserData32),
         account_id().prop_map(ListOf::Pending),
         account_id().prop_map(ListOf::Balances),
+        account_id().prop_map(ListOf::Updates),
         transfer_id().prop_map(ListOf::Id),
         (account_id(), one_of(Dated::ALL), u32s(), any::<Option<u16>>(), 0..7).prop_map(
             |(account, dated, ledger, code, kind)| {
@@ -221,7 +244,14 @@ fn listed() -> BoxedStrategy<Listed> {
         credits_posted: it.amount,
     });
     let definition = |label| if let Label::Ledger(definition) = label { Some(definition) } else { None };
+    let updated = (updated(), date(), super::txn(), users()).prop_map(|(updated, at, transaction, by)| UpdatedAt {
+        updated,
+        at,
+        transaction,
+        by: by.into_iter().flatten().next(),
+    });
     let rows = prop_oneof![
+        vec(updated, 0..4).prop_map(ListedRows::Updates).boxed(),
         vec(entry, 0..4).prop_map(ListedRows::Entries).boxed(),
         vec((new_account().prop_map(Account::from), option::of(label())), 0..4).prop_map(ListedRows::Accounts).boxed(),
         vec(label(), 0..4)

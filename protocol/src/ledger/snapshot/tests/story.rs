@@ -544,7 +544,9 @@ fn reply_to(operation: &Operation) -> Reply {
     match operation {
         Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => Reply::Done(Nothing {}),
         Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => Reply::Done(Nothing {}),
-        Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => Reply::Done(Nothing {}),
+        Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::Update(_) => {
+            Reply::Done(Nothing {})
+        }
         Operation::List(_)
         | Operation::Record(_)
         | Operation::Label(_)
