@@ -59,11 +59,11 @@ use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::model::{
-    Account, Action, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Expire, Filter,
+    Account, Action, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Expire, Filter, Freeze,
     ItemResult, KEY_LIMIT, KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount,
     OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason,
-    RecordFilter, Recorded, Reply, Rows, SMALL_TRANSACTIONS_LIMIT, Scan, Sides, Swap, Swapped, Transaction, Transfer,
-    VALUE_LIMIT, VoidPending,
+    RecordFilter, Recorded, Reply, Rows, SMALL_TRANSACTIONS_LIMIT, Scan, Sides, Swap, Swapped, Terms, Transaction,
+    Transfer, Update, Updated, UpdatedAt, VALUE_LIMIT, VoidPending,
 };
 use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
 use drachma_protocol::model::{
