@@ -39,7 +39,7 @@ pub enum ChangesError {
     /// Changes of keys up to this timestamp are no longer kept. Changes of the ledger always are.
     #[error(
         "keys_trimmed: the cluster no longer has all changes of keys after this cursor; continue without keys, scan them again, or \
-         read a backup. [limits] key_change_bytes decides how many it keeps"
+         read a backup. [limits] key_change_bytes and key_change_seconds decide how many it keeps"
     )]
     KeysTrimmed(Timestamp),
     /// The user may not read this.

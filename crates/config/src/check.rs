@@ -423,6 +423,7 @@ fn memory(source: &Source<'_>, raw: &raw::Limits) -> Result<MemorySettings, Sett
         accounts: count("accounts", &raw.accounts)?,
         key_bytes: count("key_bytes", &raw.key_bytes)?,
         key_change_bytes: count("key_change_bytes", &raw.key_change_bytes)?,
+        key_change_seconds: number("key_change_seconds", &raw.key_change_seconds, 1..=1 << 32)?,
         holds: count("holds", &raw.holds)?,
     })
 }

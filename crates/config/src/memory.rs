@@ -14,6 +14,7 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::memory::Capacities;
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::time::Span;
 
 const MIB: u64 = 1 << 20;
 /// The memory of an account, also while a snapshot is written.
@@ -29,6 +30,7 @@ pub struct MemorySettings {
     pub(crate) accounts: Option<u64>,
     pub(crate) key_bytes: Option<u64>,
     pub(crate) key_change_bytes: Option<u64>,
+    pub(crate) key_change_seconds: Option<u64>,
     pub(crate) holds: Option<u64>,
 }
 
@@ -71,6 +73,7 @@ impl MemorySettings {
             key_bytes: self.key_bytes.unwrap_or(defaults.key_bytes),
             key_change_bytes: self.key_change_bytes.unwrap_or(defaults.key_change_bytes),
             holds: self.holds.unwrap_or(defaults.holds),
+            key_change_seconds: self.key_change_seconds.unwrap_or(0),
         };
         let (half, most) = (self.state(groups) / 2, Capacity::default());
         let derived = Capacity {
@@ -78,8 +81,14 @@ impl MemorySettings {
             key_bytes: most.key_bytes.min(half),
             key_change_bytes: most.key_change_bytes.min(half / 2),
             holds: (half / HOLD_BYTES).max(1),
+            ..most
         };
         Capacities { first: set(most), later: set(derived) }
+    }
+
+    /// `key_change_seconds`, if it is set.
+    pub fn retention(self) -> Option<Span> {
+        self.capacities(1).later.retention()
     }
 
     /// The limits that reject requests, and that the budget lowers at format level 2, by name.
@@ -110,12 +119,13 @@ impl MemorySettings {
 
     /// Writes the settings that are set. Earlier versions refuse keys that they do not know.
     pub(crate) fn write(self, out: &mut String) -> std::fmt::Result {
-        let MemorySettings { budget, accounts, key_bytes, key_change_bytes, holds } = self;
+        let MemorySettings { budget, accounts, key_bytes, key_change_bytes, key_change_seconds, holds } = self;
         let all = [
             ("memory", budget),
             ("accounts", accounts),
             ("key_bytes", key_bytes),
             ("key_change_bytes", key_change_bytes),
+            ("key_change_seconds", key_change_seconds),
             ("holds", holds),
         ];
         all.into_iter().try_for_each(|(name, value)| value.map_or(Ok(()), |value| writeln!(out, "{name} = {value}")))

@@ -134,6 +134,7 @@ pub(super) struct Limits {
     pub(super) accounts: Value<Number>,
     pub(super) key_bytes: Value<Number>,
     pub(super) key_change_bytes: Value<Number>,
+    pub(super) key_change_seconds: Value<Number>,
     pub(super) holds: Value<Number>,
     pub(super) memory: Value<Number>,
     pub(super) thread_per_group: Option<bool>,

@@ -272,7 +272,7 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
         "[cluster]\ndata_dir = \"elsewhere\"\n",
         "[timers]\nheartbeat = \"20ms\"\n",
         "[storage]\nfsync = \"never\"\nsegment_bytes = 1048576\nsnapshot_every_bytes = 2097152\nscrub_every = \"90m\"\n",
-        "[limits]\naccounts = 7\nkey_bytes = 8\nkey_change_bytes = 9\n",
+        "[limits]\naccounts = 7\nkey_bytes = 8\nkey_change_bytes = 9\nkey_change_seconds = 10\n",
         "[log]\nlevel = \"debug\"\n",
         "[metrics]\naddress = \"127.0.0.1:9100\"\n",
         "[placement]\nshards = 64\nlocality_bits = 0\n",
@@ -354,7 +354,7 @@ fn settings_survive_being_written_and_read_again() {
         "[placement]\nmode = \"hash\"\nshards = 7\nlocality_bits = 5\n",
         "[storage]\nfsync = \"interval:10ms\"\n[log]\nlevel = \"debug\"\nformat = \"json\"\n",
         "[timers]\nheartbeat = \"1500us\"\ndeadline = \"90s\"\n",
-        "[limits]\naccounts = 7\nkey_bytes = 8\nkey_change_bytes = 9\n",
+        "[limits]\naccounts = 7\nkey_bytes = 8\nkey_change_bytes = 9\nkey_change_seconds = 10\n",
     ] {
         let settings = small(more).unwrap();
         let again = Settings::parse(&settings.to_toml(), "again").unwrap_or_else(|error| panic!("{more}: {error}"));

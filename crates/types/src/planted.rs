@@ -434,6 +434,9 @@ bugs! {
     RecoverSkipsEntry = "recover-skips-entry", Safety: "A recovery leaves out all of an entry that panics (hazard B18).";
     RecoverTrustsTail = "recover-trusts-tail", Safety: "A recovery adopts everything that a survivor has accepted.";
     RecoverStaleKeys = "recover-stale-keys", Safety: "A recovery takes the keys of a shard from its oldest copy.";
+    // Erasure.
+    IdleGroupKeepsValues = "idle-group-keeps-values", Safety: "An idle leader logs no entry when an old value is due (hazard R23).";
+    IdleLogKeepsValues = "idle-log-keeps-values", Safety: "A log stays in its segment until that is full (hazard R23).";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
     // The access list.

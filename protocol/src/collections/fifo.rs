@@ -50,6 +50,16 @@ impl<T: Clone> Fifo<T> {
         })
     }
 
+    /// The same, for changing it.
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
+        if !self.numbers.contains(&number) {
+            return None;
+        }
+        let segment = self.segments.partition_point(|(first, _)| *first <= number) - 1;
+        let (first, rows) = &mut self.segments[segment];
+        rows.own().get_mut((number - *first) as usize)
+    }
+
     /// The oldest row.
     pub(crate) fn front(&self) -> Option<&T> {
         let (first, rows) = self.segments.front()?;

@@ -87,6 +87,8 @@ pub(crate) use query::names::Names;
 pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
 pub(crate) use query::report::answer_report;
+pub(crate) use query::retention::next_erasure;
+pub use query::retention::retained_since;
 pub(crate) use query::sums::{Summing, since_bookmark};
 pub use query::timeline::{KeyQueue, Timeline};
 pub use query::totals::TotalsScan;

@@ -18,6 +18,7 @@ use crate::ledger::history::residents::{Residents, Stay};
 use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::shards::{Shards, tenants};
 
+use crate::ledger::replies::StoredReplies;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::copy::{CopiesSnapshot, ShardCopy, TableRow};
@@ -26,8 +27,9 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::StorageTask;
 use crate::message::command::Capacity;
 use crate::message::moves::{CopyProgress, Departure, DeparturePhase, Skip};
-use crate::model::{Reply, UserName};
+use crate::model::UserName;
 use crate::planted::{Bug, planted};
+use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 use orders::{Order, Orders};
 
@@ -43,7 +45,7 @@ pub(crate) enum ShardRow {
     /// The balances of an account after a change.
     Balances(BalanceRow),
     /// The stored replies of a transaction.
-    Replies((TxnId, Vec<Reply>)),
+    Replies(StoredReplies),
     /// An account, a key or a pending transfer.
     Table(TableRow),
     /// A transition of an account or a pending transfer, with its sides in the shard.
@@ -58,6 +60,8 @@ pub(crate) struct Arrival {
     /// Its size when it was offered. Further offers must leave room for it.
     pub(crate) size: Capacity,
     pub(crate) copy: ShardCopy,
+    /// When the copy was begun; 0 at format level 1.
+    pub(crate) begun: Date,
 }
 
 /// An arrival in a snapshot, without the rows of its copy.
@@ -65,8 +69,9 @@ pub(crate) struct ArrivalHead {
     progress: CopyProgress,
     size: Capacity,
     stay: Stay,
+    begun: Date,
 }
-wire_struct!(ArrivalHead { progress, size, stay });
+wire_struct!(ArrivalHead { progress, size, stay; begun });
 
 /// A record in a snapshot.
 pub(crate) enum MoveRecord {
@@ -177,8 +182,8 @@ impl Moves {
 
     fn records(&self) -> Vec<MoveRecord> {
         let Moves { departures, orders, arrivals, stays, ended, cancelled, is_closed, garbage: _ } = self;
-        let head = |Arrival { progress, size, copy }: &Arrival| {
-            MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, stay: copy.stay() })
+        let head = |Arrival { progress, size, copy, begun }: &Arrival| {
+            MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, stay: copy.stay(), begun: *begun })
         };
         let departures = departures.values().copied().map(MoveRecord::Departure);
         orders
@@ -222,13 +227,13 @@ impl Moves {
             MoveRecord::Order(order) => self.load_order(shards, order)?,
             MoveRecord::Departure(departure) => self.load_departure(shards, departure)?,
             MoveRecord::Stays(stays) => std::mem::replace(&mut self.stays, stays) == 0,
-            MoveRecord::Arrival(ArrivalHead { progress, size, stay }) => {
+            MoveRecord::Arrival(ArrivalHead { progress, size, stay, begun }) => {
                 let id = progress.stream.id;
                 if !may_arrive(shards, id) {
                     return Err("a copy of a shard that is here, or has been since");
                 }
                 let copy = ShardCopy::new(shards, id.shard, stay);
-                self.arrivals.insert(lane(id), Arrival { progress, size, copy }).is_none()
+                self.arrivals.insert(lane(id), Arrival { progress, size, copy, begun }).is_none()
             }
             MoveRecord::Ended(id) => self.ended.insert(id),
             MoveRecord::Cancelled(id) => self.cancelled.insert(id.shard, id).is_none(),

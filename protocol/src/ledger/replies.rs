@@ -1,43 +1,78 @@
 //! Caches the replies of recent transactions for clients that retry.
 
+use std::collections::BTreeSet;
+
 use crate::collections::fifo::Fifo;
 use crate::collections::table::Table;
 use crate::ids::TxnId;
 use crate::ledger::section::{Fault, Rows};
 use crate::model::Reply;
 use crate::planted::{Bug, planted};
-use crate::wire::codec::{Encode, to_vec};
+use crate::time::Date;
+use crate::wire::codec::{Encode, to_vec, wire_struct};
 
 /// Maximum number of stored bytes; the oldest replies are removed first.
 const LIMIT: usize = 16 * 1024 * 1024;
 
 /// A transaction and its replies.
-pub(super) type SnapshotRow = (TxnId, Vec<Reply>);
+#[derive(Clone)]
+pub(crate) struct StoredReplies {
+    pub(crate) txn: TxnId,
+    /// Empty if they have expired behind newer rows.
+    pub(crate) replies: Vec<Reply>,
+    /// When they were first stored, in any group (hazard R23); 0 at format level 1.
+    pub(crate) at: Date,
+}
+wire_struct!(StoredReplies { txn, replies; at });
+
+impl StoredReplies {
+    fn bytes(&self) -> usize {
+        64 + self.replies.iter().map(Reply::bytes).sum::<usize>()
+    }
+
+    fn hash(&self) -> u128 {
+        let mut row = to_vec(self);
+        row.push(b'y');
+        xxhash_rust::xxh3::xxh3_128(&row)
+    }
+}
 
 /// The replies of recent transactions. Once they are removed, a retry gets the outcome without replies.
 #[derive(Clone)]
 pub(super) struct Replies {
     /// The number of each row.
     index: Table<TxnId, u64>,
-    rows: Fifo<SnapshotRow>,
+    rows: Fifo<StoredReplies>,
+    /// The latest date so far.
+    newest: Date,
+    /// The dates and numbers of the rows with replies that came after newer ones, as with a move. They may expire before they are first.
+    overtaken: BTreeSet<(Date, u64)>,
     bytes: usize,
     sum: u128,
 }
 
 impl Replies {
     pub(super) fn new(seed: u64) -> Replies {
-        Replies { index: Table::new(seed, 64), rows: Fifo::default(), bytes: 0, sum: 0 }
+        let (index, rows) = (Table::new(seed, 64), Fifo::default());
+        Replies { index, rows, newest: Date(0), overtaken: BTreeSet::new(), bytes: 0, sum: 0 }
     }
 
     /// Stores the replies of a transaction, unless they contain no data.
-    pub(super) fn keep(&mut self, txn: TxnId, replies: &[Reply]) {
+    pub(super) fn keep(&mut self, txn: TxnId, replies: &[Reply], at: Date) {
         let is_empty = replies.iter().all(|reply| matches!(reply, Reply::Done(_)));
-        if planted!(Bug::RepliesForgotten => true, else is_empty) {
-            return;
+        if !planted!(Bug::RepliesForgotten => true, else is_empty) {
+            self.push(StoredReplies { txn, replies: replies.to_vec(), at });
         }
-        self.bytes += bytes(replies);
-        self.sum = self.sum.wrapping_add(hash(txn, replies));
-        let number = self.rows.push((txn, replies.to_vec()), bytes(replies));
+    }
+
+    fn push(&mut self, row: StoredReplies) {
+        let (txn, bytes) = (row.txn, row.bytes());
+        if row.at < self.newest && !row.replies.is_empty() {
+            self.overtaken.insert((row.at, self.end()));
+        }
+        (self.bytes, self.newest) = (self.bytes + bytes, self.newest.max(row.at));
+        self.sum = self.sum.wrapping_add(row.hash());
+        let number = self.rows.push(row, bytes);
         assert!(self.index.insert(txn, number).is_none(), "a transaction commits only once");
         while self.bytes > LIMIT {
             self.drop_oldest();
@@ -45,18 +80,43 @@ impl Replies {
     }
 
     /// Stores the replies of a transaction whose shard is arriving, unless they are here from an earlier copy.
-    pub(super) fn import(&mut self, txn: TxnId, replies: &[Reply]) {
-        if self.index.get(&txn).is_none() {
-            self.keep(txn, replies);
+    pub(super) fn import(&mut self, row: &StoredReplies) {
+        if self.index.get(&row.txn).is_none() {
+            self.keep(row.txn, &row.replies, row.at);
         }
     }
 
     fn drop_oldest(&mut self) {
-        let (txn, gone) = self.rows.front().expect("only rows count towards the size");
-        self.bytes -= bytes(gone);
-        self.sum = self.sum.wrapping_sub(hash(*txn, gone));
-        self.index.remove(txn).expect("every stored row is in the index");
+        let gone = self.rows.front().expect("only rows count towards the size");
+        self.bytes -= gone.bytes();
+        self.sum = self.sum.wrapping_sub(gone.hash());
+        let number = self.index.remove(&gone.txn).expect("every stored row is in the index");
+        self.overtaken.remove(&(gone.at, number));
         self.rows.drop_front();
+    }
+
+    /// The earliest date of a row that [`expire_one`](Self::expire_one) would change.
+    pub(super) fn oldest(&self) -> Option<Date> {
+        let first = self.rows.front()?.at;
+        Some(self.overtaken.first().map_or(first, |(at, _)| first.min(*at)))
+    }
+
+    /// Removes the replies of a transaction whose date is `until` or earlier; returns whether there was one.
+    ///
+    /// The first row goes before all others. After a snapshot is loaded, a row is only overtaken if a newer one is still before it, so
+    /// replicas differ in that; but they end with the same rows.
+    pub(super) fn expire_one(&mut self, until: Date) -> bool {
+        if self.rows.front().is_some_and(|row| row.at <= until) {
+            self.drop_oldest();
+            return true;
+        }
+        let Some((at, number)) = self.overtaken.first().copied().filter(|(at, _)| *at <= until) else { return false };
+        self.overtaken.remove(&(at, number));
+        let row = self.rows.get_mut(number).expect("only stored rows are overtaken");
+        (self.bytes, self.sum) = (self.bytes - row.bytes(), self.sum.wrapping_sub(row.hash()));
+        row.replies = Vec::new();
+        (self.bytes, self.sum) = (self.bytes + row.bytes(), self.sum.wrapping_add(row.hash()));
+        true
     }
 
     /// The replies of a transaction, if they are still stored.
@@ -64,11 +124,11 @@ impl Replies {
         if self.index.is_empty() {
             return None;
         }
-        self.rows.get(*self.index.get(&txn)?).map(|(_, replies)| replies.clone())
+        self.rows.get(*self.index.get(&txn)?).map(|row| row.replies.clone()).filter(|replies| !replies.is_empty())
     }
 
     /// The first stored row at or after a position, and the position after it. Positions differ between replicas.
-    pub(super) fn next(&self, from: u64) -> Option<(&SnapshotRow, u64)> {
+    pub(super) fn next(&self, from: u64) -> Option<(&StoredReplies, u64)> {
         let number = from.max(self.rows.numbers().start);
         Some((self.rows.get(number)?, number + 1))
     }
@@ -91,22 +151,22 @@ impl Replies {
 
     /// Captures the current replies, oldest first.
     pub(super) fn snapshot(&mut self) -> RepliesSnapshot {
-        let Replies { index: _, rows, bytes: _, sum: _ } = self;
+        let Replies { index: _, rows, newest: _, overtaken: _, bytes: _, sum: _ } = self;
         RepliesSnapshot(rows.freeze())
     }
 
     /// Loads the next row of a snapshot.
-    pub(super) fn load(&mut self, (txn, replies): SnapshotRow) -> Result<(), Fault> {
-        if self.index.get(&txn).is_some() {
+    pub(super) fn load(&mut self, row: StoredReplies) -> Result<(), Fault> {
+        if self.index.get(&row.txn).is_some() {
             return Err("the replies to a transaction twice");
         }
-        self.keep(txn, &replies);
+        self.push(row);
         Ok(())
     }
 }
 
 /// The replies in a snapshot.
-pub(super) struct RepliesSnapshot(Fifo<SnapshotRow>);
+pub(super) struct RepliesSnapshot(Fifo<StoredReplies>);
 
 impl Rows for RepliesSnapshot {
     fn len(&self, _part: usize) -> usize {
@@ -118,24 +178,44 @@ impl Rows for RepliesSnapshot {
     }
 }
 
-fn bytes(replies: &[Reply]) -> usize {
-    64 + replies.iter().map(Reply::bytes).sum::<usize>()
-}
-
-fn hash(txn: TxnId, replies: &[Reply]) -> u128 {
-    let mut row = to_vec(&(txn, replies.to_vec()));
-    row.push(b'y');
-    xxhash_rust::xxh3::xxh3_128(&row)
-}
-
 #[cfg(test)]
 mod tests {
     use super::{LIMIT, Replies};
     use crate::ids::{AccountId, TransferId, TxnId};
     use crate::model::{Reply, Value};
+    use crate::time::Date;
 
     fn txn(number: u128) -> TxnId {
         TxnId { id: TransferId(number), first: AccountId(1) }
+    }
+
+    fn reloaded(replies: &mut Replies) -> Replies {
+        let (snapshot, mut loaded) = (replies.snapshot(), Replies::new(2));
+        let rows = snapshot.0.numbers().filter_map(|number| snapshot.0.get(number));
+        rows.for_each(|row| loaded.load(row.clone()).expect("a row"));
+        assert_eq!((loaded.sum(), loaded.bytes), (replies.sum(), replies.bytes));
+        loaded
+    }
+
+    #[test]
+    fn replies_expire_by_their_dates_in_any_order_and_also_after_a_snapshot() {
+        let date = |number: u64| Date(1 + number + number * 37 % 101);
+        let (mut own, mut loaded) = (Replies::new(1), Replies::new(1));
+        for number in 0..300 {
+            for replies in [&mut own, &mut loaded] {
+                replies.keep(txn(number.into()), &[Reply::Length(number)], date(number));
+                while replies.expire_one(Date(number)) {}
+                assert!(replies.oldest() > Some(Date(number)));
+                for earlier in 0..=number {
+                    let expected = (date(earlier) > Date(number)).then(|| vec![Reply::Length(earlier)]);
+                    assert_eq!(replies.of(txn(earlier.into())), expected);
+                }
+            }
+            assert_eq!(own.sum(), loaded.sum());
+            loaded = reloaded(&mut loaded);
+        }
+        while own.expire_one(Date(1_000)) {}
+        assert_eq!((own.bytes, own.sum(), own.oldest(), own.overtaken.len()), (0, 0, None, 0));
     }
 
     #[test]
@@ -146,14 +226,9 @@ mod tests {
         };
         let mut replies = Replies::new(1);
         for number in 0..6000 {
-            replies.keep(txn(number), &reply(number));
+            replies.keep(txn(number), &reply(number), Date(0));
             if number % 1000 == 999 {
-                let snapshot = replies.snapshot();
-                let mut loaded = Replies::new(2);
-                let rows = snapshot.0.numbers().filter_map(|number| snapshot.0.get(number));
-                rows.for_each(|row| loaded.load(row.clone()).expect("a row"));
-                assert_eq!((loaded.sum(), loaded.bytes), (replies.sum(), replies.bytes));
-                replies = loaded;
+                replies = reloaded(&mut replies);
             }
         }
         let kept: Vec<u128> = (0..6000).filter(|number| replies.of(txn(*number)).is_some()).collect();

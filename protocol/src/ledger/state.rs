@@ -60,6 +60,11 @@ impl Clock {
         }
     }
 
+    /// The date from which the age of stored replies and of copies counts; 0 at level 1, which records none.
+    pub(super) fn retention_date(&self) -> Date {
+        if self.level() > FIRST { self.date } else { Date(0) }
+    }
+
     /// Test level: the slot that a row of the history records.
     pub(super) fn row_slot(&self) -> Option<Slot> {
         (self.level() >= NEXT).then_some(self.applied)

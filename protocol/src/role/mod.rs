@@ -113,7 +113,7 @@ pub enum Input {
     },
     /// A task of [`Effect::RunTask`] is done.
     TaskDone,
-    /// The node's log is long, and only this group still needs its oldest segment: take a snapshot, even if few entries
+    /// The node's log is long or old, and this group still needs its oldest segment: take a snapshot, even if few entries
     /// were applied since the last one.
     SnapshotDue,
     /// A file of the snapshot of this slot is damaged or missing. Ignored if a newer snapshot has replaced it.

@@ -65,10 +65,12 @@
 //! the last summary can still vanish without a trace.
 //!
 //! [`segment`] encodes headers and records, [`state`] interprets records, [`entry`] reads the head of an entry,
-//! [`index`] finds entries, [`writer`] appends, [`recover`] reads back, [`promise`] keeps the second copy of promises.
+//! [`index`] finds entries, [`writer`] appends, [`recover`] reads back, [`promise`] keeps the second copy of promises,
+//! [`erasure`] the age of entries.
 //! [`store`] combines them over a [`device`], and alone decides what is written and synced when.
 
 pub mod device;
+pub mod erasure;
 mod floors;
 pub mod index;
 pub mod promise;

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry;
+use super::erasure::Ages;
 use super::floors::Floors;
 use super::index::Position;
 use super::record::Record;
@@ -187,6 +188,7 @@ pub struct Recoverer {
     /// See [`Appender`].
     based: BTreeSet<u32>,
     ends: BTreeMap<u32, u32>,
+    ages: Ages,
 }
 
 impl Recoverer {
@@ -223,6 +225,7 @@ impl Recoverer {
             unproven: (nowhere, Vec::new()),
             based: BTreeSet::new(),
             ends: BTreeMap::new(),
+            ages: Ages::default(),
         }
     }
 
@@ -482,6 +485,7 @@ impl Recoverer {
             return Err(Flaw::Level(level));
         }
         let position = self.position();
+        self.ages.note(position.segment, record);
         let applied = self.floors.apply(id, record, position, self.at.sequence);
         self.count_bases(position.segment, matches!(record, Record::Base(_)).into());
         planted!(Bug::DamagedRecordSkipped => Ok(()), Bug::DamageOfOneGroup => Ok(()), else applied)
@@ -596,6 +600,7 @@ impl Recoverer {
             promised: BTreeSet::new(),
             based: self.based,
             ends: self.ends,
+            ages: self.ages,
         };
         Ok(Recovery {
             appender,

@@ -15,12 +15,14 @@
 //!   after which none is missing.
 //! - **Heal**, when a read or the scrubber finds damage: write nothing more to the damaged segment, and ask the groups for
 //!   snapshots, which release it. The state in memory has everything else.
+//! - **Erase**, when an entry is old: leave its segment, and ask the groups for snapshots, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::device::Device;
+use super::erasure::is_due;
 use super::index::Position;
 use super::promise::{self, PromiseSlots};
 use super::reader::Reader;
@@ -34,6 +36,7 @@ use super::summary::Summary;
 use super::writer::Appender;
 use crate::ids::{Ballot, GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
+use crate::time::{Date, Span};
 
 /// Bytes of entries that a log which is only read returns at once.
 const STEP: usize = 1 << 20;
@@ -612,6 +615,37 @@ impl<D: Device> Store<D> {
         };
         let group = placement.filter(is_alone).or_else(|| needed.filter(is_late).map(|(_, group)| group))?;
         (self.overdue.replace((group, current)) != Some((group, current))).then_some(group)
+    }
+
+    /// The date of the oldest entry in any segment, needed or not.
+    pub fn oldest_entry(&self) -> Option<Date> {
+        self.appender.ages.oldest()
+    }
+
+    /// Takes the next step towards deleting old entries, for a `period` of `key_change_seconds`. Call it every second or so, between two
+    /// commits. Returns the groups that should take a snapshot. With `hurries`, they are asked even if no entry is old.
+    ///
+    /// # Errors
+    /// If the device fails.
+    pub fn erase(&mut self, now: Date, period: Span, hurries: bool) -> Result<Vec<GroupId>, D::Error> {
+        let is_old = |store: &Self| store.oldest_entry().is_some_and(|oldest| is_due(oldest, now, period));
+        if !(hurries || is_old(self)) || !self.appender.ages.begin_round(now, period) {
+            return Ok(Vec::new());
+        }
+        // Only a sync deletes what the last round's snapshots have released, and a node may be configured to sync rarely.
+        self.flush()?;
+        // While a group keeps an earlier segment, another one in each round would only fill the disk. The new segment repeats the entries
+        // that are not known to be chosen, so a later round leaves it, too.
+        if is_old(self) && self.segments() == 1 {
+            planted!(Bug::IdleLogKeepsValues => Ok(()), else self.leave_segment())?;
+        }
+        let is_wanted = hurries || is_old(self);
+        Ok(self
+            .groups()
+            .iter()
+            .filter(|(_, log)| is_wanted && log.oldest().is_some())
+            .map(|(group, _)| *group)
+            .collect())
     }
 
     /// The device.

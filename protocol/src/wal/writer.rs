@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::erasure::Ages;
 use super::index::Position;
 use super::record::Record;
 use super::segment::{self, HEAD, HEADER, Header, Kind, Owner, Place, Seed};
@@ -65,6 +66,7 @@ pub struct Appender {
     pub(crate) based: BTreeSet<u32>,
     /// Where the unbroken records of each earlier segment end.
     pub(crate) ends: BTreeMap<u32, u32>,
+    pub(crate) ages: Ages,
 }
 
 impl Appender {
@@ -87,6 +89,7 @@ impl Appender {
             promised: BTreeSet::new(),
             based: BTreeSet::from([1]),
             ends: BTreeMap::new(),
+            ages: Ages::default(),
         };
         let header = Header {
             owner,
@@ -139,6 +142,7 @@ impl Appender {
     pub fn push(&mut self, group: GroupId, record: &Record) -> Result<(), NoRoom> {
         let position = Position { segment: self.segment, offset: self.offset };
         self.append(group, Kind::Data, 0, |out| record.encode(out))?;
+        self.ages.note(position.segment, record);
         let state = self.groups.get_mut(&group).expect("a node only has roles of its own groups");
         let before = state.promise();
         if let Err(violation) = state.apply(record, position) {
@@ -223,6 +227,7 @@ impl Appender {
         let oldest = self.based.range(..=needed).next_back().copied().unwrap_or(1);
         self.based.retain(|segment| *segment >= oldest);
         self.ends.retain(|segment, _| *segment >= oldest);
+        self.ages.release(oldest);
         oldest
     }
 

@@ -20,6 +20,7 @@ use drachma_protocol::message::cut::{
     SumsQuestion, TrialBalance, Unfenced,
 };
 use drachma_protocol::message::damage::{DamageStatus, Hole};
+use drachma_protocol::message::erasure::{ErasureStatus, RetentionStatus};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
@@ -234,7 +235,7 @@ fn every_definition_is_the_codes() {
         MovesPage, MoveStatus,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
         WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        HoldsStatus, MemoryStatus, ProblemsPage, Problem, DamageStatus, Hole, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
+        ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem, DamageStatus, Hole, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);

@@ -37,6 +37,7 @@ struct NewerNodeStatus {
     version: String,
     known_level: u8,
     memory: Box<drachma_protocol::message::memory::MemoryStatus>,
+    erasure: Option<Box<drachma_protocol::message::erasure::ErasureStatus>>,
     #[serde(default)]
     zone: Option<String>,
     #[serde(default)]
@@ -100,11 +101,12 @@ fn node_status() -> NodeStatus {
         version: "0.2.0".to_owned(),
         known_level: 1,
         memory: Box::default(),
+        erasure: None,
     }
 }
 
 fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) -> NewerNodeStatus {
-    let NodeStatus { node, process, uptime, actors, counters, version, known_level, memory } = node_status();
+    let NodeStatus { node, process, uptime, actors, counters, version, known_level, memory, erasure } = node_status();
     let newer = |ActorStatus { group, role, depth, handled }| NewerActorStatus { group, role, depth, handled, busy };
     let actors = actors.into_iter().map(newer).collect();
     NewerNodeStatus {
@@ -116,6 +118,7 @@ fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) 
         version,
         known_level,
         memory,
+        erasure,
         zone: zone.map(str::to_owned),
         load,
     }

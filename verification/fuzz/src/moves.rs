@@ -71,7 +71,7 @@ impl Draw<'_> {
                 accounts: self.number(),
                 key_bytes: self.number(),
                 key_change_bytes: self.number(),
-                holds: 0,
+                ..Capacity::ZERO
             },
         }
     }

@@ -46,6 +46,7 @@ fn status(standing: Standing) -> ReplicaStatus {
         history: Box::default(),
         damage: Box::default(),
         is_restoring: false,
+        retention: Box::default(),
     }
 }
 

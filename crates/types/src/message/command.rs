@@ -140,17 +140,26 @@ pub struct Capacity {
     pub key_change_bytes: u64,
     /// Open holds; one between two groups counts half in each. As a limit, 0 is none. Always 0 at format level 1.
     pub holds: u64,
+    /// The age at which changes of keys and stored replies are dropped. 0 for none, as at format level 1, and in sizes.
+    pub key_change_seconds: u64,
 }
-wire_struct!(Capacity { accounts, key_bytes, key_change_bytes; holds });
+wire_struct!(Capacity { accounts, key_bytes, key_change_bytes; holds, key_change_seconds });
 
 impl Capacity {
     /// No data at all.
-    pub const ZERO: Capacity = Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0, holds: 0 };
+    pub const ZERO: Capacity =
+        Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0, holds: 0, key_change_seconds: 0 };
 
     /// The same without what a format level lacks.
     #[must_use]
     pub fn at(self, level: u8) -> Capacity {
-        Capacity { holds: if level > FIRST { self.holds } else { 0 }, ..self }
+        if level > FIRST { self } else { Capacity { holds: 0, key_change_seconds: 0, ..self } }
+    }
+
+    /// `key_change_seconds`, if it is set.
+    #[inline]
+    pub fn retention(self) -> Option<Span> {
+        (self.key_change_seconds > 0).then(|| Span(self.key_change_seconds.saturating_mul(1_000_000)))
     }
 
     /// An estimate of the bytes that this many accounts and keys take in a snapshot or in the log.
@@ -162,7 +171,7 @@ strict_field!(Capacity);
 impl Default for Capacity {
     /// About 1.5 GB for accounts, 1 GiB for keys, 64 MiB for their changes, and no limit of holds.
     fn default() -> Capacity {
-        Capacity { accounts: 10_000_000, key_bytes: 1 << 30, key_change_bytes: 64 << 20, holds: 0 }
+        Capacity { accounts: 10_000_000, key_bytes: 1 << 30, key_change_bytes: 64 << 20, ..Capacity::ZERO }
     }
 }
 

@@ -14,6 +14,7 @@ pub mod client;
 pub mod command;
 pub mod cut;
 pub mod damage;
+pub mod erasure;
 pub mod faults;
 mod first_version;
 pub mod health;

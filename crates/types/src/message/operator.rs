@@ -8,6 +8,7 @@ use crate::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, Se
 use crate::message::activity::{ActivityCall, ActivityPage};
 use crate::message::command::Capacity;
 use crate::message::damage::DamageStatus;
+use crate::message::erasure::{ErasureStatus, RetentionStatus};
 use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
 use crate::message::load::{Measurement, NodeReport};
@@ -454,6 +455,9 @@ pub struct ReplicaStatus {
     /// Its open holds. `capacity` and `used` leave them out, because older programs decode those strictly.
     #[serde(default)]
     pub holds: Box<HoldsStatus>,
+    /// Its old values of keys.
+    #[serde(default)]
+    pub retention: Box<RetentionStatus>,
 }
 
 /// A replica's disk space, and the work on its history.
@@ -490,6 +494,9 @@ pub struct NodeStatus {
     /// Its memory.
     #[serde(default)]
     pub memory: Box<MemoryStatus>,
+    /// How far it has erased; `None` without `key_change_seconds`, and in its first seconds.
+    #[serde(default)]
+    pub erasure: Option<Box<ErasureStatus>>,
 }
 
 /// The status of an actor.

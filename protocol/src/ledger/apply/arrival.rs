@@ -75,7 +75,7 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     }
     state.moves.stays = state.moves.stays.max(stay.number);
     let copy = ShardCopy::new(&state.shards, id.shard, stay);
-    state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy });
+    state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy, begun: state.clock.retention_date() });
     outputs.push(output(MoveOutput::Progress(progress)));
 }
 
@@ -202,7 +202,8 @@ impl Importing {
             ShardRow::Balances(row) if is_in(row.after.account) => {
                 balances::import(&mut state.history, BalanceRow { stay, ..row })
             }
-            ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
+            ShardRow::Replies(row) if row.at.0 > 0 && state.clock.level() < SECOND => return Err("a malformed row"),
+            ShardRow::Replies(row) if is_in(row.txn.first) => state.replies.import(&row),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
                 row.user_mut().into_iter().for_each(|by| *by = user(*by));

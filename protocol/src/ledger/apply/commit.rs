@@ -376,7 +376,7 @@ impl LedgerState {
             if verdict == Verdict::Commit {
                 self.take_effect(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
                 if keeps_replies {
-                    self.replies.keep(txn, &replies);
+                    self.replies.keep(txn, &replies, self.clock.retention_date());
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }

@@ -209,7 +209,7 @@ impl LedgerState {
         } else {
             self.history.forget_pages();
             match work.next_command() {
-                None if key_changes::trim(&mut self.shards, self.capacity.key_change_bytes) => {}
+                None if key_changes::trim(&mut self.shards, self.capacity.key_change_bytes) || erase_one(self) => {}
                 None => {
                     departure::freeze_drained(self, outputs);
                     return true;
@@ -418,6 +418,12 @@ impl LedgerState {
             Job::Transaction(lone) => self.carry_out_alone(*lone, outputs),
         }
     }
+}
+
+/// Drops a change of a key or a stored reply that has reached `key_change_seconds`; returns whether there was one.
+fn erase_one(state: &mut LedgerState) -> bool {
+    let until = state.capacity.retention().and_then(|period| state.clock.date.0.checked_sub(period.0)).map(Date);
+    until.is_some_and(|until| key_changes::expire_one(&mut state.shards, until) || state.replies.expire_one(until))
 }
 
 /// Decodes the body of `Register`. A body that only a later level takes is malformed until then, on every build.

@@ -153,7 +153,7 @@ impl LedgerState {
         let mut decision = None;
         if transaction.writes() {
             decision = names::settle(self, (digest, Some(transaction)), None, prepared, stamp);
-            self.replies.keep(txn, &replies);
+            self.replies.keep(txn, &replies, self.clock.retention_date());
         }
         let result = TransferResult::Done(Outcome::Committed);
         TransactionDone { result, replayed: false, replies: Some(replies), decision }

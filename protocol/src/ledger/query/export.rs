@@ -180,7 +180,7 @@ impl Export {
         self.examined += 1;
         if let Some((row, next)) = state.replies.next(self.replies).filter(|(_, next)| *next <= round.replies) {
             self.replies = next;
-            if planted!(Bug::RepliesStay => false, else self.has(state, row.0.first)) {
+            if planted!(Bug::RepliesStay => false, else !row.replies.is_empty() && self.has(state, row.txn.first)) {
                 ShardRow::Replies(row.clone()).encode(&mut self.rows);
             }
         } else if self.changes.rows_left() == 0 {

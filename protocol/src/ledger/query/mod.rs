@@ -18,6 +18,7 @@ pub(super) mod read;
 mod recorded;
 mod records;
 pub(super) mod report;
+pub(super) mod retention;
 mod rows;
 mod statement;
 pub(super) mod sums;
@@ -60,6 +61,7 @@ impl<'a> View<'a> {
             key_bytes: shards.key_sums().bytes,
             key_change_bytes: key_changes::bytes(shards),
             holds: reserve::open_sides(shards).div_ceil(2),
+            ..Capacity::ZERO
         }
     }
 

@@ -1,7 +1,8 @@
 //! The recent changes of keys, for readers of the history.
 //!
-//! Changes of the ledger stay for ever, those of keys only while the group has room for them (`[limits] key_change_bytes`). Each
-//! shard has its own queues, which move with it. A change has the key's new value, so replaying it twice does no harm (hazard B11).
+//! Changes of the ledger stay for ever, those of keys only while the group has room for them (`[limits] key_change_bytes`), and
+//! until they are too old (`key_change_seconds`). Each shard has its own queues, which move with it.
+//! A change has the key's new value, so replaying it twice does no harm (hazard B11).
 //! A queue remembers the greatest timestamp that it has dropped: it is complete above that, and a reader can tell a gap
 //! (hazard B9).
 //!
@@ -25,7 +26,7 @@ use crate::ledger::users::{Stamp, UserNumber};
 use crate::model::{Key, KeyParts, Value};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
-use crate::time::Timestamp;
+use crate::time::{Date, Timestamp};
 use crate::wire::codec::{Encode, wire_enum, wire_struct};
 
 /// The memory of a change in bytes, apart from its key and value.
@@ -149,8 +150,8 @@ impl ChangeQueue {
         &self.lost
     }
 
-    fn oldest(&self) -> Option<Timestamp> {
-        self.rows.front().map(|(change, ..)| change.stamp.timestamp)
+    fn oldest(&self) -> Option<(Timestamp, Date)> {
+        self.rows.front().map(|(change, ..)| (change.stamp.timestamp, change.stamp.date))
     }
 
     fn push(&mut self, change: KeyChange) {
@@ -306,10 +307,13 @@ pub(super) struct Retention {
     bytes: u64,
     /// Of each user that has changes: their size, and the shards that have some, each by the timestamp of its first one.
     users: BTreeMap<UserNumber, (u64, BTreeSet<(Timestamp, ShardId)>)>,
+    /// The queues that have changes, each by the date of its first one. Timestamps would not do: one wrong clock raises those of all
+    /// groups.
+    by_date: BTreeSet<(Date, ShardId, UserNumber)>,
 }
 
-/// The size of a queue, and the timestamp of its first change.
-type Extent = (u64, Option<Timestamp>);
+/// The size of a queue, and the timestamp and date of its first change.
+type Extent = (u64, Option<(Timestamp, Date)>);
 
 impl Retention {
     /// Counts the changes of a shard that arrives.
@@ -326,8 +330,14 @@ impl Retention {
         let (bytes, oldest) = self.users.entry(user).or_default();
         (self.bytes, *bytes) = (self.bytes - before.0 + after.0, *bytes - before.0 + after.0);
         if before.1 != after.1 {
-            before.1.map(|first| oldest.remove(&(first, id)));
-            oldest.extend(after.1.map(|first| (first, id)));
+            if let Some((timestamp, date)) = before.1 {
+                oldest.remove(&(timestamp, id));
+                self.by_date.remove(&(date, id, user));
+            }
+            if let Some((timestamp, date)) = after.1 {
+                oldest.insert((timestamp, id));
+                self.by_date.insert((date, id, user));
+            }
         }
         if *bytes == 0 {
             self.users.remove(&user);
@@ -384,6 +394,19 @@ pub(crate) fn trim(shards: &mut Shards, limit: u64) -> bool {
         update(shards, (id, user), |queue, _| queue.drop_oldest(user));
     }
     was_over
+}
+
+/// The earliest date among the first changes of the queues.
+pub(crate) fn oldest(shards: &Shards) -> Option<Date> {
+    shards.keys.retention.by_date.first().map(|(date, ..)| *date)
+}
+
+/// Drops a change whose date is `until` or earlier; returns whether there was one.
+pub(crate) fn expire_one(shards: &mut Shards, until: Date) -> bool {
+    let first = shards.keys.retention.by_date.first().copied();
+    let Some((_, id, user)) = first.filter(|(date, ..)| *date <= until) else { return false };
+    update(shards, (id, user), |queue, _| queue.drop_oldest(user));
+    true
 }
 
 /// The changes of keys in a snapshot. A row is a shard, and a [`KeyChangeRow`].

@@ -118,7 +118,13 @@ impl Shard {
     /// The part of a group's capacity that it takes.
     fn size(&self) -> Capacity {
         let (key_bytes, key_change_bytes) = (self.key_sums.bytes, self.key_changes.bytes());
-        Capacity { accounts: self.opened(), key_bytes, key_change_bytes, holds: self.pending.sides().div_ceil(2) }
+        Capacity {
+            accounts: self.opened(),
+            key_bytes,
+            key_change_bytes,
+            holds: self.pending.sides().div_ceil(2),
+            ..Capacity::ZERO
+        }
     }
 }
 

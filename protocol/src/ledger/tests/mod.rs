@@ -10,6 +10,7 @@ mod closing;
 mod costs;
 mod creations;
 mod decoding;
+mod erasure;
 mod fences;
 mod handover;
 mod hazards;

@@ -9,7 +9,7 @@ use super::acceptor::Acceptor;
 use super::common::Context;
 use super::reads::Reads;
 use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
-use crate::ledger::{Ledger, decode_ahead};
+use crate::ledger::{Ledger, decode_ahead, next_erasure};
 use crate::lsm::{Priority, StorageTask};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
@@ -194,13 +194,14 @@ impl Executor {
             return;
         }
         let backlog = chosen.distance_from(self.ledger.applied());
+        let erasure = planted!(Bug::IdleGroupKeepsValues => None, else next_erasure(self.ledger.view()));
         let applied = AppliedTo {
             applied: self.ledger.applied(),
             chosen,
             leader: self.ledger.view().leader(),
             time: self.ledger.time(),
             expiry: self.ledger.view().next_expiry(),
-            due: self.ledger.view().next_due(),
+            due: self.ledger.view().next_due().into_iter().chain(erasure).min(),
             lags: backlog > LAG_SLOTS || backlog.saturating_mul(self.ledger.recent_cost()) > LAG_STEPS,
             awaits: self.ledger.is_reading().then_some(self.settled),
         };

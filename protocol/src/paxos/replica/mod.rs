@@ -125,7 +125,7 @@ impl Replica {
             common: Common::new(config),
             memory: PeerMemory::new(&mut recovered),
             learner: Learner::new(std::mem::take(&mut recovered.damage)),
-            transfer: InTransit::new(ledger.level()),
+            transfer: InTransit::new(&ledger),
             executor: Executor::new(ledger),
             scans: Surveys::default(),
             snapshots: OwnSnapshots::starting_at(recovered.start, recovered.skipped),

@@ -2,9 +2,11 @@
 
 use crate::format::FIRST;
 use crate::ids::Origin;
+use crate::ledger::retained_since;
 use crate::lsm::readable;
 use crate::message::client::{Response, Why};
 use crate::message::damage::DamageStatus;
+use crate::message::erasure::RetentionStatus;
 use crate::message::load::Measurement;
 use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
@@ -25,6 +27,16 @@ pub(super) fn needs_peer(replica: &Replica) -> bool {
     let lacks_rows =
         replica.learner.rows.has_damage() && is_open(replica.learner.rows.status(&replica.executor.ledger));
     replica.is_restoring() || lacks_rows || is_open(super::holes::status(replica))
+}
+
+fn retention(replica: &Replica) -> RetentionStatus {
+    let ledger = &replica.executor.ledger;
+    let stored = replica.transfer.retained_since().map(|date| (date, "its snapshot"));
+    // If they are equal, the state is the cause.
+    let oldest = retained_since(ledger.view()).into_iter().chain(stored).min_by_key(|(date, _)| *date);
+    let (since, cause) = oldest.unzip();
+    let period = ledger.view().capacity().retention();
+    RetentionStatus { period, date: ledger.date(), since, cause: cause.unwrap_or_default().to_owned() }
 }
 
 impl Replica {
@@ -123,6 +135,7 @@ impl Replica {
             history: self.snapshots.history_status(ledger, self.exports.rows_read()).into(),
             damage: self.damage().into(),
             is_restoring: self.is_restoring(),
+            retention: retention(self).into(),
         }
     }
 }

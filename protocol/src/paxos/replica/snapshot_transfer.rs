@@ -7,13 +7,14 @@
 //! under a higher ballot, and they count no more than before. Nothing that this replica has acknowledged is revoked.
 
 use crate::ids::{NodeId, Slot};
-use crate::ledger::Ledger;
 use crate::ledger::snapshot::file::{SnapshotError, SnapshotReader};
 use crate::ledger::snapshot::{KnownRows, SnapshotDecodeError};
+use crate::ledger::{Ledger, retained_since};
 use crate::lsm::StorageTask;
 use crate::message::PaxosMessage;
 use crate::message::paxos::{FetchSnapshot, SnapshotPiece};
 use crate::role::{Effect, Effects, Event};
+use crate::time::Date;
 
 use super::Replica;
 use super::common::{Common, Context};
@@ -32,9 +33,22 @@ pub(super) struct InTransit {
     known: Option<(Slot, KnownRows)>,
     // The last fetched snapshot was invalid: load the next one completely, without reusing any rows.
     refused: bool,
-    // The format levels of the last durable snapshot, and of the one that is being written.
-    stored_level: u8,
-    next_level: u8,
+    // The last durable snapshot, and the one that is being written.
+    stored: Contents,
+    next: Contents,
+}
+
+/// What must be known about a snapshot without reading it.
+#[derive(Clone, Copy, Debug, Default)]
+struct Contents {
+    level: u8,
+    retained_since: Option<Date>,
+}
+
+impl Contents {
+    fn of(ledger: &Ledger) -> Contents {
+        Contents { level: ledger.level(), retained_since: retained_since(ledger.view()).map(|(date, _)| date) }
+    }
 }
 
 /// The state of a transfer.
@@ -61,19 +75,24 @@ struct Fetching {
 }
 
 impl InTransit {
-    /// For a replica that starts with a state of this level.
-    pub(super) fn new(stored_level: u8) -> InTransit {
-        InTransit { stored_level, ..InTransit::default() }
+    /// For a replica that starts with this state.
+    pub(super) fn new(ledger: &Ledger) -> InTransit {
+        InTransit { stored: Contents::of(ledger), ..InTransit::default() }
+    }
+
+    /// [`retained_since`] for the snapshot at which the log begins.
+    pub(super) fn retained_since(&self) -> Option<Date> {
+        self.stored.retained_since
     }
 
     /// The format level of the snapshot at which the log begins. A witness has no state that a later build would have to read.
     pub(super) fn stored_level(&self, common: &Common) -> u8 {
-        if common.is_witness() { common.config.known_level } else { self.stored_level }
+        if common.is_witness() { common.config.known_level } else { self.stored.level }
     }
 
     /// The group's first entry has this level, so the log has nothing older, even without a snapshot.
     pub(super) fn on_founded(&mut self, level: u8) {
-        self.stored_level = self.stored_level.max(level);
+        self.stored.level = self.stored.level.max(level);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -81,15 +100,15 @@ impl InTransit {
     }
 
     /// Records that a snapshot of the own state is being written.
-    pub(super) fn begin_writing(&mut self, slot: Slot, level: u8) {
+    pub(super) fn begin_writing(&mut self, ledger: &Ledger) {
         assert!(self.is_idle(), "only one snapshot is written at a time");
-        (self.state, self.known, self.next_level) = (SnapshotTransfer::Writing(slot), None, level);
+        (self.state, self.known, self.next) = (SnapshotTransfer::Writing(ledger.applied()), None, Contents::of(ledger));
     }
 
     /// Handles a snapshot that has become durable. Returns whether it replaces the state, whose applied length is
     /// `applied`.
     pub(super) fn on_written(&mut self, slot: Slot, applied: Slot) -> bool {
-        self.stored_level = self.next_level;
+        self.stored = self.next;
         match std::mem::take(&mut self.state) {
             SnapshotTransfer::Writing(at) if at == slot => {}
             SnapshotTransfer::Persisting(ledger) if ledger.applied() == slot => {
@@ -210,7 +229,7 @@ impl InTransit {
             self.state = SnapshotTransfer::Ready(ledger);
             return effects.push(Effect::Continue);
         }
-        self.next_level = ledger.level();
+        self.next = Contents::of(&ledger);
         effects.push(Effect::Snapshot(ledger.snapshot()));
         self.state = SnapshotTransfer::Persisting(ledger);
     }

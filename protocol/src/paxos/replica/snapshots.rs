@@ -211,7 +211,7 @@ impl OwnSnapshots {
         (self.applied, self.is_swept, self.cleaner) = (0, self.damage.unsaved > 0, Cleaner::default());
     }
 
-    /// The node's log is long because this group, which is mostly idle, needs its oldest part.
+    /// The node's log is long or old, and this group needs its oldest part.
     pub(super) fn on_due(&mut self, effects: &mut Effects) {
         self.due = true;
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
@@ -367,7 +367,7 @@ impl Replica {
             self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
         }
         self.snapshots.cleaner.on_snapshot();
-        self.transfer.begin_writing(slot, level);
+        self.transfer.begin_writing(&self.executor.ledger);
         let snapshot = self.executor.ledger.snapshot();
         if snapshot.files().next().is_some() {
             effects.trace(Event::SnapshotLinked, || format!("{} files", snapshot.files().count()));

@@ -97,6 +97,7 @@ pub(crate) fn capacity() -> impl Strategy<Value = Capacity> {
         key_bytes,
         key_change_bytes,
         holds,
+        key_change_seconds: key_bytes / 2,
     })
 }
 

@@ -10,7 +10,7 @@ pub(super) struct LogClock {
     // The log time at a moment of the local clock, once the first entry is applied.
     serving: Option<(LogTime, Time)>,
     pub(super) clocks: Clocks,
-    // The log time at which the next waiting operation expires, and the date at which the next pending transfer does.
+    // The log time at which the next waiting operation expires, and the date at which the next pending transfer or old value does.
     expiry: Option<LogTime>,
     due: Option<Date>,
 }

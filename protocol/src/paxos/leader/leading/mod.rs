@@ -300,8 +300,8 @@ impl Leading {
         cx.effects.push(Effect::Continue);
     }
 
-    /// Proposes an empty entry if a waiting operation or a pending transfer expires now, because log time and date only
-    /// advance with entries.
+    /// Proposes an empty entry if a waiting operation, a pending transfer or an old value expires now, because log time and
+    /// date only advance with entries.
     fn expire(&mut self, cx: &mut Context<'_>) {
         if self.is_serving() && self.has_room() && self.replication.clock.take_expired(cx.common.now) {
             cx.effects.timer(Timer::LeaderExpiry);

@@ -1,0 +1,107 @@
+//! Tests that old values of keys leave the state by their age.
+
+use super::keys::{Over, key_of, of, put};
+use super::moving::{Moving, S0, move_shard, reloaded};
+use super::*;
+use crate::format::FIRST;
+use crate::ledger::{next_erasure, retained_since};
+use crate::model::{Key, Operation, Transaction};
+
+const SECOND: u64 = 1_000_000;
+const CAPACITY: Capacity =
+    Capacity { accounts: 99, key_bytes: 1 << 20, key_change_bytes: 1 << 20, holds: 0, key_change_seconds: 10 };
+
+/// A group that keeps old values for ten seconds, at second 100.
+fn group(id: GroupId) -> World {
+    let mut world = World::new(id);
+    world.time = 100 * SECOND;
+    world.lead_with(2, CAPACITY);
+    world
+}
+
+fn wait_until(world: &mut World, time: u64) {
+    world.time = time;
+    world.run(Vec::<Command>::new());
+}
+
+fn moving_key() -> Key {
+    let map = genesis(G1, Limits::default()).map;
+    (0..).filter_map(|n| Key::new(format!("k{n}"))).find(|key| map.shard_of_key(key) == S0).expect("a key")
+}
+
+/// Writes a key, and stores a reply with its value.
+fn write(id: u128, key: &Key) -> Transaction {
+    of(id, &[put(key, "12 Old Street"), Operation::Get(key.clone())])
+}
+
+/// Whether a group keeps a change, and whether a retry gets its replies.
+fn kept(world: &mut World, transaction: &Transaction) -> (bool, bool) {
+    let done = world.transact(transaction).expect("it does not wait");
+    assert!(done.replayed && done.result == COMMITTED, "the outcome stays: {done:?}");
+    (world.ledger.view().used().key_change_bytes > 0, done.replies.is_some())
+}
+
+#[test]
+fn r23_an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
+    let (mut world, key) = (group(G1), key_of(G1, 0));
+    assert_eq!(next_erasure(world.ledger.view()), None);
+    world.time += 1;
+    world.committed(&write(1, &key));
+    assert_eq!(next_erasure(world.ledger.view()), Some(Date(111 * SECOND)));
+    assert_eq!(next_erasure(reloaded(&mut world).view()), Some(Date(111 * SECOND)));
+    wait_until(&mut world, 110 * SECOND);
+    assert_eq!(kept(&mut world, &write(1, &key)), (true, true));
+    wait_until(&mut world, 110 * SECOND + 1);
+    assert_eq!(kept(&mut world, &write(1, &key)), (false, false));
+    assert_eq!((next_erasure(world.ledger.view()), retained_since(world.ledger.view())), (None, None));
+    assert_eq!(
+        world.committed(&of(2, &[Operation::Get(key.clone())])),
+        world.committed(&write(3, &key))[1..],
+        "the key stays"
+    );
+}
+
+#[test]
+fn r23_a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
+    let (mut g1, mut g2) = (group(G1), group(G2));
+    let (old, new) = (write(1, &moving_key()), write(2, &key_of(G2, 0)));
+    g1.committed(&old);
+    (g1.time, g2.time) = (105 * SECOND, 105 * SECOND);
+    g2.committed(&new);
+    move_shard(S0, &mut g1, &mut g2);
+    assert_eq!(kept(&mut g2, &old), (true, true));
+    assert_eq!(next_erasure(g2.ledger.view()), Some(Date(110 * SECOND)));
+    wait_until(&mut g2, 110 * SECOND);
+    assert_eq!([kept(&mut g2, &old).1, kept(&mut g2, &new).1], [false, true]);
+    assert_eq!(retained_since(reloaded(&mut g2).view()), Some((Date(105 * SECOND), "a change of a key")));
+    // The source has a copy of the reply, too.
+    wait_until(&mut g1, 110 * SECOND);
+    assert_eq!(retained_since(g1.ledger.view()), None);
+}
+
+#[test]
+fn unfinished_transactions_and_moves_count_as_retained() {
+    let (mut g1, mut g2) = (group(G1), group(G2));
+    let over = Over::new(of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
+    over.prepare_both(&mut g1, &mut g2);
+    wait_until(&mut g2, 200 * SECOND);
+    assert_eq!(retained_since(g2.ledger.view()), Some((Date(100 * SECOND), "an unfinished transaction")));
+
+    let (mut g1, mut g2) = (group(G1), group(G2));
+    Moving::start(S0, &mut g1, &mut g2).round(&mut g1, &mut g2);
+    wait_until(&mut g2, 200 * SECOND);
+    assert_eq!(retained_since(reloaded(&mut g2).view()), Some((Date(90 * SECOND), "the copy of an unfinished move")));
+}
+
+#[test]
+fn nothing_is_dropped_by_age_at_level_1_or_without_the_setting() {
+    let mut first = World::at_level(FIRST, G1, Limits::default());
+    let start = LeaderStart { ballot: Ballot { round: 2, replica: ReplicaId(1) }, members: None, capacity: CAPACITY };
+    first.entry_at(FIRST, Content::LeaderStart(start));
+    for mut world in [first, World::new(G1)] {
+        let transaction = write(1, &key_of(G1, 0));
+        world.committed(&transaction);
+        wait_until(&mut world, 1_000_000 * SECOND);
+        assert_eq!((kept(&mut world, &transaction), next_erasure(world.ledger.view())), ((true, true), None));
+    }
+}

@@ -1,0 +1,64 @@
+//! Tracks the age of a log's entries, so that the values in them are erased in time.
+//!
+//! A value leaves a group's state with an entry, and that entry stays in the log until a snapshot without the value replaces it. So a log
+//! that deletes each entry within the [`grace`] period also deletes each outdated snapshot. The entries' own dates say when that is due:
+//! restarts postpone nothing, and a log without entries causes no work.
+
+use std::collections::BTreeMap;
+
+use super::entry;
+use super::record::Record;
+use crate::time::{Date, Span};
+use crate::wire::codec::Reader;
+
+const DAY: Span = Span::from_millis(86_400_000);
+/// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, go with the later ones.
+const UNDATED: Date = Date(946_684_800_000_000);
+/// The rounds in a grace period. An idle log needs three, and a witness one more.
+const ROUNDS: u64 = 16;
+
+/// How long files may keep a value after its group has dropped it. `period` is `key_change_seconds`.
+pub fn grace(period: Span) -> Span {
+    period.min(DAY)
+}
+
+/// Whether something should be deleted now, if it may stay for the grace period from a date on. Half of that is for the snapshots.
+pub fn is_due(since: Date, now: Date, period: Span) -> bool {
+    now.since(since).0 > grace(period).0 / 2
+}
+
+/// The date of the oldest entry in each segment that has any, and that of the last round of erasure.
+#[derive(Debug, Default)]
+pub(crate) struct Ages {
+    oldest: BTreeMap<u32, Date>,
+    round: Date,
+}
+
+impl Ages {
+    /// Notes the entries of a record in a segment.
+    pub(crate) fn note(&mut self, segment: u32, record: &Record) {
+        let dates = record.entries().iter().filter_map(|bytes| Some(entry::head(&mut Reader::new(bytes)).ok()?.1));
+        if let Some(date) = dates.filter(|date| *date >= UNDATED).min() {
+            self.oldest.entry(segment).and_modify(|oldest| *oldest = date.min(*oldest)).or_insert(date);
+        }
+    }
+
+    /// Forgets the segments before `first`, which are deleted.
+    pub(crate) fn release(&mut self, first: u32) {
+        self.oldest.retain(|segment, _| *segment >= first);
+    }
+
+    /// The date of the oldest entry.
+    pub(crate) fn oldest(&self) -> Option<Date> {
+        self.oldest.values().min().copied()
+    }
+
+    /// Begins a round, unless the last one was recent. The clock may have been set back since.
+    pub(crate) fn begin_round(&mut self, now: Date, period: Span) -> bool {
+        let is_time = now.0.abs_diff(self.round.0) >= grace(period).0 / ROUNDS;
+        if is_time {
+            self.round = now;
+        }
+        is_time
+    }
+}
