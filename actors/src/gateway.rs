@@ -22,6 +22,7 @@ use drachma_protocol::message::activity::Activity;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, Request, Response, Why};
+use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::health::ProblemsPage;
 use drachma_protocol::message::members::{ClusterDone, ClusterPage};
@@ -41,6 +42,7 @@ use tokio::sync::oneshot;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::disk::DiskWatch;
+use crate::erasure;
 use crate::group_view::GroupView;
 use crate::keeper::MapKeeper;
 use crate::mailbox::{EndOfTurn, Gauge, Halt, Learned, MailboxRegistry, Replies};
@@ -276,6 +278,8 @@ pub(crate) struct GatewayActor {
     kept: Recent,
     // The first row of the change stream that a reader has reported as unreadable.
     unreadable: Option<Timestamp>,
+    // As of the last poll.
+    erasure: Option<ErasureStatus>,
     outcomes: Outcomes,
     activity: Activity,
     log: Arc<dyn Log>,
@@ -316,6 +320,7 @@ impl GatewayActor {
             lost_lines: Recent::default(),
             kept: Recent::default(),
             unreadable: None,
+            erasure: None,
             outcomes: Outcomes::default(),
             activity: Activity::default(),
             log,
@@ -490,6 +495,7 @@ impl GatewayActor {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_level: self.about.known_level,
             memory: self.about.memory.status().into(),
+            erasure: self.erasure.clone().map(Box::new),
         }
     }
 
@@ -618,6 +624,7 @@ impl GatewayActor {
             has_duplicates: self.duplicates.has_grown(duplicates, now),
             has_oversized: self.oversized.has_grown(oversized, now),
             unreadable: self.unreadable,
+            erasure: self.erasure.clone(),
             access_lag: self.about.keeper.access_lag().filter(|_| security.is_some()),
             rescuers: security.iter().flat_map(|security| security.rules().rescuers()).collect(),
             unverified: self.about.keeper.unverified(),
@@ -625,8 +632,18 @@ impl GatewayActor {
         }
     }
 
+    /// Lets the log take its next step of erasure, and notes how far the node is.
+    fn erase(&mut self, views: &BTreeMap<GroupId, GroupView>) {
+        let (now, last) = (self.about.clock.date(), self.erasure.take());
+        let own = self.about.memory.settings().retention();
+        let Some(period) = erasure::period(own, &self.about.view.map(), views) else { return };
+        let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::hurries(last, now, period)));
+        self.erasure = age.map(|age| erasure::progress((now, period), age, views, last.as_ref()));
+    }
+
     fn end_status_poll(&mut self) {
         let Some(mut poll_status) = self.poll_status.take() else { return };
+        self.erase(&poll_status.views);
         let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
         let now = self.about.clock.now();
         self.problems.update(now, (node, &map), &vitals, &poll_status.views);

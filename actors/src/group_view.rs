@@ -2,7 +2,7 @@
 
 use drachma_protocol::message::load::Measurement;
 use drachma_protocol::message::operator::{
-    AccountMoveStatus, InDoubtPage, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
+    AccountMoveStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
 };
 use drachma_protocol::message::placer::{EventsPage, PlacementPage};
 use drachma_protocol::time::Span;
@@ -28,6 +28,11 @@ pub(crate) struct GroupView {
     /// Only on the placement group's leader, like its open events.
     pub(crate) placement: Option<Box<PlacementPage>>,
     pub(crate) events: Option<EventsPage>,
+}
+
+/// Whether a replica leads its group, or follows a leader.
+pub(crate) fn has_leader(leader: &LeaderStatus) -> bool {
+    leader.phase == LeaderPhase::Serving || leader.phase == LeaderPhase::Following && leader.leader.is_some()
 }
 
 /// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the

@@ -21,6 +21,7 @@ mod clock;
 mod counters;
 mod disk;
 mod doors;
+mod erasure;
 pub mod factory;
 mod gateway;
 mod group;

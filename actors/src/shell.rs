@@ -28,7 +28,7 @@ use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Event, FreeSpace, Input, Role, Trace};
 use drachma_protocol::scrub::ScrubStatus;
-use drachma_protocol::time::{Span, Time};
+use drachma_protocol::time::{Date, Span, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::frame::LIMIT_PEER;
 
@@ -37,7 +37,7 @@ use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry, name};
 use crate::memory::{self, MemoryWatch};
 use crate::panics;
-use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError, StoredAccess};
+use crate::storage::{Closed, Full, LogAge, LogHandle, Progress, SnapshotState, Space, StorageError, StoredAccess};
 use crate::transport::Links;
 
 use quota::LogQuota;
@@ -135,6 +135,10 @@ pub(crate) trait Log: Send + Sync {
     }
     /// See [`LogHandle::hurry_scrubber`].
     fn hurry_scrubber(&self) {}
+    /// See [`LogHandle::erase`].
+    fn erase(&self, _now: Date, _period: Span, _hurries: bool) -> Option<LogAge> {
+        None
+    }
     /// The progress of its thread.
     fn progress(&self) -> Progress {
         Progress::default()
@@ -222,6 +226,10 @@ impl Log for LogHandle {
 
     fn hurry_scrubber(&self) {
         LogHandle::hurry_scrubber(self);
+    }
+
+    fn erase(&self, now: Date, period: Span, hurries: bool) -> Option<LogAge> {
+        LogHandle::erase(self, now, period, hurries)
     }
 
     fn progress(&self) -> Progress {

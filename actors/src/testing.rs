@@ -516,6 +516,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         stored_level: FORMAT,
         damage: Default::default(),
         is_restoring: false,
+        retention: Box::default(),
     };
     (leader, replica)
 }

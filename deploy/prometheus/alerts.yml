@@ -220,6 +220,12 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is nearly full"
           runbook: docs/guides/runbook.md#disk_low
+      - alert: DrachmaErasureStalled
+        expr: drachma_problem{kind="erasure_stalled"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not erased old values of keys in time"
+          runbook: docs/guides/runbook.md#erasure_stalled
       - alert: DrachmaLogLinesLost
         expr: drachma_problem{kind="log_lines_lost"}
         labels: { severity: warning }

@@ -74,6 +74,10 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     output::print(context.format, &REPLICAS, &rows)?;
     overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
+    if context.format == Format::Table {
+        let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
+        erasure(&all).into_iter().for_each(output::remark);
+    }
     if context.settings.is_restored()
         && let Err(unfinished) = context.require_restored().await
     {
@@ -96,6 +100,15 @@ async fn show_replicas(context: &Context) -> Outcome {
         ));
     }
     Ok(report_outages(&groups, &reports, context.format))
+}
+
+/// How far the cluster has erased, and which nodes that does not cover. `None` if no node erases.
+fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<String> {
+    let before = |status: &Option<&NodeStatus>| Some((*status)?.erasure.as_ref()?.before.0).filter(|date| *date > 0);
+    let date = drachma_formats::date::show(nodes.iter().filter_map(|(_, status)| before(status)).min()?);
+    let others = Vec::from_iter(nodes.iter().filter(|(_, status)| before(status).is_none()).map(|(node, _)| *node));
+    let except = if others.is_empty() { String::new() } else { format!(" except {}", output::list(others)) };
+    Some(format!("Values of keys that were replaced before {date} are erased on all nodes{except}."))
 }
 
 /// Prints an error for each data group that does not serve.
@@ -260,10 +273,17 @@ async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::{Incarnation, ReplicaId};
+    use drachma_protocol::message::erasure::ErasureStatus;
     use drachma_protocol::message::operator::Counter;
     use drachma_protocol::model::Member;
+    use drachma_protocol::time::Date;
 
     use super::*;
+
+    fn node_status(node: NodeId, counters: Vec<Counter>) -> NodeStatus {
+        let (actors, version, memory) = Default::default();
+        NodeStatus { node, process: 0, uptime: 0, actors, counters, version, known_level: 1, memory, erasure: None }
+    }
 
     #[test]
     fn a_small_placement_group_is_told_to_grow_once_there_are_three_nodes() {
@@ -279,22 +299,25 @@ mod tests {
     }
 
     #[test]
+    fn erasure_is_only_claimed_for_the_nodes_that_report_it() {
+        let status = |seconds: u64| NodeStatus {
+            erasure: Some(Box::new(ErasureStatus { before: Date(seconds * 1_000_000), ..ErasureStatus::default() })),
+            ..node_status(NodeId(1), Vec::new())
+        };
+        let (early, late, unknown) = (status(60), status(120), status(0));
+        let line = |others| erasure(&[(NodeId(1), Some(&late)), (NodeId(2), others)]).unwrap();
+        assert!(line(Some(&early)).contains("T00:01:00") && line(Some(&early)).ends_with("on all nodes."));
+        for other in [None, Some(&unknown)] {
+            assert!(line(other).contains("T00:02:00") && line(other).ends_with("on all nodes except n2."));
+        }
+        assert_eq!(erasure(&[(NodeId(1), Some(&node_status(NodeId(1), Vec::new())))]), None);
+    }
+
+    #[test]
     fn the_hash_of_access_toml_is_shown_only_if_nodes_differ() {
         let status = |(node, value)| {
             let counters = vec![Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value }];
-            (
-                node,
-                NodeStatus {
-                    node,
-                    process: 0,
-                    uptime: 0,
-                    actors: Vec::new(),
-                    counters,
-                    version: String::new(),
-                    known_level: 1,
-                    memory: Box::default(),
-                },
-            )
+            (node, node_status(node, counters))
         };
         let remarks = |other| tls_remarks(&[(NodeId(1), 0xab), (NodeId(2), other)].map(status).into(), NodeId(1));
         assert_eq!(remarks(0xab), None);

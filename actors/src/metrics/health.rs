@@ -44,6 +44,9 @@ impl Snapshot {
             ("memory_used_bytes", "Resident memory that counts against the budget"),
             memory(|it| it.resident),
         )?;
+        let erased = self.vitals.erasure.as_ref().map(|it| (Labels::new(), seconds(it.before.0)));
+        let help = "The node's files have no value of a key that was replaced before this Unix time";
+        writer.gauges(("erased_before_seconds", help), erased)?;
         let stalled = [(Labels::new(), seconds(self.vitals.stalled.0))];
         writer.gauges(("disk_stalled_seconds", "How long the disk has not responded"), stalled)
     }

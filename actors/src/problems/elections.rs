@@ -6,7 +6,7 @@ use drachma_protocol::message::operator::LeaderStatus;
 use drachma_protocol::time::Time;
 
 use super::RECENT;
-use super::find::has_leader;
+use crate::group_view::has_leader;
 
 /// The number of failed elections in a row that is reported. A failover takes one election, or two after a tie.
 const FAILED: u64 = 3;

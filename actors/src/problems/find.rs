@@ -6,6 +6,7 @@ use drachma_config::{MemorySettings, sharing_groups};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::damage::DamageStatus;
+use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
@@ -17,7 +18,7 @@ use drachma_protocol::time::{Span, Timestamp};
 
 use super::kinds::{self, Kind};
 use crate::disk;
-use crate::group_view::{GroupView, LAG, oldest_in_doubt};
+use crate::group_view::{GroupView, LAG, has_leader, oldest_in_doubt};
 use crate::storage::Space;
 
 /// A disk that has completed nothing for this long is stalled.
@@ -62,6 +63,8 @@ pub(crate) struct Vitals {
     pub(crate) has_kept_replica: bool,
     /// The timestamp of a row that a reader of the change stream could not get past.
     pub(crate) unreadable: Option<Timestamp>,
+    /// How far it has erased old values, if it does.
+    pub(crate) erasure: Option<ErasureStatus>,
 }
 
 /// A problem that exists at this moment.
@@ -163,6 +166,9 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
     found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
     found.add_if(vitals.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");
+    if let Some(erasure) = vitals.erasure.as_ref().filter(|erasure| erasure.is_late) {
+        found.add(&kinds::ERASURE_STALLED, format!("old values of keys are not erased in time: {}", erasure.cause));
+    }
     if let Some(Timestamp(at)) = vitals.unreadable {
         let text = format!("readers of the change stream and backups stop at the transaction with timestamp {at}");
         found.add(&kinds::UNREADABLE_CHANGE, text);
@@ -194,10 +200,6 @@ fn of_placement(
     };
     found.group = Some(fact.group);
     found.add_if(is_down, &kinds::PLACEMENT_DOWN, "the placement group has no leader; requests are not affected");
-}
-
-pub(super) fn has_leader(leader: &LeaderStatus) -> bool {
-    leader.phase == LeaderPhase::Serving || leader.phase == LeaderPhase::Following && leader.leader.is_some()
 }
 
 fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {

@@ -83,6 +83,7 @@ kinds! {
     DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/guides/runbook.md";
     MAP_UNVERIFIED: "map_unverified", Warning, logged_after(0), "if `drachma member list` agrees with PEER, run `drachma node sync NODE --from PEER`; otherwise revoke the certificate of PEER";
     REPLICA_KEPT: "replica_kept", Warning, logged_after(0), "delete the directory that the log of NODE names once `drachma audit` passes";
+    ERASURE_STALLED: "erasure_stalled", Warning, shown_after(10), "resolve the other problems of NODE, and follow `erasure_stalled` in docs/guides/runbook.md";
     UNREADABLE_CHANGE: "unreadable_change", Warning, logged_after(0), "run `drachma audit`, and follow `unreadable_change` in docs/guides/runbook.md";
     OVERSIZED_MESSAGE: "oversized_message", Warning, logged_after(0), "report this bug, with the log of NODE";
 }

@@ -1,6 +1,7 @@
 //! Tests how problems are derived and reported, and that each has an alert.
 
 use drachma_protocol::message::damage::Hole;
+use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::load::{DeadNode, GroupFigures, Outlook};
 use drachma_protocol::message::members::FollowerStatus;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
@@ -53,6 +54,11 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
     assert_eq!(found(|vitals, _, _| vitals.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
     assert_eq!(found(|vitals, _, _| vitals.has_kept_replica = true), "replica_kept");
+    assert_eq!(found(|vitals, _, _| vitals.erasure = Some(ErasureStatus::default())), "");
+    assert_eq!(
+        found(|vitals, _, _| vitals.erasure = Some(ErasureStatus { is_late: true, ..ErasureStatus::default() })),
+        "erasure_stalled"
+    );
     assert_eq!(
         found(|_, leader, replica| (leader.leader, replica.quarantined) = (None, Some(replica.applied))),
         "quarantined"

@@ -56,6 +56,12 @@ pub(super) fn end(layout: &Layout) -> Option<Position> {
     Some(Position { segment: segment.parse().ok()?, offset: offset.parse().ok()? })
 }
 
+/// Whether a replica stays until an operator deletes it, or that cannot be ruled out.
+pub(super) fn has_kept(layout: &Layout) -> bool {
+    let is_confirmed = |path: &PathBuf| path.extension().is_some_and(|it| it == CONFIRMED);
+    !files::entries(&layout.aside()).is_ok_and(|all| all.iter().all(is_confirmed))
+}
+
 /// Deletes the replicas whose removal is confirmed.
 pub(super) fn delete_confirmed(layout: &Layout) -> Result<(), StorageError> {
     let mut all = files::entries(&layout.aside())?.into_iter();

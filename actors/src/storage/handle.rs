@@ -15,7 +15,7 @@ use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::FreeSpace;
 use drachma_protocol::scrub::{Inventory, ScrubStatus};
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::store::DamagedFile;
 
@@ -27,7 +27,7 @@ use super::own_files::OwnFiles;
 use super::scrub::ScrubHandle;
 use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
-use super::{LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
+use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
 
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
@@ -128,6 +128,14 @@ impl LogHandle {
     pub fn report(&self, file: DamagedFile) {
         // If the log is closed, its next start finds the damage.
         let _ = self.queue.send(Work::Report(file));
+    }
+
+    /// Queues a [step of erasure](drachma_protocol::wal::store::Store::erase), which may cause `LogEvent::SnapshotDue`. Returns the age of
+    /// the log after the last completed one.
+    pub fn erase(&self, now: Date, period: Span, hurries: bool) -> Option<LogAge> {
+        // If the log is closed, its next start continues.
+        let _ = self.queue.send(Work::Erase { now, period, hurries });
+        *self.shared.age()
     }
 
     /// The access list and the denials on the disk.

@@ -71,6 +71,7 @@ use bytes::Bytes;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::time::Date;
 use drachma_protocol::wal::record::{LogDamage, Recovered};
 
 pub use access_file::{StoredAccess, stored_access};
@@ -128,6 +129,15 @@ pub struct SnapshotState {
     pub writing: bool,
 }
 
+/// The age of a node's log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogAge {
+    /// It has no entry from before this date.
+    pub since: Date,
+    /// Whether `aside` keeps a replica, whose age is unknown.
+    pub has_aside: bool,
+}
+
 /// Events of the storage threads.
 #[derive(Debug)]
 pub enum LogEvent {
@@ -144,7 +154,7 @@ pub enum LogEvent {
         /// Its size in bytes.
         bytes: u64,
     },
-    /// The log is long, and only this group still needs its oldest segment: it should take a snapshot.
+    /// The log is long or old, and this group still needs its oldest segment: it should take a snapshot.
     SnapshotDue(GroupId),
     /// A file of the snapshot of this slot is damaged or missing.
     SnapshotDamaged(GroupId, Slot),

@@ -8,8 +8,11 @@ use crossbeam_channel::Sender;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::scrub::Inventory;
+use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::store::DamagedFile;
+
+use super::LogAge;
 
 /// Maximum number of bytes that are queued or being written.
 pub(super) const CREDIT: usize = 16 << 20;
@@ -30,6 +33,12 @@ pub(super) enum Work {
     Report(DamagedFile),
     /// Check whether the node writes the files of level 2 now.
     MapSaved,
+    /// Take a step of erasure, and note the age of the log.
+    Erase {
+        now: Date,
+        period: Span,
+        hurries: bool,
+    },
     Close,
     /// Ends the thread; for the files this is like a crash.
     #[cfg(test)]
@@ -66,6 +75,7 @@ pub(super) struct Shared {
     pub(super) free: AtomicU64,
     /// The placement group in the node's cluster map.
     placement: Mutex<Option<GroupId>>,
+    age: Mutex<Option<LogAge>>,
 }
 
 /// The upper bounds of the buckets of [`Times`], in microseconds.
@@ -135,6 +145,11 @@ impl Shared {
     /// The placement group in the node's cluster map.
     pub(super) fn placement(&self) -> MutexGuard<'_, Option<GroupId>> {
         self.placement.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The age of the log after the last step of erasure.
+    pub(super) fn age(&self) -> MutexGuard<'_, Option<LogAge>> {
+        self.age.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Measures the disk of a directory, which may block. Returns its free and its total bytes.

@@ -11,6 +11,7 @@ use drachma_config::Fsync;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::scrub::Inventory;
+use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::store::DamagedFile;
 
 use super::fatal::{AbortOnPanic, cannot_start, fail};
@@ -20,7 +21,7 @@ use super::open::{self, LogFiles};
 use super::shared::{Append, Fetch, Shared, Work, count};
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_thread::{self, Sizes};
-use super::{LogEvent, StorageError, aside, quarantine};
+use super::{LogAge, LogEvent, StorageError, aside, quarantine};
 
 /// Approximate number of bytes per sync, unless a single request is larger. Limited, so that a client with large
 /// batches does not delay others.
@@ -247,10 +248,22 @@ impl LogThread {
             Work::Report(file) => self.report(file)?,
             Work::MapSaved if self.files.own.has_new_files() => self.files.store.raise_format()?,
             Work::MapSaved => {}
+            Work::Erase { now, period, hurries } => self.erase(now, period, hurries)?,
             Work::Close => self.ending = self.ending.or(Some(Ending::InOrder)),
             #[cfg(test)]
             Work::Crash => self.ending = Some(Ending::Abrupt),
         }
+        Ok(())
+    }
+
+    fn erase(&mut self, now: Date, period: Span, hurries: bool) -> Result<(), StorageError> {
+        let LogFiles { store, layout, .. } = &mut self.files;
+        for group in store.erase(now, period, hurries)? {
+            (self.sink)(LogEvent::SnapshotDue(group));
+        }
+        self.shared.counters.segments_used.store(store.segments().into(), Ordering::Relaxed);
+        let age = LogAge { since: store.oldest_entry().unwrap_or(now), has_aside: aside::has_kept(layout) };
+        *self.shared.age() = Some(age);
         Ok(())
     }
 
