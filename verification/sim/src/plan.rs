@@ -51,6 +51,7 @@ impl Plan {
         swarm.decay = DecayOptions::draw(&mut own);
         swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || own.chance(50));
         swarm.shape.parts = pick(&mut own, &[1, 1, 1, 2, 4]);
+        swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
@@ -150,6 +151,7 @@ const KNOBS: &[Knob] = &[
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
     knob("holds", 1_000_000, |s| s.shape.holds, |s, n| s.shape.holds = n),
     knob("lacks-memory", 100, |s| s.shape.lacks_memory, |s, n| s.shape.lacks_memory = n),
+    knob("erasure", 60, |s| s.shape.erasure, |s, n| s.shape.erasure = n),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob(
         "greedy",
@@ -211,6 +213,7 @@ repairs=N (microseconds between two looks at the disks, lost ones of which are r
 format=N (the format level at which the cluster is founded) \
 upgrade=N (microseconds between two restarts with another version, or orders to raise a format level; 0 for none) \
 holds=N (the least limit of open holds; 0 for none) lacks-memory=N (percent of the time, on each node) \
+erasure=N (seconds after which old values of keys are erased; 0 for never) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 greedy=1 (a client that aims at every limit; 0 for none) \
 vary=N (other draws within the same run)";

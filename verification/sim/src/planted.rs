@@ -312,6 +312,10 @@ fn options_for(bug: Bug) -> Overrides {
             .parse()
             .expect("it is a valid list"),
         Bug::OwnMemoryRejects => "format=2,holds=1000,lacks-memory=30".parse().expect("it is a valid list"),
+        // The last change of a key must outlive the other work of its group.
+        Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => {
+            "format=2,upgrade=0,erasure=10,kinds=none".parse().expect("it is a valid list")
+        }
         Bug::FullGroupKeepsHolds => "format=2,holds=1".parse().expect("it is a valid list"),
         // With this interval, the disk of n1 is too full.
         Bug::DiskLimitIgnored => {

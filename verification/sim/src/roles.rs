@@ -158,6 +158,7 @@ impl Assembly for RealRoles {
             capacity: Capacity {
                 key_change_bytes: KEY_CHANGE_BYTES[seed as usize % 3],
                 holds: self.shape.holds * (1 + seed / 3 % 3),
+                key_change_seconds: self.shape.erasure,
                 ..Capacity::default()
             }
             .into(),

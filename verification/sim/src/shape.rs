@@ -55,6 +55,8 @@ pub struct Shape {
     pub holds: u64,
     /// The percent of the time in which a node lacks memory, until the faults end.
     pub lacks_memory: u64,
+    /// The age at which old values of keys are erased, in seconds; 0 for never.
+    pub erasure: u64,
     /// The number of parts of a ledger's tables, which is also that of the pages in a file of rows. A run has few rows, and a thousand
     /// empty parts would cost more at each start of a replica than they save.
     pub parts: usize,
@@ -93,6 +95,7 @@ impl Shape {
             snapshot_every: pick(rng, &[2 << 10, 8 << 10, 32 << 10, 128 << 10, u64::MAX]),
             holds: 0,
             lacks_memory: 0,
+            erasure: 0,
             parts: 1,
         }
     }

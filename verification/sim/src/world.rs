@@ -14,6 +14,7 @@ mod damage;
 mod decay;
 mod disaster;
 mod effects;
+mod erasure;
 mod events;
 mod faults;
 mod follower;
@@ -355,6 +356,9 @@ impl<'a> World<'a> {
         if self.swarm.repairs.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Repair);
         }
+        if self.swarm.shape.erasure > 0 {
+            self.at(self.now + SAMPLE_EVERY, Event::Erase);
+        }
         self.at(self.now + self.swarm.safety, Event::Heal);
         self.at(self.now + SAMPLE_EVERY, Event::BreakLink);
         self.schedule_fault();
@@ -374,6 +378,7 @@ impl<'a> World<'a> {
 
     fn outcome(self) -> Outcome {
         let rested = self.altered.as_ref().map_or(self.now, |altered| altered.rested);
+        let rested = self.newest.erasure.as_ref().map_or(rested, |deadline| deadline.rested);
         Outcome {
             violation: self.violation,
             hash: self.trace.hash(),
@@ -476,6 +481,7 @@ impl<'a> World<'a> {
             Event::Fault => self.on_fault(),
             Event::Decay => decay::strike(self),
             Event::Scrub => decay::scrubbers::on_turn(self),
+            Event::Erase => erasure::on_turn(self),
             Event::Inspect => decay::inspect(self),
             Event::BreakLink => self.break_link(),
             Event::Mend(links) => self.mend(&links),

@@ -35,7 +35,9 @@ impl Checker for Keys {
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         end.history.transactions.iter().try_for_each(|(txn, record)| answers(*txn, record))?;
-        kept(end.history)?;
+        if end.shape.erasure == 0 {
+            kept(end.history)?;
+        }
         if end.history.opened {
             return Ok(()); // The keys of a workload have their own checker.
         }

@@ -11,6 +11,8 @@ mod anatomy;
 #[cfg(test)]
 mod damage_tests;
 pub mod device;
+#[cfg(test)]
+mod erasure_tests;
 mod image;
 mod own_files;
 pub mod rows;

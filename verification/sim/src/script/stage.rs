@@ -49,6 +49,7 @@ pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: 
         zones: 0,
         holds: 0,
         lacks_memory: 0,
+        erasure: 0,
         witnesses: 0,
         spares: Vec::new(),
         map: genesis.map.clone(),

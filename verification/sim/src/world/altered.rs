@@ -30,7 +30,7 @@ impl World<'_> {
     /// Whether the run is finished.
     pub(super) fn is_finished(&mut self) -> bool {
         if self.altered.is_none() {
-            return self.is_over() && !self.alter_a_state();
+            return super::erasure::is_over(self) && !self.alter_a_state();
         }
         self.is_named()
     }

@@ -318,8 +318,8 @@ impl World<'_> {
         self.at(at, Event::Synced { node, boot });
     }
 
-    /// The log of a node has grown long because of this group.
-    fn snapshot_due(&mut self, node: usize, group: GroupId) {
+    /// The log of a node has grown long or old because of this group.
+    pub(super) fn snapshot_due(&mut self, node: usize, group: GroupId) {
         let of_group =
             |role_slot: &RoleSlot| role_slot.address.group == group && role_slot.address.role == RoleKind::Replica;
         if let Some(role_slot) = self.nodes[node].role_slots.iter().position(of_group) {

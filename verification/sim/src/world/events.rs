@@ -112,6 +112,8 @@ pub(super) enum Event {
     Inspect,
     /// Their scrubbers read.
     Scrub,
+    /// The logs take a step of erasure.
+    Erase,
     /// Another single link breaks.
     BreakLink,
     Mend(BTreeSet<Link>),

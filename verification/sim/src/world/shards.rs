@@ -22,6 +22,7 @@ use super::auditor::Auditor;
 use super::bookkeeper::Bookkeeper;
 use super::decay::Decay;
 use super::disaster::Disasters;
+use super::erasure::Deadline;
 use super::events::Event;
 use super::follower::Follower;
 use super::restorer::Restorer;
@@ -54,6 +55,7 @@ pub(super) struct Newest {
     pub(super) bookkeeper: Bookkeeper,
     pub(super) disasters: Disasters,
     pub(super) decay: Decay,
+    pub(super) erasure: Option<Deadline>,
     pub(super) upgrade: Upgrade,
     pub(super) restorer: Option<Box<Restorer>>,
     /// The guests that each node knows, by its index and start.
@@ -91,6 +93,7 @@ impl Newest {
             disasters: Disasters::new(swarm.disasters, Rng::new(rng.clone().next_u64() ^ 0x6469_7361_7374)),
             decay: Decay::new(Rng::new(rng.clone().next_u64() ^ 0x0064_6563_6179)),
             upgrade: Upgrade::new(swarm, Rng::new(rng.clone().next_u64() ^ 0x0072_6169_7365)),
+            erasure: None,
             restorer: None,
             operator: ShardMover::new(swarm, rng.fork()),
             directories: BTreeMap::new(),

@@ -42,6 +42,7 @@ fn swarm() -> Swarm {
         zones: 0,
         holds: 0,
         lacks_memory: 0,
+        erasure: 0,
         witnesses: 0,
         spares: Vec::new(),
         map: ShardMap::new(Layout::Range(vec![range(1, 5), range(6, 10)]), vec![G1, G2]),

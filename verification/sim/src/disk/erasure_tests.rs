@@ -1,0 +1,71 @@
+//! Tests that a log deletes its entries by their age.
+
+use bytes::Bytes;
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::time::{Date, LogTime, Span};
+use drachma_protocol::wal::record::Record;
+use drachma_protocol::wire::codec::to_vec;
+
+use super::trials::{G1, G2, Log, OWNER, accept};
+use crate::clock::{EPOCH, HOUR};
+
+const WEEK: Span = Span(7 * 24 * HOUR);
+
+fn entry(date: u64) -> Bytes {
+    to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(date), content: Content::Commands(Vec::new()) }).into()
+}
+
+fn has(log: &Log, entry: &[u8]) -> bool {
+    let device = log.0.device();
+    device.files().into_iter().any(|(file, _)| device.bytes(file).windows(entry.len()).any(|bytes| bytes == entry))
+}
+
+/// A step of erasure, this many hours after the first entry. `willing` takes its snapshot, after that entry, if it is asked.
+fn step(log: &mut Log, hours: u64, willing: GroupId) -> Vec<GroupId> {
+    let asked = log.0.erase(Date(EPOCH + hours * HOUR), WEEK, false).expect("the device does not fail");
+    if asked.contains(&willing) {
+        log.snapshot(willing, Slot(1));
+        log.commit(willing, &[Record::Snapshot(Slot(1))]);
+    }
+    log.summarise();
+    asked
+}
+
+#[test]
+fn r23_an_idle_log_loses_its_last_entry_within_a_day_however_often_it_restarts() {
+    let mut log = Log::new(OWNER, true);
+    log.commit(G1, &[accept(0, entry(EPOCH))]);
+    let segment = log.0.position().segment;
+    for hours in 0..100 {
+        log = Log::open(log.stop()).0;
+        let asked = step(&mut log, hours, G1);
+        assert_eq!(asked, if hours == 13 { vec![G1] } else { Vec::new() }, "after {hours} hours");
+        assert_eq!(has(&log, &entry(EPOCH)), hours < 14, "after {hours} hours");
+        assert_eq!(log.0.oldest_entry(), (hours < 14).then_some(Date(EPOCH)));
+    }
+    assert_eq!(log.0.position().segment, segment + 2, "a log without entries causes no work");
+}
+
+#[test]
+fn a_group_that_takes_no_snapshot_stalls_erasure_without_filling_the_disk() {
+    let mut log = Log::new(OWNER, true);
+    for group in [G1, G2] {
+        log.commit(group, &[accept(0, entry(EPOCH)), Record::Chosen(Slot(1))]);
+    }
+    let rounds = (0..100).filter(|hours| step(&mut log, *hours, G1).contains(&G2)).count();
+    assert_eq!((rounds, log.0.segments(), log.0.oldest_entry()), (44, 2, Some(Date(EPOCH))));
+    for hours in 100..104 {
+        step(&mut log, hours, G2);
+    }
+    assert!(!has(&log, &entry(EPOCH)) && log.0.oldest_entry().is_none());
+}
+
+#[test]
+fn an_entry_from_before_the_clocks_agreed_has_no_age() {
+    let mut log = Log::new(OWNER, true);
+    log.commit(G1, &[accept(0, entry(HOUR))]);
+    assert_eq!((step(&mut log, 0, G2), log.0.oldest_entry()), (Vec::new(), None));
+    assert_eq!(log.0.erase(Date(EPOCH), WEEK, true), Ok(vec![G1]));
+}
