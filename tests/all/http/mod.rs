@@ -6,6 +6,7 @@ mod access;
 pub(crate) mod api;
 mod bad_input;
 mod changes;
+mod erasure;
 mod events;
 mod failures;
 mod lists;
