@@ -328,6 +328,21 @@ const checks = {
     await browser.sees('.banner', /Committed/);
   },
 
+  async 'an account shows its freeze, its limit, its metadata, and who changed them'() {
+    await pay('case-1', { update: [{ ledger: 'EUR', name: 'fees', frozen: 'debits', overdraft_limit: '50.00', metadata: { tier: 'gold' } }] });
+    await pay('clearing-1', { transfers: [{ ...leg('fees', 'bank', '0.10'), force: true }] });
+    await search('EUR/fees');
+    await browser.sees('.badge', /Debits frozen/);
+    await browser.sees('.figure', /Spendable .* overdraft limit of 50\.00/);
+    await browser.sees('[aria-label=Metadata]', /tier gold/);
+    await browser.sees('[aria-label=Payments] tr', /Forced clearing-1/);
+    await browser.click('.tabs a', /Updates/);
+    await browser.sees('[aria-label=Updates] tr', /case-1 Debits frozen; Overdraft limit from 0\.00 to 50\.00; Metadata changed owner/);
+    await isUsable();
+    await browser.click('[aria-label=Updates] a', /case-1/);
+    await browser.sees('[aria-label="Updates of accounts"] tr', /fees Debits frozen; Overdraft limit 50\.00/);
+  },
+
   async 'empty states are centred, whatever their icon'() {
     await search('nothing');
     await browser.sees('.empty', /Nothing found/);

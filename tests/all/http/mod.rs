@@ -7,6 +7,7 @@ pub(crate) mod api;
 mod bad_input;
 mod changes;
 mod erasure;
+mod controls;
 mod events;
 mod failures;
 mod lists;

@@ -15,6 +15,10 @@ fn r20_no_planted_chart_survives_the_upgrade() {
     let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
     api.put(path, chart.clone()).fails(400, "invalid_request").says("upgrade finish");
     api.get("/v1/ledgers/EUR/report?by=name").is(200);
+    // Its metadata is a reserved key, too, but its name stays free.
+    let new = json!({"ledger": "EUR", "name": "early"});
+    let update = json!({"create": [new], "update": [{"ledger": "EUR", "name": "early", "metadata": {"tier": "gold"}}]});
+    api.pay("early", &update).fails(400, "invalid_request").says("upgrade finish");
 
     rig.says(0, "backup saved");
     rig.expect(0, "restore saved --prepare new.toml", "1 of the reserved keys");
@@ -27,5 +31,6 @@ fn r20_no_planted_chart_survives_the_upgrade() {
     rig.says(0, "upgrade finish");
     api.get(path).fails(404, "no_such_chart");
     until("the level is known", || api.put(path, chart.clone()).status == 200);
+    until("all groups know it", || api.pay("early", &update).status == 201);
     rig.says(0, "upgrade finish");
 }

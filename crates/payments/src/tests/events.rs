@@ -2,8 +2,8 @@
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    Change, ChangeFilter, Changed, Decided, Grant, NewAccount, PendingState, PendingTransfer, Posting, PostingKind,
-    Record, Sides, Switch, Transfer, Transition, UserRole,
+    Change, ChangeFilter, Changed, Decided, Freeze, Grant, NewAccount, PendingState, PendingTransfer, Posting,
+    PostingKind, Record, Sides, Switch, Terms, Transfer, Transition, Update, UserRole,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Moment, Timestamp};
@@ -98,6 +98,21 @@ fn r21_the_id_of_an_event_follows_from_its_content() {
     assert_eq!(all[0].to_string(), "evt_3afd21072769bff34b1859474e9d1cf3");
     assert_eq!(all[0].to_string().parse(), Ok(all[0]));
     assert!(["", "evt_1", &all[0].to_string()[4..]].iter().all(|text| text.parse::<EventId>().is_err()));
+}
+
+#[test]
+fn an_update_is_an_event_of_its_own_but_forcing_only_marks_the_transfer() {
+    let updated = |it: Update| Changed::Transition(Box::new(Transition::Updated(it.applied_to(Terms::default()))));
+    let forced = Update { forced: true, ..Update::of(AccountId(1), 978) };
+    let all = events(7, RAW, vec![posted(1, 100), updated(forced)]);
+    assert!(matches!(&all[..], [Event { what: Happened::Raw { transfers, .. }, .. }] if transfers[0].forced));
+
+    let change = Update { frozen: Some(Freeze::All), overdraft_limit: Some(500), ..forced };
+    let all = events(7, RAW, vec![switched(true), updated(change)]);
+    let [closed, Event { id, what: Happened::Updated { change, .. }, .. }] = &all[..] else { panic!("{all:?}") };
+    assert_ne!(closed.id, *id);
+    let found = (change.before.frozen, change.after.frozen, change.after.overdraft_limit.to_string());
+    assert_eq!(found, (Freeze::No, Freeze::All, "5.00".to_owned()));
 }
 
 #[test]

@@ -9,11 +9,11 @@ use super::*;
 const CONFLICT: Answer = Answer::Transacted { status: Status::IdConflict(None), replayed: false, decision: None };
 const UNKNOWN: Error = Error::Unknown(Status::Unknown);
 
-fn euros() -> Answer {
+pub(super) fn euros() -> Answer {
     Answer::Ledger(ledgers(&["EUR"]).0.remove(0))
 }
 
-fn found(stored: &Stored) -> Answer {
+pub(super) fn found(stored: &Stored) -> Answer {
     Answer::Record(RecordReply::Found(Box::new(stored.record.clone()), None))
 }
 
@@ -22,23 +22,23 @@ fn ended(outcome: Outcome) -> Answer {
     Answer::Transacted { status: outcome.into(), replayed: false, decision }
 }
 
-fn balance(cents: u128, rule: Rule) -> Answer {
+pub(super) fn balance(cents: u128, rule: Rule) -> Answer {
     Answer::Accounts(vec![account("bob", rule, cents, 0)])
 }
 
 /// A payer that has taken these answers without ending.
-fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = Answer>) -> Payer<'static> {
+pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = Answer>) -> Payer<'static> {
     let mut payer = Payer::new(&parse(name), Cow::Owned(payment)).unwrap();
     answers.into_iter().for_each(|answer| assert_eq!(payer.on_answer(Ok(answer)), None));
     payer
 }
 
-fn sending(payer: &Payer<'_>) -> Transaction {
+pub(super) fn sending(payer: &Payer<'_>) -> Transaction {
     let Question::Transact(transaction) = payer.question() else { panic!("{:?}", payer.question()) };
     transaction.clone()
 }
 
-fn end(mut payer: Payer<'_>, answer: Answer) -> Result<Receipt, Error> {
+pub(super) fn end(mut payer: Payer<'_>, answer: Answer) -> Result<Receipt, Error> {
     payer.on_answer(Ok(answer)).unwrap()
 }
 

@@ -1,0 +1,178 @@
+//! Updates of accounts, forced transfers, and the guards of sweeps.
+
+use drachma_types::model::{Freeze, RecordReply, Update};
+
+use super::machines::{balance, end, euros, found, payer, sending};
+use super::*;
+
+fn update(name: &str) -> AccountUpdate {
+    AccountUpdate::new(parse("EUR"), parse(name))
+}
+
+fn freeze(name: &str) -> AccountUpdate {
+    AccountUpdate { frozen: Some(Freeze::Debits), ..update(name) }
+}
+
+fn limit(name: &str, amount: &str) -> AccountUpdate {
+    AccountUpdate { overdraft_limit: Some(parse(amount)), ..update(name) }
+}
+
+fn pair(name: &str, key: &str, value: &str) -> AccountUpdate {
+    AccountUpdate { metadata: BTreeMap::from([(key.to_owned(), value.to_owned())]), ..update(name) }
+}
+
+fn updating(update: impl Into<Vec<AccountUpdate>>) -> Payment {
+    Payment { update: update.into(), ..Payment::default() }
+}
+
+fn forcing(mut payment: Payment, legs: &[usize]) -> Payment {
+    legs.iter().for_each(|index| payment.transfers[*index].force = true);
+    payment
+}
+
+fn id(name: &str) -> AccountId {
+    parse::<AccountRef>(name).id(978)
+}
+
+#[test]
+fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
+    let update = vec![limit("alice", "5.0"), pair("bob", "address", "Secret Street"), pair("carol", "address", "")];
+    let payment = Payment { update, ..forcing(pay("alice bob 1.00, dana bob 2.00, bob fees 3.00"), &[0, 1]) };
+    let transaction = sent(&plan("u", &payment, None), |_| {});
+    let of = |name| Update::of(id(name), 978);
+    let expected = [
+        Update { overdraft_limit: Some(500), forced: true, ..of("alice") },
+        Update { metadata: true, ..of("bob") },
+        Update { metadata: true, ..of("carol") },
+        Update { forced: true, ..of("dana") },
+    ];
+    assert_eq!(Vec::from_iter(transaction.updates().copied()), expected);
+    let key = |name| Key::of_account(978, id(name), "address").unwrap();
+    assert!(matches!(&transaction.operations[7..], [Operation::Put(put), Operation::Delete(gone)]
+        if put.key == key("bob") && *gone == key("carol")));
+
+    let record = stored(&transaction);
+    assert!(!to_vec(&record.record).windows(6).any(|bytes| bytes == b"Secret" || bytes == b"addres"));
+    let Receipt { updated, transfers, kind, .. } = receipt(record);
+    assert_eq!(
+        (kind, updated),
+        (Kind::Payment, vec![limit("alice", "5.00"), self::update("bob"), self::update("carol")])
+    );
+    assert_eq!(Vec::from_iter(transfers.iter().map(|line| line.forced)), [true, true, false]);
+}
+
+#[test]
+fn a_bad_update_is_refused_with_its_place() {
+    let large = "x".repeat(METADATA_LIMIT / 2 - 1);
+    assert!(try_plan("u", &updating([pair("a", "k", &large), pair("b", "k", &large)]), None).is_ok());
+    assert!(try_plan("u", &updating([pair("a", &"k".repeat(METADATA_KEY_LIMIT), "v")]), None).is_ok());
+    for (payment, expected) in [
+        (updating([update("a")]), "invalid /update/0"),
+        (updating([freeze("a"), limit("a", "1.00")]), "invalid /update/1"),
+        (updating([limit("a", "-1.00")]), "invalid_amount /update/0/overdraft_limit"),
+        (updating([limit("a", "500")]), "invalid_amount /update/0/overdraft_limit"),
+        (updating([pair("a", "", "v")]), "invalid /update/0/metadata"),
+        (updating([pair("a", &"k".repeat(METADATA_KEY_LIMIT + 1), "v")]), "invalid /update/0/metadata"),
+        (updating([pair("a", "k", &large), pair("b", "kk", &large)]), "invalid /update/1/metadata"),
+        (updating(vec![freeze("a"); LEGS_LIMIT + 1]), "invalid /update"),
+        (forcing(hold("a b 1.00"), &[0]), "invalid /transfers/0/force"),
+    ] {
+        assert_eq!(refusal(try_plan("u", &payment, None)), expected, "{payment:?}");
+    }
+}
+
+#[test]
+fn a_rejection_points_at_the_update_or_the_frozen_debit() {
+    let create = vec![Create::new(parse("EUR"), parse("new"))];
+    let update = vec![pair("ghost", "k", "v"), limit("bob", "1.00"), limit("new", "1.00")];
+    let payment = Payment { create, update, ..pay("alice bob 1.00, bob fees 1.00") };
+    let transaction = sent(&plan("u", &payment, None), |_| {});
+    for (reason, blame, expected) in [
+        (Reason::NoSuchAccount, Blame::Account(id("ghost")), "no_such_account /update/0 ghost"),
+        (Reason::NoFloor, Blame::Account(id("bob")), "no_floor /update/1 bob"),
+        (Reason::NoFloor, Blame::Account(id("new")), "no_floor /update/2 new"),
+        (Reason::NoFloor, Blame::Operation(4), "no_floor /update/1 bob"),
+        (Reason::TooLarge, Blame::Operation(6), "too_large /update"),
+        (Reason::Frozen, Blame::Account(id("bob")), "frozen /transfers/1 bob"),
+        (Reason::Frozen, Blame::Account(id("fees")), "frozen /transfers/1 fees"),
+    ] {
+        assert_eq!(shown(decided(&transaction, Outcome::Rejected(reason), Some(blame))), expected);
+    }
+}
+
+#[test]
+fn before_level_2_an_update_is_refused_unless_its_name_has_an_outcome() {
+    for payment in [updating([freeze("a")]), forcing(pay("a b 1.00"), &[0])] {
+        let early = || payer("u", payment.clone(), [euros(), Answer::TooEarly]);
+        let refused = end(early(), Answer::Record(RecordReply::Absent)).unwrap_err();
+        assert!(refused.code() == Some(Code::Invalid) && refused.to_string().contains("upgrade finish"), "{refused}");
+        assert!(matches!(end(early(), found(&made("u", &pay("a b 1.00"), None))), Err(Error::Conflict(_))));
+    }
+}
+
+#[test]
+fn r17_a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
+    let conditions = vec![Check::Committed(parse("kyc"))];
+    let payment = Payment { conditions, ..pay("alice fees 1.00, bob fees 1.00, bob bank sweep") };
+    let sweep = |cents| sending(&payer("s", payment.clone(), [euros(), balance(cents, Rule::NoOverdraft)]));
+    assert_eq!(sweep(100).conditions.len(), 1, "a sweep of zero takes nothing");
+
+    let transaction = sweep(500);
+    let failing = |cents, held| {
+        let mut account = account("bob", Rule::NoOverdraft, cents, held).unwrap();
+        account.terms.overdraft_limit = 10_000;
+        transaction.conditions.iter().position(|it| !it.holds_for(&account))
+    };
+    assert_eq!([failing(500, 0), failing(499, 0), failing(500, 1), failing(0, 900)], [None, Some(3), Some(3), Some(3)]);
+    let rejected = |index| decided(&transaction, Outcome::Rejected(Reason::Condition), Some(Blame::Condition(index)));
+    assert_eq!(shown(rejected(3)), "exceeds_credits /transfers/2 bob");
+    assert_eq!(shown(rejected(0)), "condition /conditions/0");
+
+    // Version 0.2.0 has sent it without the guard.
+    let plan = plan("s", &payment, None);
+    let old = sent(&plan, |facts| facts.swept = vec![account("bob", Rule::NoOverdraft, 500, 0)]);
+    assert!(old != transaction && plan.is_answered_by(&stored(&old)) && plan.is_answered_by(&rejected(3)));
+}
+
+#[test]
+fn r26_a_request_forces_all_its_transfers_from_an_account_or_none() {
+    let both = || pay("alice bob 1.00, alice mallory 99.00");
+    assert!(try_plan("f", &forcing(both(), &[0, 1]), None).is_ok());
+    for one in [0, 1] {
+        assert_eq!(refusal(try_plan("f", &forcing(both(), &[one]), None)), "invalid /transfers/1/force");
+    }
+    // The same account by its number.
+    let aliased = forcing(pay(&format!("alice bob 1.00, ~{} mallory 99.00", id("alice").0)), &[0]);
+    assert_eq!(refusal(try_plan("f", &aliased, None)), "invalid /transfers/1/force");
+
+    let with = |earlier: Payment, legs| Payment { action: earlier.action, ..forcing(pay(legs), &[0]) };
+    let (paid, held) = (made("p", &pay("alice bob 9.00"), None), made("h", &hold("alice bob 9.00"), None));
+    let refund = with(reverse("p", ""), "bob fees 1.00");
+    assert_eq!(refusal(try_plan("f", &refund, Some(&paid))), "invalid /transfers/0/force");
+    assert!(try_plan("f", &with(capture("h", ""), "alice bob 1.00"), Some(&held)).is_ok());
+}
+
+#[test]
+fn r27_a_record_answers_a_request_only_with_its_updates() {
+    let with = |update: Vec<AccountUpdate>| Payment { update, ..pay("alice bob 1.00") };
+    let requests = [
+        with(Vec::new()),
+        forcing(with(Vec::new()), &[0]),
+        with(vec![freeze("alice")]),
+        with(vec![freeze("bob")]),
+        with(vec![limit("alice", "1.00")]),
+        with(vec![pair("alice", "k", "v")]),
+    ];
+    for request in &requests {
+        let (plan, digest) = (plan("u", request, None), made("u", request, None).note.unwrap().digest);
+        for other in &requests {
+            let mut forged = made("u", other, None);
+            assert_eq!(forged.note.as_ref().unwrap().digest == digest, other == request);
+            forged.note.as_mut().unwrap().digest = digest;
+            assert_eq!(plan.is_answered_by(&forged), other == request, "{request:?} by {other:?}");
+        }
+    }
+    let answers = |one, other| plan("u", &updating([one]), None).is_answered_by(&made("u", &updating([other]), None));
+    assert!(answers(limit("alice", "1.0"), limit("alice", "1.00")));
+    assert!(!answers(pair("alice", "k", "v"), pair("alice", "k", "w")));
+}
