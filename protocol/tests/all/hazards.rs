@@ -87,7 +87,7 @@ fn every_hazard_of_lists_reports_and_events_has_the_tests_that_are_listed() {
 
 #[test]
 fn every_hazard_of_accounts_that_change_has_the_tests_that_are_listed() {
-    assert_eq!(check("Accounts that change\n"), 7);
+    assert_eq!(check("Accounts that change\n"), 11);
 }
 
 #[test]
