@@ -35,9 +35,15 @@ func (c *Client) CreateAccount(ctx context.Context, ledger, name string, account
 	return fetch[Account](ctx, c, request{method: "PUT", path: path(accountPath, ledger, name), body: account, writes: true})
 }
 
-// Account returns an account with its amounts.
+// Account returns an account with its amounts, its freeze and its overdraft limit.
 func (c *Client) Account(ctx context.Context, ledger, name string) (*Account, error) {
 	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name)})
+}
+
+// AccountWithMetadata returns an account as [Client.Account] does, and its Metadata.
+func (c *Client) AccountWithMetadata(ctx context.Context, ledger, name string) (*Account, error) {
+	query := with(nil, "include", "metadata")
+	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name), query: query})
 }
 
 // AccountAt returns an account with only the balance of everything dated before at.
@@ -88,7 +94,7 @@ func (c *Client) AccountsByName(ledger string, filter AccountFilter) List[Accoun
 	return list
 }
 
-// Period selects the entries of a statement. The zero value selects all, oldest first.
+// Period selects the entries of a statement, or the updates of an account. The zero value selects all, oldest first.
 type Period struct {
 	// Since is the start, inclusive.
 	Since time.Time
@@ -136,6 +142,14 @@ func (c *Client) StatementCSV(ctx context.Context, ledger, name string, period P
 		}
 		r.query.Set("cursor", header.Get("Drachma-Next"))
 	}
+}
+
+// Updates lists the changes of an account's freeze, overdraft limit and metadata, and who has made them. They have no
+// effective date, so it ignores Effective.
+func (c *Client) Updates(ledger, name string, period Period) List[TermsChange, UpdatePage] {
+	period.Effective = false
+	split := func(page *UpdatePage) ([]TermsChange, string) { return page.Data, page.Next }
+	return List[TermsChange, UpdatePage]{c, path(accountPath+"/updates", ledger, name), period.query(), split}
 }
 
 // Holds lists an account's open holds, from it and for it.

@@ -413,6 +413,17 @@ func TestAReportThatHasFailedOrHasTakenMostOfItsTimeIsNotBegunAgain(t *testing.T
 	equal(t, result(nil, err), "unknown")
 }
 
+func TestAClosingGetsAllOfItsTimeAndAfterALostResponseOnlyALaterClosingSettlesIt(t *testing.T) {
+	later := response{Status: 409, Body: []byte(`{"code":"already_closed","outcome":"refused"}`)}
+	c, seen := fake(t, Config{Timeout: time.Hour}, append(named("cut", "denied", "cut"), later))
+	for _, want := range []string{"unknown denied", "refused already_closed"} {
+		_, err := c.ClosePeriod(t.Context(), "EUR", ClosePeriodRequest{Before: time.Unix(1, 0).UTC(), KeepTotals: Ptr(false)})
+		equal(t, result(nil, err)+" "+Code(err), want)
+	}
+	equal(t, seen()[0].body, `{"before":"1970-01-01T00:00:01Z","keep_totals":false}`)
+	equal(t, seen()[0].Header.Get("Prefer"), "wait=900, handling=strict")
+}
+
 func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c, seen := fake(t, Config{}, bodies(`{"id":"x","outcome":"committed"}`))
 	ctx := t.Context()
@@ -440,6 +451,9 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c.Chart(ctx, "x")
 	c.SetChart(ctx, "x", Chart{})
 	c.Report(ctx, "x", ReportOptions{})
+	c.ClosePeriod(ctx, "x", ClosePeriodRequest{})
+	c.Closing(ctx, "x")
+	c.Updates("x", "x", Period{}).Page(ctx, "")
 	c.Whoami(ctx)
 	c.Cluster(ctx, time.Minute)
 	var sent, documented []string

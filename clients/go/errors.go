@@ -80,7 +80,7 @@ func errorOf(problem *Problem, inDoubt bool) *Error {
 			e.Kind = ErrKeysTrimmed
 		case problem.Code == "cursor_diverged":
 			e.Kind = ErrCursorDiverged
-		case problem.Code == "exists_different" || !inDoubt:
+		case problem.Code == "exists_different" || problem.Code == "already_closed" || !inDoubt:
 			e.Kind = ErrRefused
 		default:
 			e.detail += " An earlier attempt got no answer, and may have taken effect."

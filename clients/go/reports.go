@@ -33,6 +33,8 @@ type ReportOptions struct {
 	Effective bool
 	// NoBalances leaves out Opening and Closing, which is much faster for a period long ago.
 	NoBalances bool
+	// Recompute reads the postings even if a closing has kept their totals.
+	Recompute bool
 }
 
 func (o ReportOptions) request(ledger, format string) request {
@@ -45,6 +47,9 @@ func (o ReportOptions) request(ledger, format string) request {
 	}
 	if o.NoBalances {
 		query.Set("balances", "false")
+	}
+	if o.Recompute {
+		query.Set("recompute", "true")
 	}
 	return request{method: "GET", path: path("/ledgers/%s/report", ledger), query: query, isLong: true}
 }
@@ -62,4 +67,17 @@ func (c *Client) ReportCSV(ctx context.Context, ledger string, options ReportOpt
 		return nil, err
 	}
 	return *file, nil
+}
+
+// ClosePeriod closes a ledger's periods before a past date, for good. Transfers with an earlier effective date are then
+// rejected with "period_closed". Repeating it is harmless; if a later date is closed, the error has the code
+// "already_closed". Keeping the totals takes as long as a [Client.Report], so give ctx a late deadline.
+func (c *Client) ClosePeriod(ctx context.Context, ledger string, closing ClosePeriodRequest) (*ClosedPeriod, error) {
+	to := path("/ledgers/%s/close-period", ledger)
+	return fetch[ClosedPeriod](ctx, c, request{method: "POST", path: to, body: closing, writes: true, isLong: true})
+}
+
+// Closing returns the date before which a ledger's periods are closed. It is the zero time if none are.
+func (c *Client) Closing(ctx context.Context, ledger string) (*Closing, error) {
+	return fetch[Closing](ctx, c, request{method: "GET", path: path("/ledgers/%s/closing", ledger)})
 }

@@ -17,6 +17,7 @@ type Receipt struct {
 }
 
 // Pay makes a payment, or with Hold reserves one. It takes effect at most once, however often you call Pay with its key.
+// With Update, it freezes accounts, or sets their overdraft limits and metadata; it then needs no transfers.
 //
 // The key names the transaction for good, such as "order-4711". Derive it from the business event, or store it before
 // you call. It has 1 to 255 letters, digits and -_.:=, and begins with none of .:=. With several groups, form it

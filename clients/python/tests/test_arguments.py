@@ -7,7 +7,7 @@ import json
 import pickle
 import re
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, timezone
 from decimal import Decimal
 from typing import Any
 
@@ -15,7 +15,7 @@ import pytest
 
 import drachma
 from conftest import ROOT, Fake
-from drachma.books import BlockingBooks, Books, Hold, Leg, Payment, PaymentRejected, Refused, with_home
+from drachma.books import BlockingBooks, Books, Hold, Leg, Payment, PaymentRejected, Refused, Update, with_home
 from drachma.changes import AsyncChangeStream, ChangeStream
 from drachma.events import AsyncEventStream, EventStream
 
@@ -56,6 +56,11 @@ def paying(amount: Any) -> Callable[[Any], object]:
         lambda books: books.transaction_page(text="\udce4"),
         lambda books: books.transaction_page(ledger="EUR", min_amount=1.5),
         lambda books: books.report("EUR", until=datetime(2026, 1, 1)),
+        lambda books: books.pay("k", update=[Update("EUR", "a", overdraft_limit=0.5)]),  # type: ignore[arg-type]
+        lambda books: books.pay("k", update=[Update("EUR", "a", metadata={"email": None})]),  # type: ignore[dict-item]
+        lambda books: books.pay("k", update=[("EUR", "a")]),
+        lambda books: books.close_period("EUR", datetime(2026, 1, 1)),
+        lambda books: books.close_period("EUR", None),
         lambda books: books.set_chart("EUR", [("Cash", "asset")]),
     ],
 )
@@ -74,6 +79,22 @@ def test_a_mistake_in_a_batch_names_its_payment(extras: Any, fake: Fake) -> None
         client.books.batch([Payment("payout-1"), Payment("payout-2", **extras)])
     assert str(caught.value.field).startswith("/transactions/1")
     assert not fake.seen
+
+
+def test_zero_is_a_limit_and_only_a_forced_transfer_says_so(fake: Fake) -> None:
+    fake.give({"status": 201, "body": {"id": "k", "outcome": "committed"}})
+    legs = [Leg("JPY", "a", "b", 1), Leg("JPY", "b", "c", 1, force=True)]
+    with drachma.Client(fake.urls, "t") as client:
+        client.books.pay("k", legs, update=[Update("JPY", "a", overdraft_limit=0)])
+    assert [it.get("force") for it in fake.seen[0].body["transfers"]] == [None, True]
+    assert fake.seen[0].body["update"] == [{"ledger": "JPY", "name": "a", "overdraft_limit": "0"}]
+
+
+def test_a_closing_gets_all_its_time_and_a_later_one_settles_it_after_a_lost_response(fake: Fake) -> None:
+    fake.give({"fault": "cut"}, {"status": 409, "body": {"code": "already_closed", "outcome": "refused"}})
+    with drachma.Client(fake.urls, "t") as client, pytest.raises(Refused, match="already_closed"):
+        client.books.close_period("EUR", datetime(2026, 1, 1, tzinfo=timezone.utc), timeout=3600)
+    assert [it.headers["Prefer"] for it in fake.seen] == ["wait=900, handling=strict"] * 2
 
 
 def test_a_misspelt_argument_is_not_ignored(fake: Fake) -> None:

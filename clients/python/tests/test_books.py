@@ -28,6 +28,8 @@ from drachma.books import (
     Range,
     Receipt,
     Refused,
+    Terms,
+    Update,
     with_home,
 )
 
@@ -151,6 +153,23 @@ async def test_lists(books: Books) -> None:
     assert (sums.total.balance, sums.codes[7].balance) == (Decimal(0), (await books.account("CHF", "bank")).balance)
     with pytest.raises(Refused, match="exists_different"):
         await books.define("CHF", number=756, scale=3)
+
+
+async def test_an_update_is_in_its_receipt_and_in_the_statement(books: Books) -> None:
+    await open_accounts(books, "firm")
+    receipt = await books.pay("grant", update=[Update("CHF", "firm", overdraft_limit="5.0", metadata={"tier": "gold"})])
+    assert receipt.updated == (Update("CHF", "firm", overdraft_limit=Decimal("5.00")),)
+    await books.pay("freeze", update=[Update("CHF", "firm", frozen="all")])
+
+    statement = await books.statement("CHF", "firm")
+    grant, freeze = statement.updates
+    assert (grant.at, grant.metadata_changed, freeze.metadata_changed) == (receipt.at, True, False)
+    assert (freeze.before, freeze.after) == (Terms("no", Decimal(5)), Terms("all", Decimal(5)))
+    assert [it async for it in books.updates("CHF", "firm", newest=True)] == [freeze, grant]
+    assert [it async for it in books.updates("CHF", "firm", since=freeze.at)] == [freeze]
+    assert (await books.account("CHF", "firm")).metadata is None
+    past = await books.account("CHF", "firm", at=receipt.at, metadata=True)
+    assert (past.frozen, past.spendable, past.metadata) == (None, None, {"tier": "gold"})
 
 
 async def test_keys_change_with_the_money_and_are_read_in_one_snapshot(books: Books) -> None:

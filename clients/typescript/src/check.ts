@@ -7,8 +7,10 @@ function refuse(rule: string, code = "invalid_request"): never {
   throw new RefusedError(`${code}: ${rule}`, code);
 }
 
-/** Refuses the forms that mean everything to a node of version 0.2.0, which has no strict tokens. */
-export function checkForms({ transfers, hold }: api.TransactionRequest): void {
+/** Refuses the forms that mean everything to a node of version 0.2.0, which has no strict tokens, or nothing to any. */
+export function checkForms({ transfers, hold, update }: api.TransactionRequest): void {
+  // JSON leaves out a pair whose value is `undefined`, so data that the caller means to delete would stay.
+  if (Array.isArray(update)) for (const it of update) pairs("metadata", it?.metadata ?? {});
   if (Array.isArray(transfers) && transfers.some((transfer) => transfer?.amount === "all")) {
     refuse(
       "`all` is not an amount; to pay everything that is available, write `sweep: true` instead",

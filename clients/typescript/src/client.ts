@@ -47,6 +47,17 @@ export interface StatementOptions extends ListOptions, Period {
   order?: "asc" | "desc";
 }
 
+/** The period and order of an account's updates. Default: all, oldest first. */
+export type UpdatesOptions = Omit<StatementOptions, "dates">;
+
+/** What to read of an account. Default: its present amounts and terms. */
+export interface AccountOptions extends CallOptions {
+  /** Only the balance of everything dated before this. */
+  at?: Date | string;
+  /** Adds its present metadata. */
+  include?: "metadata";
+}
+
 /** Selects the transactions that match all of these. Default: all committed ones. */
 export interface TransactionsOptions extends ListOptions, Period {
   /** The name or number of a ledger. */
@@ -91,6 +102,8 @@ export interface ReportOptions extends CallOptions, Period {
   line?: string;
   /** `false` leaves out `opening` and `closing`, which is much faster for a period long ago. */
   balances?: boolean;
+  /** `true` reads the postings even if a closing has kept their totals. */
+  recompute?: boolean;
 }
 
 type Query = Record<string, string | number | boolean | Date | Record<string, string> | undefined>;
@@ -110,6 +123,7 @@ export class Drachma {
 
   /**
    * Makes a payment, or with `hold` reserves one. It takes effect at most once, however often you call this with its key.
+   * With `update`, it freezes accounts, or sets their overdraft limits and metadata; it then needs no transfers.
    *
    * @param key Names the transaction for good, such as `order-4711`. Derive it from the business event, or store it
    * before you call. It has 1 to 255 letters, digits and `-_.:=`, and begins with none of `.:=`. With several groups,
@@ -250,6 +264,22 @@ export class Drachma {
     return this.#send(report(ledger, options, "csv"), options);
   }
 
+  /**
+   * Closes a ledger's periods before a past date, for good. Transfers with an earlier effective date are then rejected
+   * with `period_closed`. Repeating it is harmless. Keeping the totals takes as long as a `report`, so raise `timeoutMs`.
+   *
+   * @throws `RefusedError` with the code `already_closed` if a later date is closed.
+   */
+  async closePeriod(ledger: string, body: api.ClosePeriodRequest, options?: CallOptions): Promise<api.ClosedPeriod> {
+    const url = path`/ledgers/${ledger}/close-period`;
+    return this.#send({ method: "POST", path: url, body, writes: true, isLong: true }, options);
+  }
+
+  /** The date before which a ledger's periods are closed, if any are. */
+  async closing(ledger: string, options?: CallOptions): Promise<api.Closing> {
+    return this.#get(path`/ledgers/${ledger}/closing`, {}, options);
+  }
+
   /** Creates an account, by default without overdraft. Repeating it with the same content is harmless. */
   async createAccount(
     ledger: string,
@@ -260,9 +290,9 @@ export class Drachma {
     return this.#send({ method: "PUT", path: account(ledger, name), body, writes: true }, options);
   }
 
-  /** An account with its amounts; with `at`, only the balance of everything dated before it. */
-  async account(ledger: string, name: string, options?: CallOptions & { at?: Date | string }): Promise<api.Account> {
-    return this.#get(account(ledger, name), { at: options?.at }, options);
+  /** An account with its amounts, its freeze and its overdraft limit. */
+  async account(ledger: string, name: string, options?: AccountOptions): Promise<api.Account> {
+    return this.#get(account(ledger, name), { at: options?.at, include: options?.include }, options);
   }
 
   /** Closes an account, so that it accepts no transfers. It must have a balance of zero and no holds. */
@@ -303,6 +333,12 @@ export class Drachma {
       cursor = headers.get("Drachma-Next") ?? undefined;
     } while (cursor !== undefined);
     return text;
+  }
+
+  /** The changes of an account's freeze, overdraft limit and metadata, and who has made them. */
+  updates(ledger: string, name: string, options: UpdatesOptions = {}): List<api.UpdatePage> {
+    const { since, until, order } = options;
+    return this.#list(`${account(ledger, name)}/updates`, { since, until, order }, options);
   }
 
   /** An account's open holds, from it and for it. */
@@ -405,8 +441,8 @@ function account(ledger: string, name: string): string {
 }
 
 function report(ledger: string, options: ReportOptions, format?: "csv"): Request {
-  const { by, depth, match, line, since, until, dates, balances } = options;
-  const parameters = query({ by, depth, match, line, since, until, dates, balances, format });
+  const { by, depth, match, line, since, until, dates, balances, recompute } = options;
+  const parameters = query({ by, depth, match, line, since, until, dates, balances, recompute, format });
   return { method: "GET", path: path`/ledgers/${ledger}/report` + parameters, isLong: true, csv: format === "csv" };
 }
 

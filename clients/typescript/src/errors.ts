@@ -66,7 +66,7 @@ export class NotFinalError extends DrachmaError {
 }
 
 /** Refusals that are true whatever an earlier attempt did. */
-const SETTLED = ["already_committed", "exists_different"];
+const SETTLED = ["already_closed", "already_committed", "exists_different"];
 
 /** The error for a problem. `inDoubt` says that an earlier attempt of the call may have taken effect. */
 export function errorOf(problem: Problem, inDoubt: boolean): DrachmaError {

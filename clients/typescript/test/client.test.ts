@@ -198,6 +198,7 @@ test("nothing missing means everything, and no value arrives as another", async 
     () => drachma.pay("k", { writes: [{ key: "k", add: 2 ** 53 }] }),
     () => drachma.pay("k", { writes: [{ key: "\ud83d", delete: true }] }),
     () => drachma.pay("k", { ...payment, metadata: new Map([["a", "b"]]) as never }),
+    () => drachma.pay("k", { update: [{ ledger: "EUR", name: "a", metadata: { email: undefined as never } }] }),
     () => drachma.search("\ud83d").page(),
     () => drachma.transactions({ metadata: new Map([["a", "b"]]) as never }).page(),
     () => drachma.transactions({ metadata: { "\ud83d": "" } }).page(),
@@ -308,6 +309,15 @@ test("a report that has failed, or has taken most of its time, is not begun agai
   assert.ok(seen.length <= 2);
 });
 
+test("a closing gets all of its time, and after a lost response only a later closing settles it", async (t) => {
+  const later = { status: 409, body: { code: "already_closed", outcome: "refused" } };
+  const { drachma, seen } = await fake(t, [...named("cut", "denied", "cut"), later]);
+  const close = () => drachma.closePeriod("EUR", { before: "2026-01-01T00:00:00Z" }, { timeoutMs: 3_600_000 });
+  await assert.rejects(close, { name: "NotFinalError", code: "denied" });
+  await assert.rejects(close, { name: "RefusedError", code: "already_closed" });
+  assert.equal(seen[0]?.request.headers.prefer, "wait=900, handling=strict");
+});
+
 test("every request of the OpenAPI document has a method", async (t) => {
   const { drachma: d, seen } = await fake(t, [{ body: { id: "x", outcome: "committed", data: [], next: null } }]);
   const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x"), d.changes()];
@@ -318,7 +328,8 @@ test("every request of the OpenAPI document has a method", async (t) => {
     d.release("x", { of: "x" }),
     ...[d.pay("x", {}), d.cancel("x"), d.transaction("x"), d.batch([{ id: "x" }]), d.read({}), d.whoami(), d.cluster()],
     ...[d.defineLedger("x", { number: 1, scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
-    ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x")],
+    ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x"), d.updates("x", "x").page()],
+    ...[d.closePeriod("x", { before: "" }), d.closing("x")],
   ]);
   const sent = seen.map(({ request }) => `${request.method} ${request.url!.slice(2).split("?")[0]}`);
   const paths: Record<string, object> = JSON.parse(readFileSync("../../crates/http/openapi.json", "utf8")).paths;

@@ -28,12 +28,12 @@ R = TypeVar("R")
 # In seconds. `None` stands for the default.
 Timeout = float | timedelta | None
 
-# The longest `Prefer: wait` that nodes accept, in general and for a report.
+# The longest `Prefer: wait` that nodes accept, in general and for a report or a closing.
 LONGEST_WAIT, LONGEST_REPORT = 30, 900
 # Longer waits overflow on some systems.
 LONGEST_TIMEOUT = 4e6
 # Refusals that are true whatever an earlier attempt did.
-SETTLED = ("already_committed", "exists_different")
+SETTLED = ("already_closed", "already_committed", "exists_different")
 # Errors that prove that no byte of the request was sent.
 UNSENT = (httpx.ConnectError, httpx.ConnectTimeout)
 # What a body of another shape makes a parser raise.

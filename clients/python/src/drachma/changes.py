@@ -54,6 +54,9 @@ class Change:
     - `account_created`: `account`, `ledger`, `code`, `flags`, the user data, and `account_name` if it has one
     - `ledger_defined`: `ledger`, `ledger_name`, `scale`
     - `account_closed`, `account_opened`: `account`, `ledger`
+    - `account_updated`: `account`, `ledger`, `frozen`, `overdraft_limit`, and the previous values of both
+    - `account_forced`: `account`, `ledger`. The transaction's transfers from this account were forced
+    - `period_closed`: `ledger`, `closed_before`
     - `transfer_posted`: `id`, `debit`, `credit`, `amount`, `ledger`, `code`, the user data, and maybe `effective_at`
     - `hold_begun`, `hold_posted`, `hold_voided`, `hold_expired`: as a transfer, with the reserved `amount`, and maybe
       `expires_at` and `posted`. A posted hold also has its own `transfer_posted`
@@ -84,6 +87,11 @@ class Change:
     key: bytes | None = None
     value: bytes | None = None
     reason: str | None = None
+    frozen: api.Freeze | None = None
+    previous_frozen: api.Freeze | None = None
+    overdraft_limit: int | None = None
+    previous_overdraft_limit: int | None = None
+    closed_before: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +186,7 @@ class ChangeStream(Blocking):
 
 _REFUSALS: dict[str, type[Refused]] = {"keys_trimmed": KeysTrimmed, "cursor_diverged": CursorDiverged}
 _NUMBERS = ["account", "debit", "credit", "amount", "posted", "user_data_128", "user_data_64", "user_data_32"]
+_NUMBERS += ["overdraft_limit", "previous_overdraft_limit"]
 _PARSERS: dict[str, Callable[[Any], Any]] = {
     **{field.name: lambda value: value for field in fields(Change)},
     **dict.fromkeys(_NUMBERS, int),

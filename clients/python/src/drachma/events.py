@@ -48,7 +48,9 @@ class Event:
     - `transaction.committed`, `transaction.rejected`: `receipt` is the whole record. A raw commit has none, and no
       name; neither has one whose record the user may not see.
     - `hold.expired`: `transaction`, `reference` and `metadata` are those of the hold; `transfers` has the expired one.
-    - `account.created`, `account.updated`: `data` has the account's `ledger`, `name` and `closed`.
+    - `account.created`, `account.updated`: `data` has the account's `ledger` and `name`. After an `Update`, it has the
+      terms `before` and `after` it, and maybe the user it was made `by`; otherwise it has `closed`.
+    - `period.closed`: `data` has `ledger`, `closed_before`, and maybe `by`.
     """
 
     id: str

@@ -19,6 +19,7 @@ from ._types import (
     AlreadyCommitted,
     Bound,
     ChartLine,
+    ClosedPeriod,
     Conflict,
     Create,
     Details,
@@ -40,8 +41,11 @@ from ._types import (
     Snapshot,
     Statement,
     Sums,
+    Terms,
+    TermsChange,
     TransactionPage,
     TrialBalance,
+    Update,
 )
 
 __all__ = [
@@ -51,6 +55,7 @@ __all__ = [
     "Books",
     "Bound",
     "ChartLine",
+    "ClosedPeriod",
     "Conflict",
     "Create",
     "Details",
@@ -73,7 +78,10 @@ __all__ = [
     "Snapshot",
     "Statement",
     "Sums",
+    "Terms",
+    "TermsChange",
     "TransactionPage",
     "TrialBalance",
+    "Update",
     "with_home",
 ]

@@ -19,6 +19,7 @@ from ._types import (
     Account,
     Amount,
     ChartLine,
+    ClosedPeriod,
     Data,
     Details,
     Extras,
@@ -32,6 +33,7 @@ from ._types import (
     Scan,
     Snapshot,
     Statement,
+    TermsChange,
     TransactionPage,
     TrialBalance,
 )
@@ -63,6 +65,8 @@ class Books:
 
         All of it takes effect, or nothing. It may have:
         - `create`: accounts to create first.
+        - `update`: freezes, overdraft limits and metadata of accounts, each an `Update`; needs a manager. The payment
+          needs no transfers. If it has some, they are judged by the terms from before it.
         - `hold`: reserves the transfers, for `capture` or `release`.
         - `conditions`: `Bound`, `HasCommitted`, `drachma.Is` and `drachma.IsNot`.
         - `writes`: `drachma.Put`, `Delete`, `Append` and `Add`.
@@ -233,6 +237,7 @@ class Books:
         until: datetime | None = None,
         effective: bool = False,
         balances: bool = True,
+        recompute: bool = False,
         timeout: Timeout = None,
     ) -> Report:
         """A ledger's sums from `since` to before `until`, in up to 10,000 lines; with `effective`, by effective dates.
@@ -242,12 +247,30 @@ class Books:
         - `match` selects accounts by a pattern with at most one `*`, such as `customer:*`.
         - `line` selects those of the chart's line with this label, or `unassigned`. They get the line's sign.
         - `balances=False` leaves out `opening` and `closing`, which is much faster for a period long ago.
+        - `recompute` reads the postings even if a closing has kept their totals.
 
         For a long history, raise `timeout`: one attempt gets all of it, up to 15 minutes.
         """
         query = {"by": by, "depth": depth, "match": match, "line": line, "balances": None if balances else "false"}
+        query["recompute"] = "true" if recompute else None
         path, period = f"{ledger_path(ledger)}/report", requests.period(since, until, effective)
         return await self._transport.send(Request("GET", path, responses.report, query | period, is_long=True), timeout)
+
+    async def close_period(
+        self, ledger: str, before: datetime, *, keep_totals: bool = True, timeout: Timeout = None
+    ) -> ClosedPeriod:
+        """Closes a ledger's periods before a past date, for good. Needs a manager. Repeating it is harmless.
+
+        Transfers with an earlier effective date are then rejected with `period_closed`. Raises `Refused` with
+        `already_closed` if a later date is closed. `keep_totals` takes as long as a `report`, so raise `timeout`.
+        """
+        path, body = f"{ledger_path(ledger)}/close-period", requests.closing(before, keep_totals)
+        request = Request("POST", path, responses.closed_period, body=body, is_long=True)
+        return await self._transport.send(request, timeout)
+
+    async def closed_before(self, ledger: str | int, timeout: Timeout = None) -> datetime | None:
+        """The date before which a ledger's periods are closed, if any are."""
+        return await self._send("GET", f"{ledger_path(ledger)}/closing", responses.closed_before, timeout)
 
     # Accounts
 
@@ -266,11 +289,20 @@ class Books:
         return await self._send("PUT", account_path(ledger, name), responses.account, timeout, body)
 
     async def account(
-        self, ledger: str | int, name: str, *, at: datetime | None = None, timeout: Timeout = None
+        self,
+        ledger: str | int,
+        name: str,
+        *,
+        at: datetime | None = None,
+        metadata: bool = False,
+        timeout: Timeout = None,
     ) -> Account:
-        """An account, linearizably; with `at`, only the balance of everything that was posted before that date."""
-        path = account_path(ledger, name)
-        return await self._send("GET", path, responses.account, timeout, at=requests.date(at, "at"))
+        """An account, linearizably; with `at`, only the balance of everything that was posted before that date.
+
+        `metadata=True` adds its present metadata.
+        """
+        query = {"at": requests.date(at, "at"), "include": "metadata" if metadata else None}
+        return await self._send("GET", account_path(ledger, name), responses.account, timeout, None, **query)
 
     async def number(self, ledger: str | int, name: str, timeout: Timeout = None) -> int:
         """The number by which the change stream knows an account."""
@@ -300,6 +332,20 @@ class Books:
     def holds(self, ledger: str | int, name: str, timeout: Timeout = None) -> AsyncIterator[OpenHold]:
         """The open holds from and for an account, oldest first."""
         return self._list(f"{account_path(ledger, name)}/holds", partial(responses.open_hold, str(ledger)), timeout)
+
+    def updates(
+        self,
+        ledger: str | int,
+        name: str,
+        *,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        newest: bool = False,
+        timeout: Timeout = None,
+    ) -> AsyncIterator[TermsChange]:
+        """The changes of an account's freeze, limit and metadata from `since` to before `until`, oldest first."""
+        query = requests.period(since, until, effective=False) | {"order": "desc" if newest else None}
+        return self._list(f"{account_path(ledger, name)}/updates", responses.terms_change, timeout, **query)
 
     async def statement(
         self,
@@ -383,11 +429,14 @@ class BlockingBooks(Blocking):
     chart = blocking(Books.chart)
     set_chart = blocking(Books.set_chart)
     report = blocking(Books.report)
+    close_period = blocking(Books.close_period)
+    closed_before = blocking(Books.closed_before)
     create = blocking(Books.create)
     account = blocking(Books.account)
     number = blocking(Books.number)
     set_closed = blocking(Books.set_closed)
     accounts = iterating(Books.accounts)
     holds = iterating(Books.holds)
+    updates = iterating(Books.updates)
     statement = blocking(Books.statement)
     read = blocking(Books.read)

@@ -28,6 +28,7 @@ from ._types import (
     Payment,
     Put,
     Scan,
+    Update,
 )
 
 _NAME = re.compile(r"[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
@@ -88,8 +89,10 @@ def account_path(ledger: str | int, name: str) -> str:
 
 
 def date(moment: datetime | None, field: str) -> str | None:
-    if moment is None:
-        return None
+    return None if moment is None else _date(moment, field)
+
+
+def _date(moment: datetime, field: str) -> str:
     if not isinstance(moment, datetime) or moment.utcoffset() is None:
         raise _invalid("expected a datetime with a time zone", moment, field)
     return moment.astimezone(timezone.utc).isoformat()
@@ -172,7 +175,30 @@ def _transfer(it: Leg, field: str) -> api.NewTransfer:
         transfer["sweep"] = True
     else:
         raise _invalid("a Leg has either an amount, or sweep=True", it, field)
+    # Nodes of version 0.2.0 refuse the member. Any node refuses a value such as "false", which is true in Python.
+    if it.force is not False:
+        transfer["force"] = it.force
     return transfer
+
+
+def _pairs(metadata: Mapping[str, str], field: str) -> dict[str, str]:
+    for key, value in metadata.items():
+        if not isinstance(key, str) or not isinstance(value, str):
+            raise _invalid("the keys and values of metadata are str", (key, value), field)
+    return {_plain(key): value for key, value in metadata.items()}
+
+
+def _update(it: Update, field: str) -> api.AccountUpdate:
+    if not isinstance(it, Update):
+        raise _invalid("a change to an account is an Update", it, field)
+    update: api.AccountUpdate = {"ledger": it.ledger, "name": it.name}
+    if it.frozen is not None:
+        update["frozen"] = it.frozen
+    if it.overdraft_limit is not None:
+        update["overdraft_limit"] = _amount(it.overdraft_limit, f"{field}/overdraft_limit")
+    if it.metadata is not None:
+        update["metadata"] = _pairs(it.metadata, f"{field}/metadata")
+    return update
 
 
 def _hold(it: Hold) -> api.NewHold:
@@ -207,6 +233,8 @@ def payment(transfers: Sequence[Leg], extras: Extras) -> api.AmountsRequest:
             {"ledger": it.ledger, "name": it.name, "rule": it.rule, "code": it.code, "history": it.history}
             for it in create
         ]
+    if update := extras.get("update"):
+        body["update"] = [_update(it, f"/update/{index}") for index, it in enumerate(update)]
     if (hold := extras.get("hold")) is not None:
         body["hold"] = _hold(hold)
     if conditions := extras.get("conditions"):
@@ -243,11 +271,7 @@ def transactions(it: Filter) -> dict[str, object]:
     query |= period(it.get("since"), it.get("until"), it.get("effective", False))
     amounts = {"amount": it.get("amount"), "min_amount": it.get("min_amount"), "max_amount": it.get("max_amount")}
     query |= {name: _amount(amount, name) for name, amount in amounts.items() if amount is not None}
-    for key, value in (it.get("metadata") or {}).items():
-        if not isinstance(key, str) or not isinstance(value, str):
-            raise _invalid("the keys and values of metadata are str", (key, value), "metadata")
-        query[f"metadata[{_plain(key)}]"] = value
-    return query
+    return query | {f"metadata[{key}]": value for key, value in _pairs(it.get("metadata") or {}, "metadata").items()}
 
 
 def chart(lines: Sequence[ChartLine]) -> api.Chart:
@@ -264,6 +288,11 @@ def chart(lines: Sequence[ChartLine]) -> api.Chart:
         return body
 
     return {"lines": [line(index, it) for index, it in enumerate(lines)]}
+
+
+def closing(before: datetime, keep_totals: bool) -> api.ClosePeriodRequest:
+    """The body of a closing."""
+    return {"before": _date(before, "/before"), "keep_totals": keep_totals}
 
 
 def reads(accounts: Sequence[tuple[str, str]], keys: Sequence[Data], scans: Sequence[Scan]) -> api.ReadsRequest:

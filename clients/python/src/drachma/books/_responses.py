@@ -12,6 +12,7 @@ from ._types import (
     Account,
     AlreadyCommitted,
     ChartLine,
+    ClosedPeriod,
     Conflict,
     Details,
     Entry,
@@ -30,8 +31,11 @@ from ._types import (
     Snapshot,
     Statement,
     Sums,
+    Terms,
+    TermsChange,
     TransactionPage,
     TrialBalance,
+    Update,
     Verdict,
 )
 
@@ -61,15 +65,42 @@ def ledger(it: api.Ledger) -> Ledger:
 
 
 def account(it: api.Account) -> Account:
-    amounts = it.get("available"), it.get("held"), it.get("incoming"), it.get("debits"), it.get("credits")
-    terms = it["rule"], it["code"], it["history"], it["closed"]
     return Account(
-        it["ledger"], it["name"], int(it["number"]), *terms, Decimal(it["balance"]), *map(_amount_or_none, amounts)
+        ledger=it["ledger"],
+        name=it["name"],
+        number=int(it["number"]),
+        rule=it["rule"],
+        code=it["code"],
+        history=it["history"],
+        closed=it["closed"],
+        balance=Decimal(it["balance"]),
+        available=_amount_or_none(it.get("available")),
+        held=_amount_or_none(it.get("held")),
+        incoming=_amount_or_none(it.get("incoming")),
+        debits=_amount_or_none(it.get("debits")),
+        credits=_amount_or_none(it.get("credits")),
+        frozen=it.get("frozen"),
+        overdraft_limit=_amount_or_none(it.get("overdraft_limit")),
+        spendable=_amount_or_none(it.get("spendable")),
+        metadata=it.get("metadata"),
+        metadata_truncated=it.get("metadata_truncated", False),
     )
 
 
+def terms_change(it: api.TermsChange) -> TermsChange:
+    before, after = (Terms(one["frozen"], Decimal(one["overdraft_limit"])) for one in (it["before"], it["after"]))
+    has_metadata = it.get("metadata_changed", False)
+    return TermsChange(date(it["at"]), it.get("transaction"), it.get("by"), before, after, has_metadata)
+
+
+def _update(it: api.UpdatedAccount) -> Update:
+    limit = _amount_or_none(it.get("overdraft_limit"))
+    return Update(it["ledger"], it["name"], frozen=it.get("frozen"), overdraft_limit=limit)
+
+
 def line(it: api.Transfer) -> Line:
-    return Line(it["ledger"], it["from"], it["to"], Decimal(it["amount"]), it["code"], it["effect"])
+    amount = Decimal(it["amount"])
+    return Line(it["ledger"], it["from"], it["to"], amount, it["code"], it["effect"], it.get("forced", False))
 
 
 def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:
@@ -90,6 +121,7 @@ def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:
         effective_at=_date_or_none(it.get("effective_at")),
         field=field_of(it),
         account=it.get("account"),
+        updated=tuple(map(_update, it.get("updated", ()))),
     )
 
 
@@ -158,10 +190,11 @@ def statement(page: api.Statement, _: bool) -> Statement:
         dates = date(it["at"]), _date_or_none(it.get("effective_at"))
         amounts = Decimal(it["amount"]), Decimal(it["balance"])
         texts = it.get("reference"), it.get("metadata", {})
-        return Entry(*dates, it.get("transaction"), it["other"], *amounts, it["code"], *texts)
+        return Entry(*dates, it.get("transaction"), it["other"], *amounts, it["code"], *texts, it.get("forced", False))
 
-    entries = tuple(map(entry, page["data"]))
-    return Statement(Decimal(page["opening"]), Decimal(page["closing"]), page["complete"], entries, page["next"])
+    balances, entries = (Decimal(page["opening"]), Decimal(page["closing"])), tuple(map(entry, page["data"]))
+    updates = tuple(map(terms_change, page.get("updates", ())))
+    return Statement(*balances, page["complete"], entries, page["next"], updates, "updates_next" in page)
 
 
 def trial_balance(body: api.TrialBalance) -> TrialBalance:
@@ -186,6 +219,14 @@ def report(body: api.Report, _: bool) -> Report:
     totals = cast(dict[str, api.Figures], body["totals"])
     known = (name for name in api.ReportTotals.__annotations__ if name in totals)
     return Report(tuple(lines), {name: Figures(*figures(totals[name])) for name in known}, body["complete"])
+
+
+def closed_period(body: api.ClosedPeriod, _: bool) -> ClosedPeriod:
+    return ClosedPeriod(date(body["closed_before"]), body["totals_kept"])
+
+
+def closed_before(body: api.Closing) -> datetime | None:
+    return _date_or_none(body.get("closed_before"))
 
 
 def snapshot(body: api.ReadsResponse, _: bool) -> Snapshot:

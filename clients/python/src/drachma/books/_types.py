@@ -41,6 +41,9 @@ class Leg:
 
     Give either `amount` or `sweep=True`. A sweep pays the available amount of `from_`, less the payment's other
     transfers from it; that account must have the rule `no_overdraft`. An amount of zero posts nothing.
+
+    `force=True` posts it even if `from_` lacks the money or is frozen. That needs the role `forcer`. A payment forces
+    all its transfers from an account, or none, and no hold.
     """
 
     ledger: str
@@ -50,6 +53,7 @@ class Leg:
     code: int = 1
     _: KW_ONLY
     sweep: bool = False
+    force: bool = False
 
 
 @dataclass(frozen=True)
@@ -61,6 +65,23 @@ class Create:
     rule: api.Rule = "no_overdraft"
     code: int = 1
     history: bool = True
+
+
+@dataclass(frozen=True)
+class Update:
+    """A change to an account. What is `None` stays as it is.
+
+    - `frozen`: `debits` rejects new debits and holds, `all` also credits and captures, and `no` ends the freeze.
+    - `overdraft_limit`: how far the available amount may fall below zero. It needs the rule `no_overdraft`.
+    - `metadata`: pairs to set; an empty value deletes one. They can be erased, so no receipt has them.
+    """
+
+    ledger: str
+    name: str
+    _: KW_ONLY
+    frozen: api.Freeze | None = None
+    overdraft_limit: Amount | None = None
+    metadata: Mapping[str, str] | None = None
 
 
 @dataclass(frozen=True)
@@ -151,6 +172,7 @@ class Extras(TypedDict, total=False):
     """The optional parts of a payment: see `Books.pay`."""
 
     create: Sequence[Create]
+    update: Sequence[Update]
     hold: Hold | None
     conditions: Sequence[Bound | Is | IsNot | HasCommitted]
     writes: Sequence[Put | Append | Add | Delete]
@@ -206,7 +228,8 @@ class Ledger:
 class Account:
     """An account. `held` is reserved by holds from it, and `incoming` by holds for it.
 
-    For a past date there is only the `balance`, and the other amounts are `None`.
+    With the rule `no_overdraft`, `spendable` is `available` plus `overdraft_limit`; with another, both are `None`.
+    For a past date there is only the `balance`, and `frozen` and the other amounts are `None`.
     """
 
     ledger: str
@@ -222,6 +245,32 @@ class Account:
     incoming: Decimal | None
     debits: Decimal | None
     credits: Decimal | None
+    frozen: api.Freeze | None = None
+    overdraft_limit: Decimal | None = None
+    spendable: Decimal | None = None
+    # Only if it was asked for. Of more than 1,024 pairs, these are the first by key, and it is truncated.
+    metadata: Mapping[str, str] | None = None
+    metadata_truncated: bool = False
+
+
+@dataclass(frozen=True)
+class Terms:
+    """The freeze and the overdraft limit of an account."""
+
+    frozen: api.Freeze
+    overdraft_limit: Decimal
+
+
+@dataclass(frozen=True)
+class TermsChange:
+    """A committed update of an account. Only the ledger's managers, and users who may read everything, get `by`."""
+
+    at: datetime
+    transaction: str | None
+    by: str | None
+    before: Terms
+    after: Terms
+    metadata_changed: bool
 
 
 @dataclass(frozen=True)
@@ -234,6 +283,7 @@ class Line:
     amount: Decimal
     code: int
     effect: api.Effect
+    forced: bool = False
 
 
 @dataclass(frozen=True)
@@ -259,6 +309,7 @@ class Receipt:
     effective_at: datetime | None
     field: str | None
     account: str | None
+    updated: tuple[Update, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -319,17 +370,23 @@ class Entry:
     code: int
     reference: str | None
     metadata: Mapping[str, str]
+    forced: bool = False
 
 
 @dataclass(frozen=True)
 class Statement:
-    """A page of a statement. It is `complete` if its period has ended for good. Only a `next` of `None` ends it."""
+    """A page of a statement. It is `complete` if its period has ended for good. Only a `next` of `None` ends it.
+
+    The first page has the account's `updates` in the period. If they are truncated, `Books.updates` lists them all.
+    """
 
     opening: Decimal
     closing: Decimal
     complete: bool
     entries: tuple[Entry, ...]
     next: str | None
+    updates: tuple[TermsChange, ...] = ()
+    updates_truncated: bool = False
 
 
 @dataclass(frozen=True)
@@ -395,6 +452,14 @@ class Report:
     lines: tuple[ReportLine, ...]
     totals: Mapping[str, Figures]
     complete: bool
+
+
+@dataclass(frozen=True)
+class ClosedPeriod:
+    """A ledger's closing date, and whether the totals up to it were stored, which makes reports by chart fast."""
+
+    closed_before: datetime
+    totals_kept: bool
 
 
 @dataclass(frozen=True)
