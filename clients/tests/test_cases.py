@@ -34,7 +34,8 @@ Drivers = dict[str, subprocess.Popen[str]]
 
 @pytest.fixture(scope="module")
 def drivers(cluster: Cluster, programs: Programs) -> Iterator[Drivers]:
-    cluster.add_users({"reader": "reader"} | {f"poster-{client}": "poster" for client in CLIENTS})
+    roles = {role: role for role in ["reader", "manager", "forcer"]}
+    cluster.add_users(roles | {f"poster-{client}": "poster" for client in CLIENTS})
     with ExitStack() as stack:
         started = {}
         for client in filter(programs.__contains__, CLIENTS):
@@ -50,7 +51,7 @@ class Run:
 
     def __init__(self, cluster: Cluster, drivers: Drivers, client: str, prefix: str) -> None:
         self.cluster, self.drivers, self.client, self.prefix = cluster, drivers, client, prefix
-        self.cursor = ""
+        self.cursor, self.ledger = "", "EUR"
 
     def key(self, word: str) -> str:
         return self.prefix + word.replace("@", f"@978:{self.prefix}")
@@ -61,19 +62,26 @@ class Run:
 
     def legs(self, legs: list[str]) -> list[Json]:
         return [
-            {"ledger": "EUR", "from": self.prefix + debit, "to": self.prefix + credit}
+            {"ledger": self.ledger, "from": self.prefix + debit, "to": self.prefix + credit}
             | ({"sweep": True} if amount == "sweep" else {"amount": amount})
-            for debit, credit, amount in map(str.split, legs)
+            | dict.fromkeys(flags, True)
+            for debit, credit, amount, *flags in map(str.split, legs)
         ]
 
+    def account(self, name: str) -> Json:
+        return {"ledger": self.ledger, "name": self.prefix + name}
+
+    def define_ledger(self, number: int) -> None:
+        self.ledger = f"CASE{number}"
+        assert self.cluster.request("PUT", f"/ledgers/{self.ledger}", {"number": number, "scale": 2})[0] in (200, 201)
+
     def create_accounts(self) -> None:
-        create = [{"ledger": "EUR", "name": self.prefix + name} for name in ACCOUNTS]
-        create.append({"ledger": "EUR", "name": self.prefix + "bank", "rule": "none"})
+        create = [*map(self.account, ACCOUNTS), self.account("bank") | {"rule": "none"}]
         body = {"create": create, "transfers": self.legs(["bank alice 100.00"])}
         assert self.cluster.request("POST", "/transactions", body, key=self.prefix + "deposit")[0] == 201
 
     def balances(self) -> list[str]:
-        accounts = [{"ledger": "EUR", "name": self.prefix + name} for name in ACCOUNTS]
+        accounts = list(map(self.account, ACCOUNTS))
         return [it["balance"] for it in self.cluster.request("POST", "/reads", {"accounts": accounts})[1]["accounts"]]
 
     def ask(self, client: str, user: str, call: Json) -> Json:
@@ -88,14 +96,19 @@ class Run:
         result = json.loads(driver.stdout.readline())
         print(client, call, result)
         result |= {it: list(map(self.shortened, result[it] or [])) for it in ["rows", "balances"] if it in result}
+        # Each language has its own way to write the fraction and the zone of a date in UTC.
+        result["before"] = (result.get("before") or "")[: len("2020-02-01T00:00:00")]
         return result | {"account": (result.get("account") or "").removeprefix(self.prefix)}
 
     def step(self, step: Json, client: str) -> None:
         name, *keys = step["call"].split()
-        keys, given = keys or ["none"], json.loads(json.dumps(step).replace("$", self.prefix))
+        keys = keys or ["none"]
+        given = json.loads(json.dumps(step).replace("$", self.prefix).replace("EUR", self.ledger))
         body = {it: given[it] for it in BODY if it in step}
         body |= {"transfers": self.legs(step["legs"])} if "legs" in step else {}
-        call = {"call": name, "key": self.key(keys[0]), "of": self.key(keys[-1]), "body": body}
+        if "update" in step:
+            body["update"] = [self.account(account) | update for account, update in given["update"].items()]
+        call = {"call": name, "ledger": self.ledger, "key": self.key(keys[0]), "of": self.key(keys[-1]), "body": body}
         call |= {"query": given.get("query", {}), "lines": given.get("lines")}
         call |= {"from": self.cursor, "count": len(step["expect"].get("rows", []))} if name == "events" else {}
         user = step.get("user", "owner").replace("poster", f"poster-{client}")
@@ -142,6 +155,8 @@ def test_case(case: Json, client: str, cluster: Cluster, drivers: Drivers) -> No
     run = Run(cluster, drivers, client, f"{['', '-', '_'][number % 3]}{client}{number}:")
     if any(step["call"] == "events" for step in case["steps"]):
         run.cursor = cluster.request("GET", "/events?from=now", wait=False)[1]["cursor"]
+    if case.get("own_ledger"):
+        run.define_ledger(5000 + number * len(CLIENTS) + CLIENTS.index(client))
     run.create_accounts()
     for step in case["steps"]:
         for caller in drivers if step.get("by") == "all" else [client]:

@@ -27,6 +27,7 @@ STEPS = [
     ("/stream-2/capture", {"amounts": ["2.00"]}, ["hold_posted 300", "transfer_posted 200"]),
     ("", {"writes": [{"key": "stream/a", "put": ""}]}, ["key_set "]),
     ("", {"transfers": leg("alice", "bank", "9" * 22 + ".00")}, ["rejected "]),
+    ("", {"update": [{"ledger": "STREAM", "name": "alice", "overdraft_limit": "1.00"}]}, ["account_updated "]),
     ("", {"transfers": leg("alice", "bank", "0.01")}, ["transfer_posted 1"]),
 ]
 NAMES = [f"stream-{index}" for index in range(len(STEPS))]

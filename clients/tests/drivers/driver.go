@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -20,6 +21,7 @@ import (
 type line struct {
 	URLs                 []string
 	Token, Call, Key, Of string
+	Ledger               string
 	Copies               int
 	TimeoutMs            time.Duration `json:"timeout_ms"`
 	Body                 drachma.AmountsRequest
@@ -31,7 +33,9 @@ type line struct {
 		MinAmount                                                                 string `json:"min_amount"`
 		MaxAmount                                                                 string `json:"max_amount"`
 		Metadata                                                                  map[string]string
-		Since, Until                                                              time.Time
+		Since, Until, Before                                                      time.Time
+		Recompute                                                                 bool
+		KeepTotals                                                                *bool `json:"keep_totals"`
 		Depth                                                                     int
 		Code                                                                      *int
 		Types                                                                     []drachma.EventType
@@ -54,10 +58,11 @@ func shown(receipt *drachma.Receipt, err error) (result, error) {
 		return nil, err
 	}
 	var amounts []string
+	var forced []bool
 	for _, transfer := range receipt.Transfers {
-		amounts = append(amounts, transfer.Amount)
+		amounts, forced = append(amounts, transfer.Amount), append(forced, transfer.Forced)
 	}
-	return result{"outcome": receipt.Outcome, "replayed": receipt.Replayed, "amounts": amounts}, nil
+	return result{"outcome": receipt.Outcome, "replayed": receipt.Replayed, "amounts": amounts, "forced": forced}, nil
 }
 
 // row joins cells, and the amounts of transfers.
@@ -130,10 +135,21 @@ func report(report *drachma.Report, err error) (result, error) {
 	return result{"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.Complete}, nil
 }
 
+func account(account *drachma.Account, err error) (result, error) {
+	if err != nil {
+		return nil, err
+	}
+	rows := []string{row(nil, string(account.Frozen), account.OverdraftLimit, account.Spendable)}
+	for _, key := range slices.Sorted(maps.Keys(account.Metadata)) {
+		rows = append(rows, row(nil, key, account.Metadata[key]))
+	}
+	return result{"outcome": "read", "rows": rows}, nil
+}
+
 func call(client *drachma.Client, l line) (result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), l.TimeoutMs*time.Millisecond)
 	defer cancel()
-	payment := drachma.TransactionRequest{Transfers: l.Body.Transfers, Hold: l.Body.Hold, Reference: l.Body.Reference, Metadata: l.Body.Metadata, EffectiveAt: l.Body.EffectiveAt}
+	payment := drachma.TransactionRequest{Transfers: l.Body.Transfers, Update: l.Body.Update, Hold: l.Body.Hold, Reference: l.Body.Reference, Metadata: l.Body.Metadata, EffectiveAt: l.Body.EffectiveAt}
 	switch q := l.Query; l.Call {
 	case "list":
 		list := client.Transactions(drachma.TransactionFilter{
@@ -144,19 +160,37 @@ func call(client *drachma.Client, l line) (result, error) {
 			return row(it.Transfers, it.ID, cmp.Or(it.Code, string(it.Outcome)))
 		})
 	case "accounts":
-		list := client.AccountsByName("EUR", drachma.AccountFilter{Match: q.Match, Code: q.Code})
+		list := client.AccountsByName(l.Ledger, drachma.AccountFilter{Match: q.Match, Code: q.Code})
 		return listed(ctx, list, func(it drachma.Account) string { return row(nil, it.Name, it.Balance) })
+	case "account":
+		return account(client.AccountWithMetadata(ctx, l.Ledger, l.Key))
+	case "updates":
+		return listed(ctx, client.Updates(l.Ledger, l.Key, drachma.Period{}), func(it drachma.TermsChange) string {
+			return row(nil, it.Transaction, it.By, string(it.After.Frozen), it.After.OverdraftLimit)
+		})
+	case "close":
+		closed, err := client.ClosePeriod(ctx, l.Ledger, drachma.ClosePeriodRequest{Before: q.Before, KeepTotals: q.KeepTotals})
+		if err != nil {
+			return nil, err
+		}
+		return result{"outcome": "closed", "before": closed.ClosedBefore, "totals_kept": closed.TotalsKept}, nil
+	case "closing":
+		closing, err := client.Closing(ctx, l.Ledger)
+		if err != nil || closing.ClosedBefore.IsZero() {
+			return result{"outcome": "read"}, err
+		}
+		return result{"outcome": "read", "before": closing.ClosedBefore}, nil
 	case "events":
 		return events(ctx, client, l)
 	case "chart":
 		if l.Lines != nil {
-			return chart(client.SetChart(ctx, "EUR", drachma.Chart{Lines: l.Lines}))
+			return chart(client.SetChart(ctx, l.Ledger, drachma.Chart{Lines: l.Lines}))
 		}
-		return chart(client.Chart(ctx, "EUR"))
+		return chart(client.Chart(ctx, l.Ledger))
 	case "report":
-		return report(client.Report(ctx, "EUR", drachma.ReportOptions{
+		return report(client.Report(ctx, l.Ledger, drachma.ReportOptions{
 			By: q.By, Depth: q.Depth, Match: q.Match, Line: q.Line,
-			Since: q.Since, Until: q.Until, Effective: q.Dates == "effective", NoBalances: q.Balances == false,
+			Since: q.Since, Until: q.Until, Effective: q.Dates == "effective", NoBalances: q.Balances == false, Recompute: q.Recompute,
 		}))
 	case "pay":
 		return shown(client.Pay(ctx, l.Key, payment))
@@ -197,13 +231,14 @@ func call(client *drachma.Client, l line) (result, error) {
 		return result{"outcome": cancellation.Outcome, "code": cancellation.Code}, nil
 	}
 	var amounts []string
-	for entry, err := range client.Statement("EUR", l.Key, drachma.Period{}).Limit(2).All(ctx) {
+	var forced []bool
+	for entry, err := range client.Statement(l.Ledger, l.Key, drachma.Period{}).Limit(2).All(ctx) {
 		if err != nil {
 			return nil, err
 		}
-		amounts = append(amounts, entry.Amount)
+		amounts, forced = append(amounts, entry.Amount), append(forced, entry.Forced)
 	}
-	return result{"outcome": "read", "amounts": amounts}, nil
+	return result{"outcome": "read", "amounts": amounts, "forced": forced}, nil
 }
 
 func answer(client *drachma.Client, l line) result {

@@ -4,13 +4,24 @@ import asyncio
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Any
 
 import drachma
-from drachma.books import AlreadyCommitted, ChartLine, Conflict, Hold, Leg, Line, PaymentRejected, Receipt, Refused
+from drachma.books import (
+    AlreadyCommitted,
+    ChartLine,
+    Conflict,
+    Hold,
+    Leg,
+    Line,
+    PaymentRejected,
+    Receipt,
+    Refused,
+    Update,
+)
 
 Json = dict[str, Any]
 Client = drachma.Client | drachma.AsyncClient
@@ -33,8 +44,11 @@ awaitable = InThreads if IS_BLOCKING else lambda inner: inner
 def shown(receipt: Receipt) -> Json:
     is_rejected = isinstance(receipt.outcome, drachma.Reason)
     outcome = {"outcome": "rejected", "code": str(receipt.outcome)} if is_rejected else {"outcome": "committed"}
-    amounts = [str(line.amount) for line in receipt.transfers]
-    return outcome | {"replayed": receipt.replayed, "amounts": amounts, "account": receipt.account}
+    return outcome | {"replayed": receipt.replayed, "account": receipt.account} | moved(receipt.transfers)
+
+
+def moved(rows: Sequence[Any]) -> Json:
+    return {"amounts": [str(it.amount) for it in rows], "forced": [it.forced for it in rows]}
 
 
 async def changes(stream: Any, cursor: str, last: str) -> Json:
@@ -56,7 +70,7 @@ def row(*cells: object, transfers: Iterable[Line] = ()) -> str:
 def arguments(members: Json) -> Json:
     """The members of a query or a body as keyword arguments."""
     result = dict(members)
-    for name in members.keys() & {"since", "until", "effective_at"}:
+    for name in members.keys() & {"since", "until", "before", "effective_at"}:
         result[name] = datetime.fromisoformat(members[name].replace("Z", "+00:00"))
     if "dates" in result:
         result["effective"] = result.pop("dates") == "effective"
@@ -73,7 +87,7 @@ async def events(stream: Any, cursor: str, count: int) -> Json:
         page = await stream.page(cursor)
         cursor = page.cursor
         for it in page.events:
-            rows.append(row(it.type, it.transaction or it.data["name"], it.reference, transfers=it.transfers))
+            rows.append(row(it.type, it.transaction or it.data.get("name"), it.reference, transfers=it.transfers))
         balances |= {row(it.name, it.balance) for it in page.accounts}
     return {"outcome": "read", "rows": rows, "balances": sorted(balances), "cursor": cursor}
 
@@ -81,7 +95,7 @@ async def events(stream: Any, cursor: str, count: int) -> Json:
 async def call(client: Client, line: Json) -> Json:
     books = awaitable(client.books)
     key, body, timeout = line["key"], arguments(line.get("body", {})), line["timeout_ms"] / 1000
-    query = arguments(line.get("query", {})) | {"timeout": timeout}
+    ledger, query = line.get("ledger"), arguments(line.get("query", {})) | {"timeout": timeout}
     match line["call"]:
         case "list":
             pages = [await books.transaction_page(limit=2, **query)]
@@ -91,16 +105,30 @@ async def call(client: Client, line: Json) -> Json:
             assert found == await everything(client.books.transactions(**query))
             return {"outcome": "read", "rows": [row(it.name, it.outcome, transfers=it.transfers) for it in found]}
         case "accounts":
-            found = await everything(client.books.accounts("EUR", **query))
+            found = await everything(client.books.accounts(ledger, **query))
             return {"outcome": "read", "rows": [row(it.name, it.balance) for it in found]}
+        case "account":
+            it = await books.account(ledger, key, metadata=True)
+            pairs = [row(*pair) for pair in sorted(it.metadata.items())]
+            return {"outcome": "read", "rows": [row(it.frozen, it.overdraft_limit, it.spendable), *pairs]}
+        case "updates":
+            found = await everything(client.books.updates(ledger, key))
+            rows = [row(it.transaction, it.by, it.after.frozen, it.after.overdraft_limit) for it in found]
+            return {"outcome": "read", "rows": rows}
+        case "close":
+            closed = await books.close_period(ledger, **query)
+            return {"outcome": "closed", "before": closed.closed_before.isoformat(), "totals_kept": closed.totals_kept}
+        case "closing":
+            before = await books.closed_before(ledger)
+            return {"outcome": "read", "before": before and before.isoformat()}
         case "events":
             return await events(awaitable(client.events(limit=2, **query)), line["from"], line["count"])
         case "chart":
             lines = [ChartLine(**it) for it in line["lines"] or []]
-            chart = await (books.set_chart("EUR", lines) if lines else books.chart("EUR"))
+            chart = await (books.set_chart(ledger, lines) if lines else books.chart(ledger))
             return {"outcome": "read", "rows": [row(it.label, it.type, it.match, it.code) for it in chart]}
         case "report":
-            report = await books.report("EUR", **query)
+            report = await books.report(ledger, **query)
             rows = [row(it.label, it.opening, it.debits, it.credits, it.change, it.closing) for it in report.lines]
             earnings = str(report.totals["earnings"].change) if "earnings" in report.totals else None
             return {"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.complete}
@@ -112,16 +140,16 @@ async def call(client: Client, line: Json) -> Json:
         case "cancel":
             return {"outcome": "rejected", "code": str(await books.cancel(key, timeout=timeout))}
         case "statement":
-            pages = [await books.statement("EUR", key, limit=2)]
+            pages = [await books.statement(ledger, key, limit=2)]
             while pages[-1].next:
-                pages.append(await books.statement("EUR", key, limit=2, cursor=pages[-1].next))
-            return {"outcome": "read", "amounts": [str(entry.amount) for page in pages for entry in page.entries]}
+                pages.append(await books.statement(ledger, key, limit=2, cursor=pages[-1].next))
+            return {"outcome": "read"} | moved([entry for page in pages for entry in page.entries])
     if "hold" in body:
         body["hold"] = Hold(**body["hold"])
-    if line["call"] == "pay":
-        legs = [Leg(from_=it.pop("from"), **it) for it in map(dict, body.pop("transfers"))]
-        return shown(await books.pay(key, legs, **body, timeout=timeout))
-    return shown(await getattr(books, line["call"])(key, line["of"], **body, timeout=timeout))
+    body["update"] = [Update(**it) for it in body.get("update", [])]
+    body["transfers"] = [Leg(from_=it.pop("from"), **it) for it in map(dict, body.get("transfers", []))]
+    names = [key] if line["call"] == "pay" else [key, line["of"]]
+    return shown(await getattr(books, line["call"])(*names, **body, timeout=timeout))
 
 
 async def answer(client: Client, line: Json) -> Json:

@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
+use std::iter::once;
 use std::str::FromStr;
 use std::time::Duration;
 
 use drachma_client::books::{
-    AccountType, Action, Amounts, Books, By, Cancellation, Chart, ChartLine, Date, Dated, Error, Figures, Happened,
-    Hold, LedgerRef, Leg, Line, Outcomes, Paging, Payment, Period, Receipt, ReportRequest, Selector, TransactionFilter,
+    AccountRef, AccountType, AccountUpdate, Action, Amounts, Books, By, Cancellation, Chart, ChartLine, Date, Dated,
+    Error, Figures, Happened, Hold, LedgerRef, Leg, Line, Outcomes, Page, Paging, Payment, Period, Receipt,
+    ReportRequest, Selector, TransactionFilter,
 };
 use drachma_client::{Client, Options, Outcome};
 use serde_json::{Value, json};
@@ -68,12 +70,16 @@ fn date(value: &Value) -> Option<Date> {
     value.as_str().map(|it| Date(drachma_formats::date::parse(it).unwrap()))
 }
 
+fn day(date: Date) -> String {
+    drachma_formats::date::show(date.0)
+}
+
 fn selector(value: &Value) -> Selector {
     Selector { pattern: parsed(&value["match"]), code: value["code"].as_u64().map(|code| code as u16) }
 }
 
-fn euro() -> LedgerRef {
-    "EUR".parse().unwrap()
+fn ledger(line: &Value) -> LedgerRef {
+    parsed(&line["ledger"]).unwrap()
 }
 
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
@@ -100,23 +106,37 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         }
         "list" => return list(books, &line["query"]).await,
         "events" => return events(books, line).await,
-        "chart" => return chart(books, &line["lines"]).await,
-        "report" => return report(books, &line["query"]).await,
-        "accounts" => return accounts(books, selector(&line["query"])).await,
-        _ => return statement(books, name.as_str()).await,
+        "chart" => return chart(books, &ledger(line), &line["lines"]).await,
+        "report" => return report(books, &ledger(line), &line["query"]).await,
+        "accounts" => return accounts(books, &ledger(line), selector(&line["query"])).await,
+        "account" => return account(books, &ledger(line), name.as_str()).await,
+        "updates" => return updates(books, &ledger(line), name.as_str()).await,
+        "close" => return close(books, &ledger(line), &line["query"]).await,
+        "closing" => {
+            return Ok(json!({"outcome": "read", "before": books.closed_before(&ledger(line), None).await?.map(day)}));
+        }
+        _ => return statement(books, &ledger(line), name.as_str()).await,
     };
     let leg = |it: &Value| {
         let [ledger, from, to] = ["ledger", "from", "to"].map(|member| text(&it[member]));
-        if it["sweep"] == true {
+        let leg = if it["sweep"] == true {
             Leg::sweep(ledger, from, to)
         } else {
             Leg::parse(ledger, from, to, text(&it["amount"]))
-        }
+        };
+        leg.map(|leg| Leg { force: it["force"] == true, ..leg })
+    };
+    let update = |it: &Value| AccountUpdate {
+        frozen: parsed(&it["frozen"]),
+        overdraft_limit: parsed(&it["overdraft_limit"]),
+        metadata: serde_json::from_value(it["metadata"].clone()).unwrap_or_default(),
+        ..AccountUpdate::new(ledger(it), parsed(&it["name"]).unwrap())
     };
     let Ok(transfers) = items(&body["transfers"]).map(leg).collect() else { return Ok(json!({"outcome": "refused"})) };
     let seconds = |hold: &Value| Hold::Seconds(serde_json::from_value(hold["seconds"].clone()).unwrap_or(0));
     let payment = Payment {
         transfers,
+        update: items(&body["update"]).map(update).collect(),
         hold: body.get("hold").map(|hold| if hold["expires"] == false { Hold::Forever } else { seconds(hold) }),
         reference: body["reference"].as_str().map(str::to_owned),
         metadata: serde_json::from_value(body["metadata"].clone()).unwrap_or_default(),
@@ -126,21 +146,55 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
     Ok(shown(&books.pay(&name, &payment, deadline).await?))
 }
 
-async fn statement(books: &Books, account: &str) -> Result<Value, Error> {
-    let (ledger, account) = (euro(), account.parse().unwrap());
-    let (mut amounts, mut paging) = (Vec::new(), Paging { cursor: None, limit: 2 });
+/// The rows of a list, read in pages of two.
+async fn all<R, F: Future<Output = Result<Page<R>, Error>>>(page: impl Fn(Paging) -> F) -> Result<Vec<R>, Error> {
+    let (mut rows, mut cursor) = (Vec::new(), None);
     loop {
-        let page = books.statement(&ledger, &account, Period::default(), &paging, None).await?.page;
-        amounts.extend(page.rows.iter().map(|entry| entry.amount.to_string()));
-        paging.cursor = page.next;
-        if paging.cursor.is_none() {
-            return Ok(json!({"outcome": "read", "amounts": amounts}));
+        let page = page(Paging { cursor, limit: 2 }).await?;
+        rows.extend(page.rows);
+        cursor = page.next;
+        if cursor.is_none() {
+            return Ok(rows);
         }
     }
 }
 
+fn read(rows: impl Iterator<Item = String>) -> Value {
+    json!({"outcome": "read", "rows": Vec::from_iter(rows)})
+}
+
+async fn statement(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
+    let (account, period): (&AccountRef, _) = (&account.parse().unwrap(), Period::default());
+    let page = |paging| async move { books.statement(ledger, account, period, &paging, None).await.map(|it| it.page) };
+    let (amounts, forced): (Vec<_>, Vec<_>) =
+        all(page).await?.iter().map(|it| (it.amount.to_string(), it.forced)).unzip();
+    Ok(json!({"outcome": "read", "amounts": amounts, "forced": forced}))
+}
+
+async fn account(books: &Books, ledger: &LedgerRef, name: &str) -> Result<Value, Error> {
+    let name: AccountRef = name.parse().unwrap();
+    let (it, metadata) = (books.account(ledger, &name, None).await?, books.metadata(ledger, &name, None).await?);
+    let terms = format!("{} {} {}", it.frozen, cell(it.overdraft_limit), cell(it.spendable));
+    Ok(read(once(terms).chain(metadata.pairs.iter().map(|(key, value)| format!("{key} {value}")))))
+}
+
+async fn updates(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
+    let account: &AccountRef = &account.parse().unwrap();
+    let found =
+        all(|paging| async move { books.updates(ledger, account, Period::default(), &paging, None).await }).await?;
+    Ok(read(found.into_iter().map(|it| {
+        format!("{} {} {} {}", cell(it.transaction), cell(it.by), it.after.frozen, it.after.overdraft_limit)
+    })))
+}
+
+async fn close(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Value, Error> {
+    let before = books.close_period(ledger, date(&query["before"]).unwrap(), None).await?.value;
+    let totals_kept = query["keep_totals"] != false && books.keep_totals(ledger, None).await?;
+    Ok(json!({"outcome": "closed", "before": day(before), "totals_kept": totals_kept}))
+}
+
 async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
-    let filter = TransactionFilter {
+    let filter = &TransactionFilter {
         ledger: parsed(&query["ledger"]),
         account: parsed(&query["account"]),
         outcome: query["outcome"].as_str().map(|it| if it == "any" { Outcomes::Any } else { Outcomes::Rejected }),
@@ -153,35 +207,22 @@ async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
         min_amount: parsed(query.get("amount").unwrap_or(&query["min_amount"])),
         max_amount: parsed(query.get("amount").unwrap_or(&query["max_amount"])),
     };
-    let (mut rows, mut paging) = (Vec::new(), Paging { cursor: None, limit: 2 });
-    loop {
-        let page = books.transactions(&filter, &paging, None).await?.page;
-        for it in page.rows {
-            let (outcome, code) = outcome(&it);
-            rows.push(format!("{} {}{}", it.name, code.as_deref().unwrap_or(outcome), amounts(&it.transfers)));
-        }
-        paging.cursor = page.next;
-        if paging.cursor.is_none() {
-            return Ok(json!({"outcome": "read", "rows": rows}));
-        }
-    }
+    let found = all(|paging| async move { books.transactions(filter, &paging, None).await.map(|it| it.page) }).await?;
+    Ok(read(found.iter().map(|it| {
+        let (outcome, code) = outcome(it);
+        format!("{} {}{}", it.name, code.as_deref().unwrap_or(outcome), amounts(&it.transfers))
+    })))
 }
 
-async fn accounts(books: &Books, Selector { pattern, code }: Selector) -> Result<Value, Error> {
-    let (mut rows, mut paging) = (Vec::new(), Paging { cursor: None, limit: 2 });
-    loop {
-        let page = books.accounts_by_name(&euro(), pattern.as_ref(), code, &paging, None).await?;
-        rows.extend(page.rows.iter().map(|it| format!("{} {}", it.name, it.balance)));
-        paging.cursor = page.next;
-        if paging.cursor.is_none() {
-            return Ok(json!({"outcome": "read", "rows": rows}));
-        }
-    }
+async fn accounts(books: &Books, ledger: &LedgerRef, Selector { pattern, code }: Selector) -> Result<Value, Error> {
+    let pattern = pattern.as_ref();
+    let found = all(|paging| async move { books.accounts_by_name(ledger, pattern, code, &paging, None).await }).await?;
+    Ok(read(found.iter().map(|it| format!("{} {}", it.name, it.balance))))
 }
 
 async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
     let (account, pattern) = (parsed(&line["query"]["account"]), parsed(&line["query"]["balances"]));
-    let filter = books.change_filter(&euro(), account.as_ref(), None).await?;
+    let filter = books.change_filter(&ledger(line), account.as_ref(), None).await?;
     let kinds = Vec::from_iter(items(&line["query"]["types"]).filter_map(parsed));
     let mut stream = books.events(parsed(&line["from"]).unwrap(), filter, None).await.unwrap().only(&kinds);
     let mut events = Vec::new();
@@ -199,29 +240,31 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
             format!("{} {} {}", it.name, cell(it.reference.as_ref()), transfer.amount)
         }
         Happened::Created { name, .. } => format!("{name} -"),
+        Happened::Updated { change, .. } => format!("{} -", cell(change.transaction.as_ref())),
+        Happened::PeriodClosed { .. } => "- -".to_owned(),
         other => format!("{other:?}"),
     };
     let rows = Vec::from_iter(events.iter().map(|it| format!("{} {}", it.kind().name(), content(&it.what))));
     Ok(json!({"outcome": "read", "rows": rows, "balances": balances, "cursor": stream.cursor().to_string()}))
 }
 
-async fn chart(books: &Books, lines: &Value) -> Result<Value, Error> {
+async fn chart(books: &Books, ledger: &LedgerRef, lines: &Value) -> Result<Value, Error> {
     let line = |it: &Value| {
         let kind = AccountType::ALL.iter().find(|(kind, _)| it["type"] == kind.name()).unwrap().0;
         ChartLine { label: text(&it["label"]).to_owned(), kind, selector: selector(it) }
     };
     if lines.is_array() {
         let Ok(chart) = Chart::new(items(lines).map(line).collect()) else { return Ok(json!({"outcome": "refused"})) };
-        books.set_chart(&euro(), &chart, None).await?;
+        books.set_chart(ledger, &chart, None).await?;
     }
     let row = |ChartLine { label, kind, selector }: &ChartLine| {
         format!("{label} {} {} {}", kind.name(), cell(selector.pattern.as_ref()), cell(selector.code))
     };
-    let chart = books.chart(&euro(), None).await?.unwrap();
-    Ok(json!({"outcome": "read", "rows": Vec::from_iter(chart.lines().iter().map(row))}))
+    let chart = books.chart(ledger, None).await?.unwrap();
+    Ok(read(chart.lines().iter().map(row)))
 }
 
-async fn report(books: &Books, query: &Value) -> Result<Value, Error> {
+async fn report(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Value, Error> {
     let request = ReportRequest {
         by: match query["by"].as_str() {
             Some("code") => By::Code,
@@ -234,8 +277,9 @@ async fn report(books: &Books, query: &Value) -> Result<Value, Error> {
         until: date(&query["until"]),
         dates: if query["dates"] == "effective" { Dated::Effective } else { Dated::Posted },
         balances: query["balances"] != false,
+        recompute: query["recompute"] == true,
     };
-    let report = books.report(&euro(), &request, None).await?;
+    let report = books.report(ledger, &request, None).await?;
     let rows = Vec::from_iter(report.lines.iter().map(|line| {
         let Figures { opening, debits, credits, change, closing } = line.figures;
         format!("{} {} {debits} {credits} {change} {}", line.label, cell(opening), cell(closing))
@@ -262,7 +306,9 @@ fn outcome(receipt: &Receipt) -> (&'static str, Option<String>) {
 
 fn shown(receipt: &Receipt) -> Value {
     let (outcome, code) = outcome(receipt);
-    let amounts: Vec<String> = receipt.transfers.iter().map(|line| line.amount.to_string()).collect();
+    let (amounts, forced): (Vec<_>, Vec<_>) =
+        receipt.transfers.iter().map(|it| (it.amount.to_string(), it.forced)).unzip();
+    let replayed = receipt.replayed;
     let account = receipt.culprit.account.as_ref().map(ToString::to_string);
-    json!({"outcome": outcome, "code": code, "replayed": receipt.replayed, "amounts": amounts, "account": account})
+    json!({"outcome": outcome, "code": code, "replayed": replayed, "amounts": amounts, "forced": forced, "account": account})
 }

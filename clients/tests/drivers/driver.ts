@@ -27,11 +27,16 @@ interface Line {
     | "events"
     | "chart"
     | "report"
-    | "accounts";
+    | "accounts"
+    | "account"
+    | "updates"
+    | "close"
+    | "closing";
+  ledger: string;
   key: string;
   of: string;
   body: AmountsRequest;
-  query: { min_amount?: string; max_amount?: string };
+  query: { min_amount?: string; max_amount?: string; before: string };
   lines: ChartLine[] | null;
   from: string;
   count: number;
@@ -39,7 +44,11 @@ interface Line {
 
 const clients = new Map<string, Drachma>();
 const amounts = (rows: { amount: string }[]) => rows.map((row) => row.amount);
-const shown = (transaction: Transaction) => ({ ...transaction, amounts: amounts(transaction.transfers) });
+const moved = (rows: { amount: string; forced?: boolean }[]) => ({
+  amounts: amounts(rows),
+  forced: rows.map((row) => row.forced ?? false),
+});
+const shown = (transaction: Transaction) => ({ ...transaction, ...moved(transaction.transfers) });
 const row = (...cells: unknown[]) => cells.map((cell) => cell ?? "-").join(" ");
 
 async function call({
@@ -47,6 +56,7 @@ async function call({
   token,
   timeout_ms,
   call,
+  ledger,
   key,
   of,
   body,
@@ -66,7 +76,7 @@ async function call({
     case "cancel":
       return drachma.cancel(key, options);
     case "statement":
-      return { outcome: "read", amounts: amounts(await drachma.statement("EUR", key, { limit: 2 }).toArray()) };
+      return { outcome: "read", ...moved(await drachma.statement(ledger, key, { limit: 2 }).toArray()) };
     case "changes": {
       const transactions = [];
       for await (const it of drachma.changes({ from: of, ledger: "STREAM", keys: "stream/", limit: 2, ...options })) {
@@ -92,18 +102,34 @@ async function call({
       throw new Error("the stream has ended");
     }
     case "chart": {
-      const chart = await (lines ? drachma.setChart("EUR", { lines }) : drachma.chart("EUR"));
+      const chart = await (lines ? drachma.setChart(ledger, { lines }) : drachma.chart(ledger));
       return { outcome: "read", rows: chart.lines.map((it) => row(it.label, it.type, it.match, it.code)) };
     }
     case "report": {
-      const { lines, totals, complete } = await drachma.report("EUR", { ...query, ...options });
+      const { lines, totals, complete } = await drachma.report(ledger, { ...query, ...options });
       const rows = lines.map((it) => row(it.label, it.opening, it.debits, it.credits, it.change, it.closing));
       return { outcome: "read", rows, earnings: totals.earnings?.change, complete };
     }
     case "accounts": {
-      const accounts = await drachma.accounts("EUR", { ...query, limit: 3 }).toArray();
+      const accounts = await drachma.accounts(ledger, { ...query, limit: 3 }).toArray();
       return { outcome: "read", rows: accounts.map((it) => row(it.name, it.balance)) };
     }
+    case "account": {
+      const it = await drachma.account(ledger, key, { include: "metadata" });
+      const pairs = Object.entries(it.metadata!).map((pair) => row(...pair));
+      return { outcome: "read", rows: [row(it.frozen, it.overdraft_limit, it.spendable), ...pairs.sort()] };
+    }
+    case "updates": {
+      const found = await drachma.updates(ledger, key, { limit: 2 }).toArray();
+      const rows = found.map((it) => row(it.transaction, it.by, it.after.frozen, it.after.overdraft_limit));
+      return { outcome: "read", rows };
+    }
+    case "close": {
+      const { closed_before, totals_kept } = await drachma.closePeriod(ledger, query, options);
+      return { outcome: "closed", before: closed_before, totals_kept };
+    }
+    case "closing":
+      return { outcome: "read", before: (await drachma.closing(ledger)).closed_before };
     default:
       return shown(await drachma[call](key, { of, ...body }, options));
   }
