@@ -136,7 +136,7 @@ def cents(amount: str) -> int:
 
 
 def load(cluster: Cluster, node: int, stop: threading.Event) -> dict[str, int]:
-    """Pays, reserves, captures, releases and refunds. Returns the cents that each committed transaction has posted."""
+    """Makes transactions of every kind. Returns the cents that each committed one has posted."""
     dice, posted = random.Random(f"{SEED}-{node}"), {}
 
     def send(path: str, key: str, body: Json) -> bool:
@@ -152,7 +152,15 @@ def load(cluster: Cluster, node: int, stop: threading.Event) -> dict[str, int]:
             break
         key = f"load-{node}-{number}"
         legs = [leg(*dice.sample(CUSTOMERS, 2), dice.randint(1, 20_000)) for _ in range(dice.randint(1, 3))]
-        kind = dice.choice(["pay", "pay", "reverse", "capture", "release", "expire", "keep"])
+        kind = dice.choice(["pay", "pay", "reverse", "capture", "release", "expire", "keep", "force", "update"])
+        if kind == "force":
+            send("", key, {"transfers": [it | {"force": True} for it in legs]})
+            continue
+        if kind == "update":
+            terms = {"frozen": dice.choice(["no"] * 6 + ["debits", "all"]), "overdraft_limit": legs[0]["amount"]}
+            # The first customer is never frozen, so that the last payment commits.
+            send("", key, {"update": [{"ledger": "EUR", "name": dice.choice(CUSTOMERS[1:])} | terms]})
+            continue
         hold = (
             {} if kind in ("pay", "reverse") else {"hold": {"seconds": 1} if kind == "expire" else {"expires": False}}
         )
@@ -174,9 +182,9 @@ def listed(cluster: Cluster, path: str) -> Iterator[Json]:
 
 
 def compare(cluster: Cluster, postgres: Postgres, posted: dict[str, int]) -> None:
-    """Compares the tables with the cluster's accounts, statements and holds, and with the receipts."""
+    """Compares the tables with the cluster's accounts, statements, updates and holds, and with the receipts."""
     assert postgres.rows("SELECT * FROM ledgers") == [(978, "EUR", 2)]
-    accounts, entries, holds = [], Counter(), Counter()
+    accounts, entries, forced, holds = [], Counter(), Counter(), Counter()
     for name in ACCOUNTS:
         path = f"/ledgers/EUR/accounts/{name}"
         account = cluster.request("GET", path)[1]
@@ -184,6 +192,15 @@ def compare(cluster: Cluster, postgres: Postgres, posted: dict[str, int]) -> Non
         accounts.append((name, account["closed"], *totals))
         for entry in listed(cluster, f"{path}/entries"):
             entries[name, entry["other"], entry["transaction"], cents(entry["amount"])] += 1
+            if entry.get("forced") and cents(entry["amount"]) < 0:
+                forced[name, entry["other"], entry["transaction"], -cents(entry["amount"])] += 1
+        updates = [
+            (it["transaction"], it["by"], it["after"]["frozen"], cents(it["after"]["overdraft_limit"]))
+            for it in listed(cluster, f"{path}/updates")
+        ]
+        query = f"""SELECT transaction_name, made_by, frozen, overdraft_limit
+            FROM updates JOIN accounts USING (account) WHERE name = '{name}' ORDER BY position"""
+        assert postgres.rows(query) == updates
         for hold in listed(cluster, f"{path}/holds"):
             holds[name, hold["to"], hold["transaction"], cents(hold["amount"])] += hold["from"] == name
     totals = "debits_posted, credits_posted, debits_pending, credits_pending"
@@ -193,6 +210,7 @@ def compare(cluster: Cluster, postgres: Postgres, posted: dict[str, int]) -> Non
     transfers = postgres.rows(named.format("transfers", ""))
     sides = [side for d, c, name, amount in transfers for side in [(d, c, name, -amount), (c, d, name, amount)]]
     assert Counter(sides) == entries
+    assert Counter(postgres.rows(named.format("transfers JOIN forced USING (transaction_id, debit)", ""))) == forced
     assert Counter(postgres.rows(named.format("holds", "WHERE state = 'open'"))) == +holds
     sums = postgres.rows("SELECT transaction_name, sum(amount) FROM transfers GROUP BY 1")
     assert dict(sums) == {key: amount for key, amount in posted.items() if amount}
@@ -259,6 +277,8 @@ def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, 
             posted |= worker.result()
 
         assert cluster.request("PATCH", "/ledgers/EUR/accounts/spare", {"closed": True})[0] == 200
+        for _ in range(2):
+            assert cluster.request("POST", "/ledgers/EUR/close-period", {"before": "2020-02-01T00:00:00Z"})[0] == 200
         last = {"transfers": [leg("bank", CUSTOMERS[0], 1)]}
         assert cluster.request("POST", "/transactions", last, key="last")[0] == 201
         until("""SELECT true FROM transfers WHERE transaction_name = 'last'
@@ -266,6 +286,8 @@ def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, 
             AND NOT EXISTS (SELECT FROM holds WHERE state = 'open' AND expires_at IS NOT NULL)""")
         print(len(posted), "transactions; holds:", postgres.rows("SELECT state, count(*) FROM holds GROUP BY 1"))
         compare(cluster, postgres, posted)
+        closings = postgres.rows("SELECT ledger, closed_before = '2020-02-01 00:00+00', made_by FROM closings")
+        assert closings == [(978, True, "owner")]
 
 
 def post_extremes(cluster: Cluster) -> list[tuple[str, str, str]]:
@@ -282,6 +304,11 @@ def post_extremes(cluster: Cluster) -> list[tuple[str, str, str]]:
         body |= {"reference": text, "metadata": {text: text}, "effective_at": "1970-01-01T00:00:00.000001Z"}
         assert (answer := cluster.request("POST", "/transactions", body, key=f"-most-{scale}"))[0] == 201, answer
         balances += [(ledger, "-a", f"-{amount}"), (ledger, "b" * 255, amount)]
+    for index, update in enumerate([{"overdraft_limit": most}, {"frozen": "all"}]):
+        account = {"ledger": "JPY", "name": "c"}
+        body = {"create": [account], "update": [account | update]}
+        assert (answer := cluster.request("POST", "/transactions", body, key=f"terms-{index}"))[0] == 201, answer
+    balances.append(("JPY", "c", "0"))
     debit = str(2**127)
     cluster.command("account", "create", debit, "1", "--ledger=5", "--rule=none")
     cluster.command("transfer", debit, "1", most, "--ledger=5", "--pending", "--expires=2900000d", f"--id={'f' * 31}e")
@@ -363,7 +390,8 @@ def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster
             until(lambda: "retrying" in log.read_text())
         until(lambda: has_copied(standby))
 
-        sums, report = blocks("docs/guides/fill-postgresql.md", "sql").split(";")[:2]
+        sums, report, terms = blocks("docs/guides/fill-postgresql.md", "sql").split(";")[:3]
+        assert standby.rows(terms) == [("c", "all", 2**128 - 1, "owner")]
         assert {total for _, total in standby.rows(sums)} == {0}
         balances += [("EUR", "bank", "-0.04"), ("EUR", "shop", "0.04")]
         assert Counter((ledger, name, f"{it:f}") for ledger, name, it in standby.rows(report)) == Counter(balances)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Copies Drachma's ledgers, accounts, transfers and holds into PostgreSQL, exactly once, and follows new changes.
+"""Copies Drachma's books into PostgreSQL, exactly once, and follows new changes.
 
 Each page of the change stream and its cursor are stored in one PostgreSQL transaction. So this program can be killed
 at any moment, and several copies can run at once. The token is read from DRACHMA_TOKEN.
@@ -33,6 +33,12 @@ STATEMENTS = {
         VALUES (%(account)s, %(ledger)s, %(account_name)s, %(code)s, %(flags)s, %(date)s, %(closed)s)""",
     "account_closed": "UPDATE accounts SET closed = true WHERE account = %(account)s::numeric",
     "account_opened": "UPDATE accounts SET closed = false WHERE account = %(account)s::numeric",
+    "account_updated": """INSERT INTO updates (account, transaction_name, made_by, updated_at, frozen, overdraft_limit)
+        VALUES (%(account)s, %(name)s, %(by)s, %(date)s, %(frozen)s, %(overdraft_limit)s)""",
+    "account_forced": """INSERT INTO forced (transaction_id, debit, made_by)
+        VALUES (%(transaction)s, %(account)s, %(by)s)""",
+    "period_closed": """INSERT INTO closings (ledger, closed_before, made_by, closed_at)
+        VALUES (%(ledger)s, %(closed_before)s, %(by)s, %(date)s)""",
     "transfer_posted": """INSERT INTO transfers
         (transaction_id, transaction_name, id, ledger, debit, credit, amount, code, posted_at, effective_at)
         VALUES (%(transaction)s, %(name)s, %(id)s, %(ledger)s, %(debit)s, %(credit)s, %(amount)s, %(code)s, %(date)s,
@@ -81,6 +87,7 @@ def store(database: psycopg.Connection, cursor: str, page: Page) -> None:
         with database.pipeline():
             for transaction in page.transactions:
                 shared = {"transaction": transaction.id, "name": transaction.name, "date": transaction.date}
+                shared["by"] = transaction.by
                 for change in transaction.changes:
                     if change.type in STATEMENTS:
                         flags = list(change.flags or ())

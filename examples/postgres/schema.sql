@@ -59,3 +59,32 @@ CREATE TABLE IF NOT EXISTS holds (
     -- An id is only unique among the open holds of its debit account.
     EXCLUDE (debit WITH =, id WITH =) WHERE (state = 'open')
 );
+
+-- Each change of an account's freeze, overdraft limit or metadata, with the terms after it. The last row has the present ones.
+CREATE TABLE IF NOT EXISTS updates (
+    position bigint GENERATED ALWAYS AS IDENTITY,
+    account numeric(39),
+    transaction_name text,
+    made_by text,
+    updated_at timestamptz NOT NULL,
+    frozen text NOT NULL,
+    overdraft_limit numeric(39) NOT NULL,
+    PRIMARY KEY (account, position)
+);
+
+-- The transfers with this transaction_id and debit account were forced.
+CREATE TABLE IF NOT EXISTS forced (
+    position bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    transaction_id text NOT NULL,
+    debit numeric(39) NOT NULL,
+    made_by text
+);
+
+-- A closing follows all transfers of its period in the stream, so with its row, the tables have them all.
+CREATE TABLE IF NOT EXISTS closings (
+    position bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    ledger bigint NOT NULL,
+    closed_before timestamptz NOT NULL,
+    made_by text,
+    closed_at timestamptz NOT NULL
+);
