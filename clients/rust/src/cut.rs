@@ -127,6 +127,22 @@ async fn now(
     Ok((cut, groups.into_iter().zip(nows.into_iter().map(|now| now.bookmark)).collect()))
 }
 
+/// The answers of all groups that have shards; none if something has moved.
+pub(crate) async fn leaders(
+    inner: &Inner,
+    question: &CutQuestion,
+    until: Option<Instant>,
+) -> Result<Vec<CutAnswer>, Status> {
+    let route = &inner.router.route([]);
+    let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
+    let asked = groups.iter().map(|group| ask(inner, route, *group, question.clone(), Some, until));
+    match join_all(asked).await.into_iter().collect::<Result<Vec<_>, Miss>>() {
+        Ok(answers) => Ok(answers),
+        Err(Miss::Moved(_)) => Ok(Vec::new()),
+        Err(Miss::Over(status)) => Err(status),
+    }
+}
+
 /// Both rounds. They fail if something moves between them.
 async fn at_one_cut<T>(
     inner: &Inner,

@@ -49,8 +49,7 @@ impl Client {
     /// # Errors
     /// See [`ReportFailure`].
     pub async fn report(&self, request: &SumsRequest, deadline: Option<Duration>) -> Result<Summed, ReportFailure> {
-        let today = Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
-        let reporter = Reporter::sums(self.inner.router.map().0.map.owners.len(), request.clone(), today);
+        let reporter = Reporter::sums(self.inner.router.map().0.map.owners.len(), request.clone(), today());
         match drive(&self.inner, reporter, self.until(deadline)).await? {
             Step::Summed(summed) => Ok(summed),
             _ => Err(ReportError::Protocol.into()),
@@ -68,6 +67,11 @@ impl Client {
             _ => Err(ReportError::Protocol.into()),
         }
     }
+}
+
+/// The date by this machine's clock.
+pub(crate) fn today() -> Date {
+    Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64)
 }
 
 /// Runs a reporter until it has its result.

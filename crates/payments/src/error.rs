@@ -50,6 +50,8 @@ pub enum Code {
     TooManyLines,
     /// The cluster cannot compute a report or a sorted list until an operator has done what the detail says.
     ReportFailed,
+    /// The ledger is closed up to a later date.
+    AlreadyClosed,
 }
 
 impl Code {
@@ -69,6 +71,7 @@ impl Code {
             Code::NoSuchChart => "no_such_chart",
             Code::TooManyLines => "too_many_lines",
             Code::ReportFailed => "report_failed",
+            Code::AlreadyClosed => "already_closed",
         }
     }
 }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    Change, ChangeFilter, Changed, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Record, Switch, Transfer,
-    Transition, TxnName, UpdatedAt,
+    Change, ChangeFilter, Changed, Fence, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Record, Switch,
+    Transfer, Transition, TxnName, UpdatedAt, UserName,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Timestamp};
@@ -65,16 +65,19 @@ pub enum EventKind {
     AccountCreated,
     /// An account has got new terms or metadata, or was closed or opened again.
     AccountUpdated,
+    /// A ledger's periods before a date were closed.
+    PeriodClosed,
 }
 
 impl EventKind {
     /// All types.
-    pub const ALL: [EventKind; 5] = [
+    pub const ALL: [EventKind; 6] = [
         EventKind::TransactionCommitted,
         EventKind::TransactionRejected,
         EventKind::HoldExpired,
         EventKind::AccountCreated,
         EventKind::AccountUpdated,
+        EventKind::PeriodClosed,
     ];
 
     /// The type as a word, such as `hold.expired`.
@@ -85,6 +88,7 @@ impl EventKind {
             EventKind::HoldExpired => "hold.expired",
             EventKind::AccountCreated => "account.created",
             EventKind::AccountUpdated => "account.updated",
+            EventKind::PeriodClosed => "period.closed",
         }
     }
 }
@@ -160,6 +164,15 @@ pub enum Happened {
         /// What has changed, and who did it.
         change: Box<TermsChange>,
     },
+    /// A ledger's periods were closed. All their transfers come before this event.
+    PeriodClosed {
+        /// The ledger.
+        ledger: Ledger,
+        /// The first date that stays open.
+        before: Date,
+        /// The user who closed them, if the reader may know.
+        by: Option<UserName>,
+    },
 }
 
 impl Event {
@@ -171,6 +184,7 @@ impl Event {
             Happened::Expired { .. } => EventKind::HoldExpired,
             Happened::Created { .. } => EventKind::AccountCreated,
             Happened::Switched { .. } | Happened::Updated { .. } => EventKind::AccountUpdated,
+            Happened::PeriodClosed { .. } => EventKind::PeriodClosed,
         }
     }
 
@@ -180,6 +194,7 @@ impl Event {
             Happened::Named(receipt) => &receipt.transfers,
             Happened::Raw { transfers, .. } => transfers,
             Happened::Expired { transfer, .. } => std::slice::from_ref(&**transfer),
+            Happened::PeriodClosed { .. } => &[],
             Happened::Created { ledger, name, .. }
             | Happened::Switched { ledger, name, .. }
             | Happened::Updated { ledger, name, .. } => {
@@ -237,6 +252,7 @@ enum Draft {
     Created(NewAccount, AccountRef),
     Switched(Switch),
     Updated(Box<(UpdatedAt, Option<TxnName>)>),
+    Closed(Fence, Option<UserName>),
 }
 
 impl Draft {
@@ -247,6 +263,7 @@ impl Draft {
             Draft::Expired(_) => EventKind::HoldExpired,
             Draft::Created(..) => EventKind::AccountCreated,
             Draft::Switched(_) | Draft::Updated(_) => EventKind::AccountUpdated,
+            Draft::Closed(..) => EventKind::PeriodClosed,
         }
     }
 
@@ -257,6 +274,10 @@ impl Draft {
             Draft::Expired(hold) => (None, Some(TxnId::from(&hold.transfer))),
             Draft::Created(new, _) => (Some(new.id), None),
             Draft::Switched(switch) => (Some(switch.account), Some(txn)),
+            // After a restore, another transaction may close the same period.
+            Draft::Closed(Fence { ledger, before }, _) => {
+                (None, Some(TxnId { id: TransferId(before.0.into()), first: AccountId::of_ledger(*ledger) }))
+            }
             // A transaction may close an account and update it, so the type alone would give both one id.
             Draft::Updated(it) => return EventId::of("account.terms", Some(it.0.updated.account), Some(txn)),
         };
@@ -277,6 +298,9 @@ impl Draft {
                 let (raw, transaction) = *it;
                 let (ledger, name) = (known.ledgers.by_number(raw.updated.ledger), known.name(raw.updated.account));
                 Happened::Updated { change: Box::new(TermsChange::of(&ledger, raw, transaction)), ledger, name }
+            }
+            Draft::Closed(Fence { ledger, before }, by) => {
+                Happened::PeriodClosed { ledger: known.ledgers.by_number(ledger), before, by }
             }
             Draft::Expired(hold) => Happened::Expired {
                 hold: TxnId::from(&hold.transfer),
@@ -361,13 +385,16 @@ impl EventBatch {
         }
     }
 
-    /// The updates of accounts in a transaction whose own event is `own`.
+    /// The updates of accounts and the closings in a transaction whose own event is `own`.
     fn updates(&self, rows: &[Change], own: Option<&Draft>) -> Vec<Draft> {
         let name = if let Some(Draft::Named(stored)) = own { Some(&stored.record.name) } else { None };
         let draft = |row: &Change| {
-            let updated = *row.what.updated().filter(|it| !it.only_forces() && !it.account.is_definition())?;
+            let updated = *row.what.updated().filter(|it| !it.only_forces() && self.filter.selects(&row.what))?;
+            if updated.account.is_definition() {
+                return Fence::of(&updated).map(|closing| Draft::Closed(closing, row.by.clone()));
+            }
             let raw = UpdatedAt { updated, at: row.at.date, transaction: row.txn, by: row.by.clone() };
-            self.filter.selects(&row.what).then(|| Draft::Updated(Box::new((raw, name.cloned()))))
+            Some(Draft::Updated(Box::new((raw, name.cloned()))))
         };
         rows.iter().filter_map(draft).collect()
     }
@@ -403,6 +430,7 @@ impl EventBatch {
                     records.insert(hold.begun_by);
                 }
                 Draft::Created(new, _) => _ = ledgers.insert(new.ledger),
+                Draft::Closed(closing, _) => _ = ledgers.insert(closing.ledger),
                 Draft::Switched(switch) => {
                     ledgers.insert(switch.ledger);
                     names.insert(switch.account);

@@ -17,6 +17,7 @@
 //! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
 //! | `event` | the events in the change stream |
 //! | `report` | the lines, signs and totals of a report |
+//! | `period` | the state machines that close a period, keep its totals, and make a report |
 
 mod amount;
 mod caution;
@@ -28,6 +29,7 @@ mod lister;
 mod lookup;
 mod note;
 mod payer;
+mod period;
 mod plan;
 mod question;
 mod report;
@@ -49,6 +51,9 @@ pub use lister::{ListStep, Lister, Listing};
 pub use lookup::Lookup;
 pub use note::reference_hash;
 pub use payer::Payer;
+pub use period::{
+    Closer, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, Reporting, TotalsKeeper, stored_chart,
+};
 pub use plan::check_reference;
 pub use question::{Answer, Question, Titles};
 pub use report::{Figures, Report, ReportLine, ReportRequest};

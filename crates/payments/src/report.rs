@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use drachma_types::model::{
     AccountType, By, Chart, Grouping, LineKey, LineSums, Pattern, Selector, Turnover, UNASSIGNED,
 };
+use drachma_types::stream::report::SumsRequest;
 use drachma_types::time::{Date, Dated};
 
 use crate::amount::Sum;
@@ -31,12 +32,23 @@ pub struct ReportRequest {
     pub dates: Dated,
     /// Whether it has opening and closing amounts. Without them, only the period's postings are read.
     pub balances: bool,
+    /// Whether to add up the postings even if the totals of a closed period are kept.
+    pub recompute: bool,
 }
 
 impl ReportRequest {
     /// A report of all accounts as they are now.
     pub fn new(by: By) -> ReportRequest {
-        ReportRequest { by, pattern: None, line: None, since: None, until: None, dates: Dated::Posted, balances: true }
+        ReportRequest {
+            by,
+            pattern: None,
+            line: None,
+            since: None,
+            until: None,
+            dates: Dated::Posted,
+            balances: true,
+            recompute: false,
+        }
     }
 
     /// Whether it depends on the ledger's chart.
@@ -75,6 +87,12 @@ impl ReportRequest {
         let chart = lines.iter().map(|it| it.selector.clone()).collect();
         Ok(Grouping { by: self.by, pattern: self.pattern.clone(), chart, only })
     }
+
+    /// What it needs from the groups. It fails like [`ReportRequest::grouping`].
+    pub(crate) fn sums(&self, ledger: u32, chart: Option<&Chart>) -> Result<SumsRequest, Error> {
+        let ReportRequest { since, until, dates: dated, balances, .. } = *self;
+        Ok(SumsRequest { ledger, grouping: self.grouping(chart)?, since, until, dated, balances })
+    }
 }
 
 /// The amounts of a line or a total. Those of assets and expenses are debits less credits; all others are credits less debits.
@@ -111,7 +129,7 @@ pub struct ReportLine {
 pub struct Report {
     /// The ledger.
     pub ledger: Ledger,
-    /// Whether no posting can join the period. Never by effective dates. A new chart still regroups it.
+    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. A new chart still regroups it.
     pub complete: bool,
     /// All lines of the chart in its order; other lines only if they have postings, and sorted.
     pub lines: Vec<ReportLine>,

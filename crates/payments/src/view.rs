@@ -419,7 +419,7 @@ pub struct Statement {
     pub opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.
     pub closing: Amount,
-    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. Never by effective dates.
+    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it must be closed.
     pub complete: bool,
     /// The entries.
     pub page: Page<Entry>,

@@ -72,6 +72,9 @@ fn first_page(of: ListOf) -> List {
     List { of, newest: false, since: None, until: None, from: None, limit: LIST_LIMIT }
 }
 
+/// How long a statement by effective dates waits for the ledger's closing date. Without that, it is not complete.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Books {
     /// Up to `limit` rows of the same lists in all groups, from a position, and the next position.
     async fn walk(
@@ -292,10 +295,14 @@ impl Books {
         // First, so that the entries and balances of a complete period are all there. Later pages keep the answer, because
         // the earlier ones may lack entries.
         let complete = match end {
-            Some(end) if !effective && paging.cursor.is_none() => {
-                self.client.is_complete(id, end, until.left()).await?
+            _ if paging.cursor.is_some() => was_complete,
+            // The definition may be in a group that is down, which must not cost the statement.
+            Some(end) if effective => {
+                let closing = self.closing_of(&ledger, until.left().map(|left| CLOSING_TIMEOUT.min(left / 2))).await;
+                closing.is_ok_and(|closed| Some(end) <= closed)
             }
-            _ => was_complete,
+            Some(end) => self.client.is_complete(id, end, until.left()).await?,
+            None => false,
         };
         let filter: StatementOf = (id, (start, end), (effective, newest, complete));
         let dated = if effective { Dated::Effective } else { Dated::Posted };

@@ -58,6 +58,7 @@ mod events;
 mod ledgers;
 mod lists;
 mod pay;
+mod periods;
 mod reports;
 
 use std::collections::HashMap;
@@ -167,6 +168,7 @@ fn calls_can_be_sent(
             books.set_closed(ledger, account, true, None).await,
             books.read(&[], None).await,
         );
+        let _ = (books.close_period(ledger, Date(1), None).await, books.keep_totals(ledger, None).await);
         let _ = (books.accounts(ledger, None, paging, None).await, books.holds(ledger, account, paging, None).await);
         let _ = (
             books.statement(ledger, account, Period::default(), paging, None).await,

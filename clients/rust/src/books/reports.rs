@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use drachma_payments::{Reporting, stored_chart};
 use drachma_types::model::{Operation, Reason, Reply};
 
-use super::{Books, Chart, Code, Error, Ledger, LedgerRef, Report, ReportRequest, Until};
-use crate::{ReportError, ReportFailure, Status, SumsRequest, new_id};
+use super::{Books, Chart, Code, Error, LedgerRef, Report, ReportRequest};
+use crate::{ReportError, ReportFailure, Status, new_id};
 
 impl From<ReportFailure> for Error {
     fn from(failure: ReportFailure) -> Error {
@@ -21,7 +22,7 @@ impl From<ReportFailure> for Error {
 impl Books {
     /// The sums of a ledger's accounts in a period, at one cut through all groups, which includes everything that was acknowledged
     /// before the call. It reads all accounts and the postings since the period's start, so a large ledger needs a long deadline.
-    /// No payment waits for it, and dropping the call ends the work.
+    /// No payment waits for it, and dropping the call ends the work. Between two closings it uses their [kept totals](Books::keep_totals).
     ///
     /// # Errors
     /// [`Code::NoSuchChart`], [`Code::TooManyLines`], [`Code::ReportFailed`]; [`Code::Invalid`] for a request that makes no sense.
@@ -33,17 +34,7 @@ impl Books {
     ) -> Result<Report, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
-        let chart = if request.needs_chart() { self.chart_of(&ledger, until).await? } else { None };
-        let sums = SumsRequest {
-            ledger: ledger.number,
-            grouping: request.grouping(chart.as_ref())?,
-            since: request.since,
-            until: request.until,
-            dated: request.dates,
-            balances: request.balances,
-        };
-        let summed = self.client.report(&sums, until.left()).await?;
-        Ok(Report::of(ledger, request, chart.as_ref(), summed.lines, summed.is_complete))
+        self.drive(Reporting::new(ledger, request.clone()), until).await
     }
 
     /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups all reports, also those of the
@@ -75,14 +66,9 @@ impl Books {
     /// [`Code::NoSuchChart`] if a manager has written something else into its key.
     pub async fn chart(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<Option<Chart>, Error> {
         let until = self.until(deadline);
-        self.chart_of(&self.resolve(ledger, until).await?, until).await
-    }
-
-    async fn chart_of(&self, ledger: &Ledger, until: Until) -> Result<Option<Chart>, Error> {
+        let ledger = self.resolve(ledger, until).await?;
         let replies = self.client.query(&[Operation::Get(Chart::key(ledger.number))], until.left()).await?;
         let [Reply::Value(value)] = &replies[..] else { return Err(Status::Unknown.into()) };
-        let unreadable =
-            || Error::refused(Code::NoSuchChart, format!("the chart of {ledger} is unreadable; set it again"));
-        value.as_ref().map(|value| Chart::from_value(value).ok_or_else(unreadable)).transpose()
+        stored_chart(value.as_ref())
     }
 }

@@ -6,12 +6,12 @@ use std::fmt;
 use std::ops::{AddAssign, SubAssign};
 use std::str::FromStr;
 
-use crate::ids::{AccountId, TransferId};
+use crate::ids::TransferId;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec, wire_struct, wire_tags};
 
 use super::key::{Key, Value};
 use super::name::AccountName;
-use super::operation::{Condition, HeldIs, Operation, Put};
+use super::operation::{Operation, Put};
 use super::total::Total;
 use super::transaction::Transaction;
 
@@ -242,12 +242,13 @@ impl Chart {
         Chart::new(lines).ok().filter(|_| version == VERSION)
     }
 
-    /// The transaction that gives this chart to a defined ledger. It begins with the ledger's definition, so its id belongs to the
-    /// ledger, and its user needs no right to any other key. That condition always holds, but needs format level 2, which protects the key.
+    /// The transaction that gives this chart to a defined ledger.
     pub fn put(&self, id: TransferId, ledger: u32) -> Transaction {
-        let put = Operation::Put(Put { key: Chart::key(ledger), value: self.to_value() });
-        let is_defined = Condition::PendingDebitsAtLeast(HeldIs { account: AccountId::of_ledger(ledger), amount: 0 });
-        Transaction::new(id, vec![is_defined], vec![put])
+        Transaction::of_ledger(
+            id,
+            ledger,
+            vec![Operation::Put(Put { key: Chart::key(ledger), value: self.to_value() })],
+        )
     }
 }
 

@@ -23,7 +23,7 @@ use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::Key;
 use super::name::{Label, LedgerDefinition, SCALE_LIMIT, TxnName};
-use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
+use super::operation::{Add, Condition, HeldIs, Operation, Put, Scan, Subject, Swap};
 use super::outcome::Reason;
 use super::pending::Pend;
 use super::record::{Blame, Naming, RECORD_LIMIT, Rejection};
@@ -161,6 +161,13 @@ impl Transaction {
     pub fn define(id: TransferId, definition: LedgerDefinition) -> Transaction {
         let operations = definition.accounts().map(Operation::Create).to_vec();
         Transaction { labels: vec![Label::Ledger(definition)], ..Transaction::new(id, Vec::new(), operations) }
+    }
+
+    /// A transaction on the reserved keys of a defined ledger. It begins with the ledger's definition, so its id belongs to the ledger,
+    /// and its user needs no right to any other key. That condition always holds, but needs format level 2, which protects these keys.
+    pub fn of_ledger(id: TransferId, ledger: u32, operations: Vec<Operation>) -> Transaction {
+        let is_defined = Condition::PendingDebitsAtLeast(HeldIs { account: AccountId::of_ledger(ledger), amount: 0 });
+        Transaction::new(id, vec![is_defined], operations)
     }
 
     /// Its name, if it has one.

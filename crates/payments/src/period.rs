@@ -1,0 +1,371 @@
+//! The state machines that close a period, keep its totals, and report on it. `docs/internals/periods.md` says why each step is needed.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::message::cut::{CutAnswer, CutQuestion, Unfenced, cut_after};
+use drachma_types::model::{
+    Account, By, Chart, Fence, KeptTotals, Key, LEDGERS_LIMIT, LineKey, LineSums, Operation, Put, Reason, Status,
+    Transaction, Turnover, Value,
+};
+use drachma_types::stream::report::{Summed, SumsRequest};
+use drachma_types::time::{Date, Dated, Moment, Timestamp};
+
+use crate::error::{Code, Error};
+use crate::question::UNKNOWN;
+use crate::report::{Report, ReportRequest};
+use crate::view::Ledger;
+
+/// What the driver does next. It routes and retries until it has the [`PeriodAnswer`]. If it gives up, the machine ends, and a new
+/// one may begin again. Every read must be linearizable.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum PeriodQuestion {
+    /// Read an account.
+    Account(AccountId),
+    /// Read keys.
+    Keys(Vec<Key>),
+    /// Ask the leader of every group that has shards.
+    Leaders(CutQuestion),
+    /// Pause, and get a newer shard map.
+    Remap,
+    /// Run a [`Reporter`](drachma_types::stream::report::Reporter).
+    Sums(SumsRequest),
+    /// Send a transaction.
+    Transact(Transaction),
+}
+
+/// The answer to a [`PeriodQuestion`].
+#[derive(Clone, Debug)]
+pub enum PeriodAnswer {
+    /// The account, if it exists.
+    Account(Option<Account>),
+    /// The value of each key, in order.
+    Keys(Vec<Option<Value>>),
+    /// The answers of the leaders; none after `Moved`.
+    Leaders(Vec<CutAnswer>),
+    /// The driver has the newer map.
+    Remapped,
+    /// The sums.
+    Sums(Summed),
+    /// The result of the transaction.
+    Transacted(Status),
+    /// The transaction had no effect, because the cluster lacks its format level.
+    TooEarly,
+}
+
+/// The next question of a [`PeriodMachine`], or its result.
+pub type PeriodStep<T> = ControlFlow<Result<T, Error>, PeriodQuestion>;
+
+/// A [`Closer`], a [`TotalsKeeper`] or a [`Reporting`].
+pub trait PeriodMachine {
+    /// Its result.
+    type Output;
+
+    /// The first step.
+    fn begin(&mut self) -> PeriodStep<Self::Output>;
+
+    /// Takes the answer to the last question.
+    fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<Self::Output>;
+}
+
+fn refused<T>(code: Code, detail: impl Into<String>) -> PeriodStep<T> {
+    Break(Err(Error::refused(code, detail)))
+}
+
+fn read_definition<T>(ledger: u32) -> PeriodStep<T> {
+    Continue(PeriodQuestion::Account(AccountId::of_ledger(ledger)))
+}
+
+fn closed_before(definition: Option<Account>) -> Date {
+    definition.map_or(Date(0), |it| it.terms.closed_before)
+}
+
+/// The chart in the value of a ledger's key.
+///
+/// # Errors
+/// [`Code::NoSuchChart`] if a manager has written something else there.
+pub fn stored_chart(value: Option<&Value>) -> Result<Option<Chart>, Error> {
+    let unreadable = || Error::refused(Code::NoSuchChart, "the ledger's chart is unreadable; set it again");
+    value.map(|value| Chart::from_value(value).ok_or_else(unreadable)).transpose()
+}
+
+/// Closes a ledger's periods before a date. Its result says whether they were open when it began.
+#[derive(Clone, Debug)]
+pub struct Closer {
+    shards: usize,
+    fence: Fence,
+    today: Date,
+    id: TransferId,
+    stage: Stage,
+}
+
+/// A fence cannot be undone, so the stages before it look for everything that would make a later one fail.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// Asks the group of the definition for format level 2, in a way that nodes of version 0.2.0 understand.
+    Level,
+    /// Asks all groups whether they would take a fence from this user.
+    Probe,
+    Definition,
+    /// Waits until the date has come in all groups.
+    Ended,
+    Fence,
+    /// Waits until every vote below this timestamp is decided (hazard R9).
+    Drain(Timestamp),
+    /// Advances all groups to this timestamp, so that the closing follows those decisions in the stream.
+    Advance(Timestamp),
+    Record,
+}
+
+impl Closer {
+    /// A closing in a cluster with this many shards. `today` is the driver's date, and `id` must be new.
+    pub fn new(shards: usize, ledger: u32, before: Date, today: Date, id: TransferId) -> Closer {
+        Closer { shards, fence: Fence { ledger, before }, today, id, stage: Stage::Level }
+    }
+
+    fn enter(&mut self, stage: Stage) -> PeriodStep<bool> {
+        self.stage = stage;
+        let Fence { ledger, before } = self.fence;
+        let reach = |moment| PeriodQuestion::Leaders(CutQuestion::Reach(moment));
+        Continue(match stage {
+            Stage::Level => {
+                PeriodQuestion::Transact(Transaction::of_ledger(TransferId(!self.id.0), ledger, Vec::new()))
+            }
+            Stage::Probe => PeriodQuestion::Leaders(CutQuestion::Fence(Fence { ledger, before: Date(0) })),
+            Stage::Definition => return read_definition(ledger),
+            Stage::Ended => reach(Moment { date: before, ..Moment::default() }),
+            Stage::Fence => PeriodQuestion::Leaders(CutQuestion::Fence(self.fence)),
+            Stage::Drain(timestamp) | Stage::Advance(timestamp) => reach(Moment { timestamp, ..Moment::default() }),
+            Stage::Record => PeriodQuestion::Transact(self.fence.record(self.id)),
+        })
+    }
+
+    fn on_definition(&mut self, closed: Date) -> PeriodStep<bool> {
+        let invalid = |detail| Break(Err(Error::refused(Code::Invalid, detail).at("/before")));
+        match self.fence.before {
+            Date(0) => invalid("a closing date must be after 1970-01-01T00:00:00Z"),
+            before if before == closed => Break(Ok(false)),
+            before if before < closed => already_closed(),
+            before if before > self.today => {
+                invalid("the period has not ended yet; close it once this date has passed")
+            }
+            _ => self.enter(Stage::Ended),
+        }
+    }
+
+    /// The answers count only if they cover every shard and account once.
+    fn on_leaders(&mut self, answers: Vec<CutAnswer>) -> PeriodStep<bool> {
+        let mut nows = Vec::new();
+        for answer in answers {
+            match answer {
+                CutAnswer::Now(now) => nows.push(now),
+                CutAnswer::Unfenced(Unfenced::Level) => return too_early(),
+                CutAnswer::Unfenced(Unfenced::Full) => {
+                    return refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"));
+                }
+                _ => return Break(Err(UNKNOWN)),
+            }
+        }
+        let Some(cut) = cut_after(nows.iter(), self.shards) else { return Continue(PeriodQuestion::Remap) };
+        self.enter(match self.stage {
+            Stage::Probe => Stage::Definition,
+            Stage::Ended => Stage::Fence,
+            Stage::Fence => Stage::Drain(cut),
+            Stage::Drain(_) => Stage::Advance(cut),
+            Stage::Advance(_) => Stage::Record,
+            Stage::Level | Stage::Definition | Stage::Record => return Break(Err(UNKNOWN)),
+        })
+    }
+}
+
+fn too_early() -> PeriodStep<bool> {
+    refused(
+        Code::Invalid,
+        "closing a period needs format level 2; an operator enables it with `drachma upgrade finish`",
+    )
+}
+
+fn already_closed() -> PeriodStep<bool> {
+    refused(Code::AlreadyClosed, "the ledger is closed up to a later date already, and a period cannot be opened again")
+}
+
+impl PeriodMachine for Closer {
+    type Output = bool;
+
+    fn begin(&mut self) -> PeriodStep<bool> {
+        self.enter(Stage::Level)
+    }
+
+    fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<bool> {
+        match (self.stage, answer) {
+            (stage, PeriodAnswer::Remapped) => self.enter(stage),
+            (_, PeriodAnswer::Leaders(answers)) => self.on_leaders(answers),
+            (_, PeriodAnswer::TooEarly) => too_early(),
+            (Stage::Definition, PeriodAnswer::Account(definition)) => self.on_definition(closed_before(definition)),
+            (Stage::Level, PeriodAnswer::Transacted(Status::Committed)) => self.enter(Stage::Probe),
+            (Stage::Record, PeriodAnswer::Transacted(Status::Committed)) => Break(Ok(true)),
+            (_, PeriodAnswer::Transacted(Status::Rejected(Reason::PeriodClosed))) => already_closed(),
+            (_, PeriodAnswer::Transacted(Status::Rejected(Reason::NoSuchAccount))) => {
+                refused(Code::NoSuchLedger, format!("ledger {} is not defined; define it first", self.fence.ledger))
+            }
+            (_, PeriodAnswer::Transacted(status)) => Break(Err(status.into())),
+            _ => Break(Err(UNKNOWN)),
+        }
+    }
+}
+
+/// Computes and stores the totals of a ledger's chart at its closing date. Its result is false if the ledger lacks either.
+#[derive(Clone, Debug)]
+pub struct TotalsKeeper {
+    closing: Fence,
+    id: TransferId,
+    key: Option<Key>,
+}
+
+impl TotalsKeeper {
+    /// `id` must be new.
+    pub fn new(ledger: u32, id: TransferId) -> TotalsKeeper {
+        TotalsKeeper { closing: Fence { ledger, before: Date(0) }, id, key: None }
+    }
+
+    fn on_chart(&mut self, value: Option<&Value>) -> Result<PeriodStep<bool>, Error> {
+        let Some(chart) = stored_chart(value)? else { return Ok(Break(Ok(false))) };
+        let (until, dates) = (Some(self.closing.before), Dated::Effective);
+        let request = ReportRequest { until, dates, ..ReportRequest::new(By::Chart) };
+        let sums = request.sums(self.closing.ledger, Some(&chart))?;
+        self.key = Some(KeptTotals::key(self.closing, &sums.grouping.chart));
+        Ok(Continue(PeriodQuestion::Sums(sums)))
+    }
+}
+
+impl PeriodMachine for TotalsKeeper {
+    type Output = bool;
+
+    fn begin(&mut self) -> PeriodStep<bool> {
+        read_definition(self.closing.ledger)
+    }
+
+    fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<bool> {
+        match answer {
+            PeriodAnswer::Account(definition) => match closed_before(definition) {
+                Date(0) => Break(Ok(false)),
+                before => {
+                    self.closing.before = before;
+                    Continue(PeriodQuestion::Keys(vec![Chart::key(self.closing.ledger)]))
+                }
+            },
+            PeriodAnswer::Keys(values) => {
+                self.on_chart(values.iter().flatten().next()).unwrap_or_else(|it| Break(Err(it)))
+            }
+            PeriodAnswer::Sums(summed) => {
+                let totals = KeptTotals(summed.lines.into_iter().map(|(key, sums)| (key, sums.during)).collect());
+                let Some((key, value)) = self.key.take().zip(totals.to_value()) else { return Break(Err(UNKNOWN)) };
+                let put = vec![Operation::Put(Put { key, value })];
+                Continue(PeriodQuestion::Transact(Transaction::of_ledger(self.id, self.closing.ledger, put)))
+            }
+            PeriodAnswer::Transacted(Status::Committed) => Break(Ok(true)),
+            PeriodAnswer::Transacted(Status::Rejected(Reason::KeyBytesLimit)) => {
+                refused(Code::Invalid, "the group is full: raise [limits] key_bytes")
+            }
+            PeriodAnswer::Transacted(status) => Break(Err(status.into())),
+            _ => Break(Err(UNKNOWN)),
+        }
+    }
+}
+
+/// Makes a report: from kept totals if it begins and ends at closings, and otherwise from the accounts and postings.
+#[derive(Clone, Debug)]
+pub struct Reporting {
+    ledger: Ledger,
+    request: ReportRequest,
+    /// Whether its period was closed before anything else was read. A closing during the report does not count, because the cut
+    /// may lack an import that came before it (hazard R35).
+    is_closed: bool,
+    chart: Option<Chart>,
+    /// What to ask for if the kept totals, which are being read, are missing.
+    instead: Option<SumsRequest>,
+}
+
+impl Reporting {
+    /// A report on a ledger.
+    pub fn new(ledger: Ledger, request: ReportRequest) -> Reporting {
+        Reporting { ledger, request, is_closed: false, chart: None, instead: None }
+    }
+
+    fn ask_chart(&mut self) -> PeriodStep<Report> {
+        match self.request.needs_chart() {
+            true => Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)])),
+            false => self.ask_sums(),
+        }
+    }
+
+    fn ask_sums(&mut self) -> PeriodStep<Report> {
+        let sums = match self.request.sums(self.ledger.number, self.chart.as_ref()) {
+            Ok(sums) => sums,
+            Err(error) => return Break(Err(error)),
+        };
+        let may_be_kept = self.is_closed && self.request.by == By::Chart && sums.grouping.selects_all();
+        if !may_be_kept || self.request.recompute {
+            return Continue(PeriodQuestion::Sums(sums));
+        }
+        let dates = sums.until.into_iter().chain(sums.since.filter(|since| *since > Date(0)));
+        let key = |before| KeptTotals::key(Fence { ledger: sums.ledger, before }, &sums.grouping.chart);
+        let keys = dates.map(key).collect();
+        self.instead = Some(sums);
+        Continue(PeriodQuestion::Keys(keys))
+    }
+
+    fn finish(&self, lines: BTreeMap<LineKey, LineSums>, has_ended: bool) -> PeriodStep<Report> {
+        let complete = has_ended || self.is_closed;
+        Break(Ok(Report::of(self.ledger.clone(), &self.request, self.chart.as_ref(), lines, complete)))
+    }
+}
+
+/// The sums of a period, from the totals at its end and perhaps at its start; `None` if they are missing or contradict each other.
+fn between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, LineSums>> {
+    let mut totals = values.iter().map(|value| KeptTotals::from_value(value.as_ref()?, lines));
+    let (KeptTotals(end), KeptTotals(start)) = (totals.next()??, totals.next().unwrap_or(Some(KeptTotals::default()))?);
+    let of_line = |(key, during)| (key, LineSums { before: Turnover::default(), during });
+    let mut sums = BTreeMap::from_iter(end.into_iter().map(of_line));
+    for (key, before) in start {
+        let line =
+            sums.get_mut(&key).filter(|it| it.during.debits >= before.debits && it.during.credits >= before.credits)?;
+        line.during -= before;
+        line.before = before;
+    }
+    Some(sums)
+}
+
+impl PeriodMachine for Reporting {
+    type Output = Report;
+
+    fn begin(&mut self) -> PeriodStep<Report> {
+        let ReportRequest { dates, until, .. } = self.request;
+        let may_be_closed = dates == Dated::Effective && until.is_some() && self.ledger.name.is_some();
+        if may_be_closed { read_definition(self.ledger.number) } else { self.ask_chart() }
+    }
+
+    fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<Report> {
+        match (answer, self.instead.take()) {
+            (PeriodAnswer::Account(definition), _) => {
+                let closed = closed_before(definition);
+                self.is_closed = closed > Date(0) && self.request.until.is_some_and(|until| until <= closed);
+                self.ask_chart()
+            }
+            (PeriodAnswer::Keys(values), Some(sums)) => match between(&values, sums.grouping.chart.len()) {
+                Some(lines) => self.finish(lines, false),
+                None => Continue(PeriodQuestion::Sums(sums)),
+            },
+            (PeriodAnswer::Keys(values), None) => match stored_chart(values.iter().flatten().next()) {
+                Ok(chart) => {
+                    self.chart = chart;
+                    self.ask_sums()
+                }
+                Err(error) => Break(Err(error)),
+            },
+            (PeriodAnswer::Sums(summed), _) => self.finish(summed.lines, summed.is_complete),
+            _ => Break(Err(UNKNOWN)),
+        }
+    }
+}
