@@ -13,7 +13,7 @@ use crate::problem;
         transactions::pay, transactions::capture, transactions::release, transactions::reverse, transactions::batch,
         transactions::cancel, transactions::get_transaction, search::search_transactions,
         ledgers::define_ledger, ledgers::get_ledger, ledgers::list_ledgers, ledgers::get_trial_balance,
-        reports::set_chart, reports::get_chart, reports::get_report,
+        reports::set_chart, reports::get_chart, reports::get_report, reports::close_period, reports::get_closing,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
         accounts::list_holds, accounts::list_entries, accounts::list_updates, accounts::read,
         changes::list_changes, events::list_events,
@@ -30,7 +30,7 @@ use crate::problem;
         (name = "transactions", description = "Batches, and the records of transactions."),
         (name = "ledgers", description = "Currencies and other units."),
         (name = "accounts", description = "Accounts, balances, statements and keys."),
-        (name = "reports", description = "Charts of accounts, balance sheets and income statements."),
+        (name = "reports", description = "Charts of accounts, balance sheets, income statements and closed periods."),
         (name = "changes", description = "The stream of all changes in one order, and its events."),
         (name = "service", description = "The caller, the server and the cluster."),
     ),
@@ -88,7 +88,7 @@ fn shared_parameters() -> Value {
         },
         "Prefer": {
             "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
-            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report. \
+            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report or a closing. \
                 `handling=strict` treats the request as if its token were strict.",
         },
         "Cluster": {

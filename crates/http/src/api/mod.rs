@@ -36,6 +36,8 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         .route("/v1/ledgers/{ledger}/trial-balance", get(ledgers::get_trial_balance))
         .route("/v1/ledgers/{ledger}/chart", get(reports::get_chart).put(reports::set_chart))
         .route("/v1/ledgers/{ledger}/report", get(reports::get_report))
+        .route("/v1/ledgers/{ledger}/close-period", post(reports::close_period))
+        .route("/v1/ledgers/{ledger}/closing", get(reports::get_closing))
         .route("/v1/ledgers/{ledger}/accounts", get(accounts::list_accounts))
         .route(
             "/v1/ledgers/{ledger}/accounts/{name}",

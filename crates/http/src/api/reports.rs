@@ -1,9 +1,10 @@
-//! Charts of accounts, and reports.
+//! Charts of accounts, reports, and closed periods.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
-use drachma_client::books::{By, Dated, Error, ReportRequest};
+use drachma_client::books::{Books, By, Dated, Error, LedgerRef, ReportRequest};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
@@ -11,12 +12,12 @@ use tokio::time::timeout_at;
 use super::accounts::{Dates, Format};
 use super::csv;
 use super::ledgers::{Named, Selected};
-use crate::call::{Answer, With};
-use crate::json::reports::{Chart, Report};
+use crate::call::{Answer, Call, With};
+use crate::json::reports::{Chart, ClosePeriodRequest, ClosedPeriod, Closing, Report};
 use crate::json::text::{DateTime, Depth, Flag, LedgerId, Pattern};
-use crate::problem::kinds;
+use crate::problem::{Problem, kinds};
 
-/// The longest `Prefer: wait` for a report, in seconds.
+/// The longest `Prefer: wait` for a report or a closing, in seconds.
 const LONGEST_WAIT: u64 = 900;
 const LATE: &str = "The report did not finish in time. A large one needs `Prefer: wait=900`, and every move of a shard or an \
     account restarts it.";
@@ -90,6 +91,8 @@ pub(crate) struct Asked {
     dates: Option<Dates>,
     /// With `false`, there are no opening and closing amounts, and only the period's transfers are read.
     balances: Option<Flag>,
+    /// With `true`, the transfers are added up even if the totals of a closed period are kept.
+    recompute: Option<Flag>,
     format: Option<Format>,
 }
 
@@ -102,7 +105,7 @@ pub(crate) struct Asked {
     responses((status = 200, description = "The report.", content((Report = "application/json"), (String = "text/csv")))),
 ))]
 pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
-    let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, format } = asked;
+    let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, recompute, format } = asked;
     let by = match (by, depth) {
         (None | Some(ReportBy::Chart), None) => By::Chart,
         (Some(ReportBy::Code), None) => By::Code,
@@ -119,8 +122,21 @@ pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
         until: until.map(|it| it.0),
         dates: if dates == Some(Dates::Effective) { Dated::Effective } else { Dated::Posted },
         balances: balances.is_none_or(|it| it.0),
+        recompute: recompute.is_some_and(|it| it.0),
     };
     call.allow_wait(LONGEST_WAIT);
+    let report = in_turn(&mut call, |books, left| async move { books.report(&ledger.0, &request, left).await }).await?;
+    if Format::is_csv(format, &call) {
+        return csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines));
+    }
+    call.ok(&Report::from(report))
+}
+
+/// Runs a computation that reads a whole ledger, once it is the user's turn. `work` gets the time that is left.
+async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
+    call: &mut Call,
+    work: impl FnOnce(Books, Option<Duration>) -> F,
+) -> Result<T, Problem> {
     let shared = Arc::clone(&call.shared);
     let turns = shared.reports.of(call.grant().await?.user().map(ToString::to_string));
     let computing = async {
@@ -128,17 +144,51 @@ pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
         let _turn =
             turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
         call.reserve(REPORT_MEMORY)?;
-        call.books().await?.report(&ledger.0, &request, Some(call.time_left())).await.map_err(|error| match error {
+        let books = call.books().await?.clone();
+        work(books, Some(call.time_left())).await.map_err(|error| match error {
             Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE.with_detail(LATE.to_owned()),
             error => error.into(),
         })
     };
-    let report = shared.stopping.run_until_cancelled(computing).await;
-    let report = report.ok_or_else(|| kinds::UNAVAILABLE.because("this node is stopping"))??;
-    if Format::is_csv(format, &call) {
-        return csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines));
-    }
-    call.ok(&Report::from(report))
+    let result = shared.stopping.run_until_cancelled(computing).await;
+    result.ok_or_else(|| kinds::UNAVAILABLE.because("this node is stopping"))?
+}
+
+/// Close a period
+///
+/// Closes the ledger before a date, for good: transfers with an earlier `effective_at` are rejected with `period_closed`, and
+/// reports by effective dates become `complete`. It then computes and keeps the totals of the chart, for which `Prefer: wait` may be
+/// up to 900. Needs the role `manager` for the ledger. After a 503, repeat it; that is always safe.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(Named), request_body = ClosePeriodRequest,
+    responses(
+        (status = 200, description = "The period is closed, by this request or an earlier one.", body = ClosedPeriod),
+        (status = 409, description = "The ledger is closed up to a later date."),
+    ),
+))]
+pub(crate) async fn close_period(With(mut call, Named { ledger }): With<Named>) -> Answer {
+    let ClosePeriodRequest { before, keep_totals } = call.body()?;
+    let ledger = LedgerRef::from(ledger.0);
+    call.allow_wait(LONGEST_WAIT);
+    let closing = call.books().await?.close_period(&ledger, before.0, Some(call.time_left()));
+    let closed = call.shared.stopping.run_until_cancelled(closing).await;
+    closed.ok_or_else(|| kinds::UNAVAILABLE.because("this node is stopping"))??;
+    // The period is closed whatever becomes of its totals, and an error would say otherwise.
+    let totals_kept = keep_totals != Some(false)
+        && in_turn(&mut call, |books, left| async move { books.keep_totals(&ledger, left).await })
+            .await
+            .unwrap_or(false);
+    call.ok(&ClosedPeriod { closed_before: before, totals_kept })
+}
+
+/// Get the closing date
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/closing", tag = "reports", params(Selected),
+    responses((status = 200, description = "How far the ledger is closed.", body = Closing)),
+))]
+pub(crate) async fn get_closing(With(call, Selected { ledger }): With<Selected>) -> Answer {
+    let closed_before = call.books().await?.closed_before(&ledger.0, Some(call.time_left())).await?;
+    call.ok(&Closing { closed_before: closed_before.map(DateTime) })
 }
 
 #[cfg(test)]

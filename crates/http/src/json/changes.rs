@@ -6,7 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use drachma_client::{
     AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
 };
-use drachma_types::model::{self, Label, Transition, Updated};
+use drachma_types::model::{self, Fence, Label, Transition, Updated};
 use serde::Serialize;
 
 use super::requests::Freeze;
@@ -81,6 +81,7 @@ enum ChangeType {
     AccountOpened,
     AccountUpdated,
     AccountForced,
+    PeriodClosed,
     #[default]
     TransferPosted,
     HoldBegun,
@@ -157,6 +158,9 @@ struct Change {
     /// The date for which a transfer counts, if its request gave one.
     #[serde(skip_serializing_if = "Option::is_none")]
     effective_at: Option<DateTime>,
+    /// Of `period_closed`: the first moment that stays open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed_before: Option<DateTime>,
     /// When a hold expires, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<DateTime>,
@@ -228,7 +232,13 @@ impl Change {
                 ledger: Some(switch.ledger),
                 ..Change::default()
             }),
-            Transition::Updated(it) if it.only_forces() || it.account.is_definition() => None,
+            Transition::Updated(it) if it.account.is_definition() => Fence::of(it).map(|closing| Change {
+                kind: ChangeType::PeriodClosed,
+                ledger: Some(closing.ledger),
+                closed_before: Some(DateTime(closing.before)),
+                ..Change::default()
+            }),
+            Transition::Updated(it) if it.only_forces() => None,
             Transition::Updated(it @ Updated { before, after, .. }) => Some(Change {
                 frozen: Some(after.frozen.into()),
                 previous_frozen: Some(before.frozen.into()),

@@ -55,6 +55,8 @@ enum EventType {
     AccountCreated,
     #[serde(rename = "account.updated")]
     AccountUpdated,
+    #[serde(rename = "period.closed")]
+    PeriodClosed,
 }
 
 /// Generators cannot handle alternatives, so the OpenAPI document adds the members of a transaction to those of [`EventData`].
@@ -87,7 +89,7 @@ struct EventData {
     /// Your own data.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<String, String>,
-    /// Of an account: its ledger.
+    /// Of an account or a closed period: its ledger.
     #[serde(skip_serializing_if = "Option::is_none")]
     ledger: Option<LedgerId>,
     /// Of an account: its name.
@@ -108,7 +110,10 @@ struct EventData {
     /// Of an update: `true` if it has set or deleted metadata. The pairs are not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata_changed: Option<bool>,
-    /// Of an update: the user who sent it. Only the ledger's managers, and users who may read everything, get it.
+    /// Of `period.closed`: the first moment that stays open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed_before: Option<DateTime>,
+    /// Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything, get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
 }
@@ -121,6 +126,7 @@ impl From<books::Event> for Event {
             EventKind::HoldExpired => EventType::HoldExpired,
             EventKind::AccountCreated => EventType::AccountCreated,
             EventKind::AccountUpdated => EventType::AccountUpdated,
+            EventKind::PeriodClosed => EventType::PeriodClosed,
         };
         let (id, cursor) = (event.id.to_string(), event.cursor.to_string());
         Event { id, cursor, kind, at: DateTime(event.at), data: event.what.into() }
@@ -158,6 +164,12 @@ impl From<Happened> for Data {
                 ..of_account(ledger, name, account.flags.has(Flags::CLOSED))
             },
             Happened::Switched { ledger, name, is_closed } => of_account(ledger, name, is_closed),
+            Happened::PeriodClosed { ledger, before, by } => EventData {
+                ledger: Some(ledger.into()),
+                closed_before: Some(DateTime(before)),
+                by: by.map(|user| user.to_string()),
+                ..EventData::default()
+            },
             Happened::Updated { ledger, name, change } => {
                 let books::TermsChange { transaction, by, before, after, metadata_changed, .. } = *change;
                 EventData {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 use super::text::Amount;
-use super::text::{LedgerId, Pattern};
+use super::text::{DateTime, LedgerId, Pattern};
 use crate::problem::{Problem, kinds};
 use crate::strict::{self, at_most};
 
@@ -106,12 +106,42 @@ pub fn chart_of_json(bytes: &[u8]) -> Result<books::Chart, String> {
     strict::body(bytes).and_then(Chart::checked).map_err(Problem::into_text)
 }
 
+/// Closes a ledger's periods.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClosePeriodRequest {
+    /// The first moment that stays open. It must have passed.
+    pub(crate) before: DateTime,
+    /// With `false`, the totals of the chart are not computed and kept.
+    pub(crate) keep_totals: Option<bool>,
+}
+
+/// The result of closing a period.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct ClosedPeriod {
+    /// Transfers with an earlier effective date are rejected.
+    pub(crate) closed_before: DateTime,
+    /// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it with a longer one.
+    pub(crate) totals_kept: bool,
+}
+
+/// How far a ledger is closed.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Closing {
+    /// Transfers with an earlier effective date are rejected. It is left out if no period is closed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) closed_before: Option<DateTime>,
+}
+
 /// The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Report {
     ledger: LedgerId,
-    /// Whether no transfer can join the period. Never by effective dates. A new chart still regroups it.
+    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still regroups it.
     complete: bool,
     /// By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers.
     lines: Vec<ReportLine>,

@@ -42,6 +42,8 @@ kinds! {
         "The body did not arrive within 10 seconds. Send the request again.";
     ALREADY_COMMITTED 409 "already_committed" "Already committed"
         "A request under this name has committed, and nothing was undone. Repeat your request to see whether it was yours; to undo it, release or reverse it.";
+    ALREADY_CLOSED 409 "already_closed" "Already closed"
+        "The ledger is closed up to a later date, and a period cannot be opened again. GET /v1/ledgers/{ledger}/closing shows that date.";
     EXISTS_DIFFERENT 409 "exists_different" "Exists with other content"
         "The ledger or account exists with other content, which never changes. Choose another name or number.";
     NOT_EMPTY 409 "not_empty" "Account not empty"
@@ -91,6 +93,7 @@ static REJECTIONS: &[Kind] = &[
     rejection("closed", "Account closed", "An account is closed."),
     rejection("frozen", "Account frozen", "An account is frozen."),
     rejection("no_floor", "No overdraft rule", "An account needs the rule `no_overdraft` to have an overdraft limit."),
+    rejection("period_closed", "Period closed", "The effective date is in a closed period of the ledger."),
     rejection("overflow", "Overflow", "A total or a counter would overflow."),
     rejection("condition", "Condition failed", "A condition does not hold."),
     rejection("cancelled", "Cancelled", "The name was cancelled before a request under it committed."),

@@ -203,6 +203,7 @@ impl Problem {
             Code::NoSuchChart => &kinds::NO_SUCH_CHART,
             Code::TooManyLines => &kinds::TOO_MANY_LINES,
             Code::ReportFailed => &kinds::REPORT_FAILED,
+            Code::AlreadyClosed => &kinds::ALREADY_CLOSED,
         };
         // The library's detail says what to do.
         let mut problem = kind.with_detail(detail);
