@@ -10,6 +10,7 @@ use drachma_admin::count;
 use drachma_backup::{Activity, Backup, Error, Verified, moment};
 use drachma_client::{ChangeCursor, ChangesError};
 use drachma_formats::bytes::to_hex;
+use drachma_protocol::stream::LatePostings;
 use drachma_protocol::stream::chain::{FIRST, Flaw};
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
@@ -195,8 +196,20 @@ async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: impl Future
     ended
 }
 
+/// Reports postings in closed periods. They do not fail a command, because every later backup has them, too (hazard R13).
+pub(super) fn warn_of_late(late: Option<LatePostings>) {
+    if let Some(LatePostings { transactions, first }) = late {
+        output::remark(format!(
+            "warning: closed periods have changed, by {}; the first is {first}. A closing was recorded that not all groups \
+             enforced; `drachma changes` shows who sent it. Close a later date, and compare reports with --recompute",
+            count(transactions, "later transaction")
+        ));
+    }
+}
+
 fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
-    let Verified { objects, transactions, checks, checked, ledgers, periods } = verified;
+    let Verified { objects, transactions, checks, checked, ledgers, periods, late } = verified;
+    warn_of_late(*late);
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
     let (hash, end) = (to_hex(backup.hash()), backup.end());
     let amount = |sum: Option<u128>| sum.map_or_else(|| Cell::text("overflow"), Cell::number);
@@ -211,6 +224,7 @@ fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
         output::json_line(&json!({
             "cluster": backup.cluster().to_string(), "objects": objects, "transactions": transactions, "checks": checks,
             "checked": checked.map(cursor), "cursor": cursor(end), "hash": hash, "ledgers": ledgers, "periods": periods,
+            "late_transactions": late.map_or(0, |it| it.transactions),
         }))?;
         return Ok(Exit::Done);
     }

@@ -208,6 +208,7 @@ async fn replay(
              0.2.0, any poster could write them"
         ));
     }
+    super::backup::warn_of_late(books.late);
     if let Some(lost) = lost {
         output::remark(format!("warning: the keys of {lost} are left out, because the backup lacks changes of them"));
     }

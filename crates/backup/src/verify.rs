@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
-use drachma_types::stream::{LedgerSums, Verifier};
+use drachma_types::stream::{LatePostings, LedgerSums, Verifier};
 use drachma_types::time::Timestamp;
 
 use crate::read::fits_memory;
@@ -34,6 +34,8 @@ pub struct Verified {
     pub ledgers: BTreeMap<u32, LedgerSums>,
     /// The first and last cut of each period that can be restored with keys.
     pub periods: Vec<(Timestamp, Timestamp)>,
+    /// The postings that have joined closed periods. The backup can be restored all the same.
+    pub late: Option<LatePostings>,
 }
 
 impl Backup {
@@ -57,10 +59,10 @@ impl Backup {
         if let Some(id) = ids.repeated().map_err(Error::Temporary)? {
             return Err(wrong(format!("id {id} has two outcomes")));
         }
-        let ledgers = verifier.sums().map_err(wrong)?;
+        let (ledgers, late) = (verifier.sums().map_err(wrong)?, verifier.late());
         let Verifier { transactions, checks, periods, .. } = verifier;
         let checked = (checks > 0).then_some(parts.tip.checked);
-        Ok(Verified { objects: self.last.number + 1, transactions, checks, checked, ledgers, periods })
+        Ok(Verified { objects: self.last.number + 1, transactions, checks, checked, ledgers, periods, late })
     }
 }
 

@@ -6,9 +6,10 @@ use super::collect::{KeyCopy, pages};
 use super::plan::{Owners, Source};
 use crate::ids::ShardId;
 use crate::message::changes::ShardKeys;
-use crate::model::{Key, Value};
+use crate::model::{KeptTotals, Key, Value};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
+use crate::stream::Replay;
 use crate::time::Timestamp;
 
 /// The copy that is used for a shard.
@@ -64,14 +65,22 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The pages of a shard's scan, from the keys of its base.
-    pub(super) fn scan(&mut self, shard: ShardId, mut keys: BTreeMap<Key, Value>, last: Timestamp) -> Vec<ShardKeys> {
+    /// The pages of a shard's scan, from the keys of its base. It lacks the kept totals of periods that are open in `books`, which
+    /// would count once these are closed again (hazard R12).
+    pub(super) fn scan(
+        &mut self,
+        shard: ShardId,
+        mut keys: BTreeMap<Key, Value>,
+        books: &Replay,
+        last: Timestamp,
+    ) -> Vec<ShardKeys> {
         for (key, value) in self.writes.remove(&shard).unwrap_or_default() {
             match value {
                 Some(value) => keys.insert(key, value),
                 None => keys.remove(&key),
             };
         }
+        keys.retain(|key, _| KeptTotals::closing_of(key).is_none_or(|it| it.before <= books.closed_before(it.ledger)));
         let (mut scan, mut pages) = (Vec::new(), pages(keys).into_iter().peekable());
         while scan.is_empty() || pages.peek().is_some() {
             let rows = pages.next().unwrap_or_default();

@@ -171,6 +171,7 @@ impl Journal {
     pub(super) fn fits(&self, draft: &Draft) -> bool {
         matches!(need(draft, &self.books), None | Some(Need::Account(..)))
             && self.books.frozen_against(draft.rows.iter()).is_empty()
+            && !self.books.is_late(draft.rows.iter(), draft.at.date)
     }
 
     /// Whether a transaction changes the totals of an account that may run out of room.

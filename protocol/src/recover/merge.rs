@@ -17,8 +17,8 @@ use crate::message::changes::StreamOrigin;
 use crate::message::command::{Bundle, Verdict};
 use crate::message::txn::BundleVote;
 use crate::model::{
-    Account, Change, Changed, Decided, Key, Operation, Outcome, Posting, PostingKind, Sides, Subject, Transaction,
-    Transfer, TxnName,
+    Account, Change, Changed, Decided, Fence, Key, Operation, Outcome, Posting, PostingKind, Sides, Subject,
+    Transaction, Transfer, TxnName,
 };
 use crate::planted::{Bug, planted};
 use crate::stream::ReplayError;
@@ -100,6 +100,8 @@ pub enum Repair {
     /// The freeze of one of its accounts forbids it, because an unfreezing or its forcing is lost. It counts as forced, and the
     /// account stays frozen.
     FreezePassed(AccountId),
+    /// It has closed a period, of which a transfer may be lost. The period is open again, and its kept totals are removed.
+    ClosingDropped(Fence),
     /// The beginning of a hold that it ends is lost.
     HoldRecreated(TxnId),
     /// This hold has ended: it was adopted and had the id of one of its own, or it took its room and its end may be lost.
@@ -123,6 +125,7 @@ impl Repair {
             Repair::AccountRecreated(_) => "account_recreated",
             Repair::AccountReopened(_) => "account_reopened",
             Repair::FreezePassed(_) => "freeze_passed",
+            Repair::ClosingDropped(_) => "closing_dropped",
             Repair::HoldRecreated(_) => "hold_recreated",
             Repair::HoldVoided(_) => "hold_voided",
             Repair::Suspense(_) => "suspense",
@@ -441,7 +444,7 @@ impl<'a> Merge<'a> {
             }
             Evidence::Chosen => None,
         });
-        findings.extend(loss);
+        findings.extend(loss.into_iter().chain(self.drop_closings(&mut draft)));
         findings.extend(action.into_iter().flat_map(|it| self.lost_keys(&draft, it, &doubts)).map(Repair::KeyLost));
         self.write_keys(&mut draft, &doubts, &mut findings);
         self.note_outcomes(&mut draft, evidence, !doubts.is_empty());
@@ -454,6 +457,19 @@ impl<'a> Merge<'a> {
         let mut backups = self.sources.iter().filter(|it| it.group.is_none());
         self.plan.exact_until.is_none_or(|exact| at.timestamp < exact.timestamp)
             || backups.any(|it| at.timestamp < it.certain().mark.timestamp)
+    }
+
+    /// Takes out the closings whose periods may lack a lost transfer, because they would claim to be final (hazard R12).
+    fn drop_closings(&self, draft: &mut Draft) -> Vec<Repair> {
+        let closings = || draft.rows.iter().filter_map(Changed::updated).filter(|it| it.account.is_definition());
+        if closings().next().is_none() || self.is_complete_at(draft.at) {
+            return Vec::new();
+        }
+        let fences = closings().map(|it| Fence { ledger: it.ledger, before: it.after.closed_before });
+        let is_new = |it: &Fence| it.before > self.journal.books.closed_before(it.ledger);
+        let findings = fences.filter(is_new).map(Repair::ClosingDropped).collect();
+        draft.rows.retain(|row| row.updated().is_none_or(|it| !it.account.is_definition()));
+        findings
     }
 
     /// Whether an uncertain transaction agrees with the history.
@@ -586,7 +602,7 @@ impl<'a> Merge<'a> {
                 let Block::Keys(rows) = read(salvage, number)? else { return Err(MergeError::Invalid(salvage).into()) };
                 keys.extend(rows);
             }
-            let mut pages = self.keys.scan(shard, keys, Timestamp(until.0 - 1)).into_iter();
+            let mut pages = self.keys.scan(shard, keys, &self.journal.books, Timestamp(until.0 - 1)).into_iter();
             pages.try_for_each(|page| out(Merged::Part(Part::Keys(page))))?;
         }
         Ok(())

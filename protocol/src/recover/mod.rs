@@ -20,9 +20,10 @@
 //! 6. The keys of a shard come from its newest copy, with the writes of the transactions that were completed.
 //! 7. Damage is never guessed at. A replica counts up to its first hole in the log, or the first entry that needs a lost row. Its
 //!    unreadable rows must be in a backup.
+//! 8. A closing is dropped unless the history before it is complete, and so are its kept totals.
 //!
 //! So nothing that a healthy group has is lost, every ledger balances, and every limit holds. Below [`Plan::exact_until`], the
-//! history is that of the old cluster. Every use of the rules 2 to 5 is a [`Finding`].
+//! history is that of the old cluster. Every use of the rules 2 to 5 and 8 is a [`Finding`].
 
 mod collect;
 mod complete;

@@ -169,6 +169,7 @@ fn details(repair: &Repair) -> Vec<(&'static str, Cell)> {
         Repair::AccountRecreated(id) | Repair::AccountReopened(id) | Repair::FreezePassed(id) => {
             vec![("account", Cell::number(*id))]
         }
+        Repair::ClosingDropped(it) => vec![("ledger", Cell::number(it.ledger)), ("before", Cell::moment(it.before))],
         Repair::HoldRecreated(hold) | Repair::HoldVoided(hold) => vec![("hold", Cell::text(hold))],
         Repair::Suspense(it) => vec![
             ("transfer", Cell::text(it.id)),

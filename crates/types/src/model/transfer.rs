@@ -58,6 +58,11 @@ impl Transfer {
         }
     }
 
+    /// The date on which it counts by effective dates, if it was posted at `posted`.
+    pub fn effective_date(&self, posted: Date) -> Date {
+        if self.effective_at == Date(0) { posted } else { self.effective_at }
+    }
+
     /// Whether its effective date is after [`Date::LAST`].
     #[inline]
     pub fn is_too_late(&self) -> bool {

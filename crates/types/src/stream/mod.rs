@@ -15,7 +15,7 @@ mod window;
 
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
-pub use replay::{Replay, ReplayError};
+pub use replay::{LatePostings, Replay, ReplayError};
 pub use verifier::{LedgerSums, Verifier};
 pub use window::rank;
 pub use window::{Opening, Window};

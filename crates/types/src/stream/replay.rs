@@ -12,7 +12,7 @@ use crate::model::{
 };
 use crate::planted::{Bug, planted};
 use crate::table::Table;
-use crate::time::Timestamp;
+use crate::time::{Date, Timestamp};
 
 /// What is wrong with a stream.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -37,6 +37,16 @@ pub enum ReplayError {
     },
 }
 
+/// Postings that have joined a closed period. A manager causes them by recording a closing that some groups have no fence for. They
+/// are no [`ReplayError`], or that would ruin every later backup (hazard R13).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct LatePostings {
+    /// The number of their transactions.
+    pub transactions: u64,
+    /// The first of these.
+    pub first: TxnId,
+}
+
 /// The accounts, open holds and keys after some changes. It does not remember ids.
 #[derive(Clone)]
 pub struct Replay {
@@ -55,6 +65,8 @@ pub struct Replay {
     charted: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
     /// Whether any account was updated. Until then none has terms.
     has_updates: bool,
+    /// The postings in closed periods, if there are any.
+    pub late: Option<LatePostings>,
 }
 
 impl Replay {
@@ -62,7 +74,8 @@ impl Replay {
     pub fn new(origin: &StreamOrigin) -> Replay {
         let (accounts, holds, keys, lost, charted) = Default::default();
         let (places, is_in_gap, has_updates) = (Table::new(0, 64), false, false);
-        let mut books = Replay { accounts, places, holds, keys, lost, is_in_gap, outcomes: 0, charted, has_updates };
+        let mut books =
+            Replay { accounts, places, holds, keys, lost, is_in_gap, outcomes: 0, charted, has_updates, late: None };
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));
@@ -125,7 +138,21 @@ impl Replay {
     /// If it breaks a rule. The books are then meaningless.
     pub fn apply(&mut self, transaction: &[Change]) -> Result<(), ReplayError> {
         let Some(Change { at, txn, .. }) = transaction.first() else { return Ok(()) };
+        if self.is_late(transaction.iter().map(|row| &row.what), at.date) {
+            self.late.get_or_insert(LatePostings { transactions: 0, first: *txn }).transactions += 1;
+        }
         self.apply_rows(transaction).map_err(|fault| ReplayError::Impossible { at: at.timestamp, txn: *txn, fault })
+    }
+
+    /// The date before which a ledger's periods are closed; 0 if none is.
+    pub fn closed_before(&self, ledger: u32) -> Date {
+        self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |it| it.terms.closed_before)
+    }
+
+    /// Whether the next transaction, with these rows and this date, posts into a closed period.
+    pub fn is_late<'a>(&self, mut rows: impl Iterator<Item = &'a Changed>, at: Date) -> bool {
+        let is_closed = |it: &Transfer| it.effective_date(at) < self.closed_before(it.ledger);
+        self.has_updates && rows.any(|row| matches!(row, Changed::Posted(it) if is_closed(&it.transfer)))
     }
 
     /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here, because a

@@ -8,8 +8,8 @@ use crate::model::{Change, Changed, Operation, Outcome, PostingKind};
 use crate::placement::layout::Layout;
 use crate::time::Timestamp;
 
-use super::Replay;
 use super::chain::{FIRST, KeyState, Part, Tip};
+use super::{LatePostings, Replay};
 
 /// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
 pub struct Verifier {
@@ -68,6 +68,11 @@ impl Verifier {
             self.periods.push((from, tip.end));
         }
         Ok(())
+    }
+
+    /// The postings in closed periods so far.
+    pub fn late(&self) -> Option<LatePostings> {
+        self.books.late
     }
 
     /// The sums of each ledger so far.
