@@ -203,7 +203,7 @@ impl Ask {
             Ask::Db(args) => commands::db::db(context, &args.target).await,
             Ask::Log(args) => commands::log::log(context, args).await,
             Ask::Committed(args) => commands::committed::committed(context, &args.target).await,
-            Ask::Ledger(command) => commands::ledger::ledger(context, command).await,
+            Ask::Ledger(command) => commands::ledger::ledger(context, command, globals).await,
             Ask::TrialBalance(args) => commands::ledger::trial_balance(Some(context), args, context.format).await,
             Ask::Report(args) => commands::report::report(Some(context), args, globals).await,
             Ask::Export(args) => commands::export::export(Some(context), args, context.format).await,

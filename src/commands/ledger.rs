@@ -11,6 +11,7 @@ use drachma_protocol::model::SCALE_LIMIT;
 use super::export::{self, FileFormat, SourceArgs};
 use super::{Context, paging, report};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::named::{request, rows};
 use crate::output::{self, Format};
 
@@ -39,6 +40,13 @@ pub(crate) enum LedgerCommand {
         #[arg(long, value_name = "FILE")]
         set: Option<PathBuf>,
     },
+    /// Close a ledger before a date, for good: earlier effective dates are rejected, and reports become final; repeating it is harmless
+    ClosePeriod(report::ClosePeriodArgs),
+    /// Show the date before which a ledger is closed
+    Closing {
+        /// The ledger, such as EUR
+        name: LedgerName,
+    },
 }
 
 /// `drachma trial-balance`.
@@ -58,7 +66,7 @@ pub(crate) struct TrialBalanceArgs {
 ///
 /// # Errors
 /// Exit status 1 if the name or the number has another definition, 3 if a group does not respond in time.
-pub(crate) async fn ledger(context: &Context, command: &LedgerCommand) -> Outcome {
+pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: &Globals) -> Outcome {
     let (books, timeout) = (&context.books, Some(context.timeout));
     match command {
         LedgerCommand::Define { name, number, scale } => {
@@ -72,6 +80,8 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand) -> Outcom
             output::print_rows(context.format, ledgers.iter().map(rows::ledger))?;
         }
         LedgerCommand::Chart { name, set } => report::chart(context, name, set.as_deref()).await?,
+        LedgerCommand::ClosePeriod(args) => report::close_period(context, args, globals).await?,
+        LedgerCommand::Closing { name } => report::closing(context, name).await?,
     }
     Ok(Exit::Done)
 }

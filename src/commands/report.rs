@@ -1,4 +1,4 @@
-//! `drachma report` and `drachma ledger chart`.
+//! `drachma report`, and the commands of `drachma ledger` for charts and closed periods.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use drachma_formats::literals::{LedgerWord, read};
 use drachma_formats::{date, text_file};
 use drachma_protocol::model::Total;
 
-use super::Context;
 use super::export::{self, FileFormat, IMPORTED_LATER, PlaceArgs};
+use super::{Context, up};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::named::request;
@@ -76,6 +76,9 @@ pub(crate) struct ReportArgs {
     /// Leave out opening and closing amounts; a cluster then reads only the period's transfers
     #[arg(long)]
     no_balances: bool,
+    /// Add up the transfers even if the totals of a closed period are kept
+    #[arg(long)]
+    recompute: bool,
     /// Print the lines in the format of an export, without totals
     #[arg(long = "as", value_name = "FORMAT", value_enum)]
     format: Option<FileFormat>,
@@ -84,6 +87,22 @@ pub(crate) struct ReportArgs {
     /// Use the chart in this JSON file instead of the backup's
     #[arg(long, value_name = "FILE", requires = "backup")]
     chart: Option<PathBuf>,
+}
+
+/// `drachma ledger close-period`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ClosePeriodArgs {
+    /// The ledger, such as EUR
+    name: LedgerName,
+    /// The first moment that stays open: 2026-11-01T00:00:00+01:00 closes October in Berlin
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    before: u64,
+    /// Do not compute and keep the totals of the ledger's chart, which make reports of the period fast
+    #[arg(long)]
+    no_totals: bool,
+    /// Confirm that the period can never be opened again
+    #[arg(long)]
+    yes: bool,
 }
 
 impl ReportArgs {
@@ -102,6 +121,7 @@ impl ReportArgs {
             until: self.until.map(Date),
             dates: if self.effective { Dated::Effective } else { Dated::Posted },
             balances: !self.no_balances,
+            recompute: self.recompute,
         })
     }
 }
@@ -157,6 +177,9 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
         totals.rows.iter_mut().for_each(|row| row.push(Cell::Bool(found.complete)));
     }
     output::page(format, totals, None)?;
+    if format == Format::Table && found.complete && asked.dates == Dated::Effective {
+        output::remark("The period is closed, so these figures are final");
+    }
     Ok(Exit::Done)
 }
 
@@ -224,4 +247,40 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
         ]
     });
     Ok(output::print(context.format, &["label", "type", "match", "code"], &Vec::from_iter(rows))?)
+}
+
+/// Closes a ledger's periods before a date, and keeps their totals.
+///
+/// # Errors
+/// Exit status 2 if the date is in the future, or the user does not confirm; 1 if a later date is closed, or a right is missing; 3 if
+/// a group does not respond in time.
+pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, globals: &Globals) -> Result<(), Failure> {
+    let ClosePeriodArgs { name, before, no_totals, yes } = args;
+    let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
+    let closed = context.books.closed_before(&ledger, timeout).await?.unwrap_or_default();
+    if *before > closed.0 && !yes {
+        up::confirm(&format!("this closes {name} before {} for good", date::show(*before)))?;
+    }
+    let made = context.books.close_period(&ledger, Date(*before), timeout).await?;
+    let kept = match no_totals {
+        true => Ok(false),
+        false => context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await,
+    };
+    let result = Cell::text(if made.is_new { "closed" } else { "already closed" });
+    let row = vec![Cell::text(name), Cell::moment(made.value), Cell::Bool(kept == Ok(true)), result];
+    output::print(context.format, &["ledger", "closed_before", "totals_kept", "result"], &[row])?;
+    kept.map(drop).map_err(|error| {
+        Failure::from(error)
+            .hint("the period is closed, but its totals are not kept; repeating the command computes them")
+    })
+}
+
+/// Shows how far a ledger is closed.
+///
+/// # Errors
+/// Exit status 2 if the ledger is not defined; 1 if a right is missing; 3 if a group does not respond in time.
+pub(super) async fn closing(context: &Context, name: &LedgerName) -> Result<(), Failure> {
+    let closed = context.books.closed_before(&LedgerRef::Name(name.clone()), Some(context.timeout)).await?;
+    let row = vec![Cell::text(name), closed.map_or(Cell::None, Cell::moment)];
+    Ok(output::print(context.format, &["ledger", "closed_before"], &[row])?)
 }

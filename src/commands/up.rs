@@ -263,7 +263,7 @@ pub(super) fn confirm(deed: &str) -> Result<(), Failure> {
     output::remark(format!("{deed}; type `yes` to continue"));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
-    if answer.trim() == "yes" { Ok(()) } else { Err(Failure::usage("not confirmed: nothing was deleted or started")) }
+    if answer.trim() == "yes" { Ok(()) } else { Err(Failure::usage("not confirmed: nothing was changed")) }
 }
 
 /// A node that has lost its disk must not vote as if it had promised nothing (hazard S25).

@@ -9,7 +9,7 @@ use drachma_client::books::LedgerRef;
 use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::{Change, ChangeFilter, Changed, Chart, Transfer};
+use drachma_protocol::model::{Change, ChangeFilter, Changed, Chart};
 use drachma_protocol::stream::{ChangeCursor, CursorError, Opening, Window};
 use drachma_protocol::time::{Date, Dated, Timestamp};
 
@@ -89,11 +89,6 @@ pub(super) enum End {
     Effective(Date, ChangeCursor),
 }
 
-/// The date for which a transfer counts, if it was posted at `posted`.
-pub(super) fn effective_date(transfer: &Transfer, posted: Date) -> Date {
-    if transfer.effective_at == Date(0) { posted } else { transfer.effective_at }
-}
-
 impl End {
     /// Whether the report has a row. The opening accounts are older than any date.
     pub(super) fn has(&self, row: &Change) -> bool {
@@ -102,7 +97,7 @@ impl End {
             (End::Date(end), _) => is_before(row.at.date, end),
             (End::Cursor(cursor), _) => cursor.has_passed(row),
             (End::Effective(end, cursor), Changed::Posted(it)) => {
-                cursor.has_passed(row) && is_before(effective_date(&it.transfer, row.at.date), end)
+                cursor.has_passed(row) && is_before(it.transfer.effective_date(row.at.date), end)
             }
             (End::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
         }
@@ -126,7 +121,7 @@ impl Imports {
                 Changed::Posted(_) if end.has(row) => self.has_postings = true,
                 Changed::Posted(it) => {
                     self.later += 1;
-                    self.is_imported |= effective_date(&it.transfer, row.at.date) < date;
+                    self.is_imported |= it.transfer.effective_date(row.at.date) < date;
                 }
                 _ => {}
             }

@@ -12,14 +12,14 @@ use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
 use drachma_protocol::model::{
-    Account, AccountName, Change, ChangeFilter, Changed, Chart, Flags, Label, LedgerDefinition, LineKey, LineSums,
-    PendingState, PendingTransfer, Transfer, Transition, Turnover, TxnName, Updated, UserName,
+    Account, AccountName, Change, ChangeFilter, Changed, Chart, Fence, Flags, Label, LedgerDefinition, LineKey,
+    LineSums, PendingState, PendingTransfer, Transfer, Transition, Turnover, TxnName, Updated, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::stream::Replay;
 use drachma_protocol::time::{Date, Dated, Timestamp};
 
-use super::source::{End, PlaceArgs, Source, SourceArgs, effective_date};
+use super::source::{End, PlaceArgs, Source, SourceArgs};
 use crate::commands::Context;
 use crate::exit::Failure;
 use crate::named::{not_in_backup, request};
@@ -60,6 +60,8 @@ pub(super) struct Tally {
     /// Here and in `holds`, the flag says whether the report has the row.
     definitions: BTreeMap<u32, (LedgerDefinition, bool)>,
     holds: BTreeMap<TxnId, (PendingTransfer, Naming, bool)>,
+    /// The last closing of each ledger. It follows the transfers of its period, so it counts whatever its own date is.
+    closings: BTreeMap<u32, Date>,
 }
 
 impl Tally {
@@ -73,7 +75,7 @@ impl Tally {
         });
         let reserved = |account| Entry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
         let accounts = empty.accounts().map(|it| (it.id, reserved(*it))).collect();
-        Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new() }
+        Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new(), closings: BTreeMap::new() }
     }
 
     /// Adds a transaction, and passes its postings, updates and ended holds to `each` if the report has it.
@@ -89,6 +91,7 @@ impl Tally {
             Naming { txn: first.txn, name, reference: record.and_then(books::reference), author: first.by.clone() };
         for row in rows {
             let counts = self.end.has(row);
+            self.closings.extend(row.what.updated().and_then(Fence::of).map(|it| (it.ledger, it.before)));
             match &row.what {
                 Changed::Posted(posting) if counts => {
                     let it = &posting.transfer;
@@ -263,7 +266,7 @@ pub(crate) async fn report(
     let mut accounts = HashMap::<AccountId, LineSums>::new();
     let mut each = |event: Event<'_>| {
         let Event::Posted(it, posted, _) = event else { return };
-        let date = if asked.dates == Dated::Effective { effective_date(it, posted) } else { posted };
+        let date = if asked.dates == Dated::Effective { it.effective_date(posted) } else { posted };
         if asked.until.is_some_and(|until| date >= until) {
             return;
         }
@@ -285,7 +288,8 @@ pub(crate) async fn report(
             *lines.entry(line.owned()).or_default() += *sums;
         }
     }
-    let is_complete = ended.is_some() && asked.dates == Dated::Posted;
+    let is_complete =
+        ended.is_some_and(|end| asked.dates == Dated::Posted || Some(&end) <= tally.closings.get(&ledger.number));
     Ok(Report::of(ledger, asked, chart.as_ref(), lines, is_complete))
 }
 
