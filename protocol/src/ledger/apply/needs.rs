@@ -298,6 +298,7 @@ impl<'a> LockSetBuilder<'a> {
 
     /// Adds an update. Like a closing, it needs an account with nothing in doubt, and locks it (hazard R14).
     fn update(&mut self, update: &Update) -> Result<(), OperationError> {
+        let fence = self.state.admission.fences.of(update.ledger);
         let (ledger, flags, effect) = if let Some((new, effect)) = self.created.get_mut(&update.account) {
             (new.ledger, new.flags, effect)
         } else {
@@ -310,6 +311,10 @@ impl<'a> LockSetBuilder<'a> {
         }
         if update.overdraft_limit.is_some() && !flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
             return Err(because(Reason::NoFloor, update.account));
+        }
+        // A restore drops the fences of a closing in progress, which must then not be recorded.
+        if update.closed_before.is_some_and(|date| date > fence) {
+            return Err(because(Reason::Overflow, update.account));
         }
         (effect.switched, effect.updated, effect.forced) = (true, true, update.forced);
         Ok(())

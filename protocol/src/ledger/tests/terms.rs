@@ -14,7 +14,7 @@ use crate::ledger::QueryState;
 use crate::message::client::{Response, TransactionDone, Why};
 use crate::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use crate::model::{
-    Account, Flags, Freeze, LedgerDefinition, List, ListOf, ListedRows, Operation, RecordReply, Reply, Terms,
+    Account, Fence, Flags, Freeze, LedgerDefinition, List, ListOf, ListedRows, Operation, RecordReply, Reply, Terms,
     Transaction, Update, UpdatedAt,
 };
 
@@ -292,14 +292,15 @@ fn the_list_of_updates_names_their_authors_to_managers_and_a_retry_may_have_anot
 }
 
 #[test]
-fn a_closing_date_only_rises_and_is_never_in_the_future() {
+fn a_closing_date_only_rises_and_never_passes_the_fence() {
     let map = ShardMap::new(Layout::hash(1), vec![G1]);
     let mut world = World::found(FORMAT, Ledger::new(7, &Genesis { map, ..genesis(G1, Limits::default()) }));
     let definition = LedgerDefinition { name: "EUR".parse().unwrap(), number: 978, scale: 2 };
     world.committed(&Transaction::define(TransferId(1), definition));
     world.time = 100;
     let account = AccountId::of_ledger(978);
-    let results = [101, 50, 50, 49].map(|date| {
+    world.fence(Fence { ledger: 978, before: Date(60) });
+    let results = [61, 50, 50, 49].map(|date| {
         run(&mut world, &[Operation::Update(Update { closed_before: Some(Date(date)), ..Update::of(account, 978) })])
     });
     assert_eq!(results, [rejected(Reason::Overflow), COMMITTED, COMMITTED, rejected(Reason::PeriodClosed)]);
