@@ -9,7 +9,7 @@ import { accountLink, badge, button, card, empty, fromTo, heading, listed, money
 const OUTCOMES = [['any', 'All'], ['committed', 'Committed'], ['rejected', 'Rejected']];
 const REASONS = {
   exceeds_credits: 'insufficient funds', exceeds_debits: 'balance would be positive', condition: 'a condition did not hold',
-  closed: 'account closed', pending_expired: 'hold expired', pending_already_posted: 'hold already captured',
+  closed: 'account closed', period_closed: 'period closed', pending_expired: 'hold expired', pending_already_posted: 'hold already captured',
   pending_already_voided: 'hold already released', exceeds_pending_amount: 'more than was held', exceeds_reversible: 'more than was paid',
   frozen: 'account frozen', no_floor: 'the account cannot have an overdraft limit',
 };

@@ -3,6 +3,7 @@
 mod events;
 mod lists;
 mod machines;
+mod periods;
 mod updates;
 
 use std::collections::BTreeMap;

@@ -32,6 +32,7 @@ mod mixtures;
 mod moves;
 mod named_commands;
 mod paused;
+mod periods;
 mod placement_group;
 mod planted;
 mod quarantine;

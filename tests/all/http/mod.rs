@@ -12,6 +12,7 @@ mod events;
 mod failures;
 mod lists;
 mod payments;
+mod periods;
 mod reports;
 mod resources;
 pub(crate) mod schema;

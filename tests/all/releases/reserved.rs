@@ -19,6 +19,8 @@ fn r20_no_planted_chart_survives_the_upgrade() {
     let new = json!({"ledger": "EUR", "name": "early"});
     let update = json!({"create": [new], "update": [{"ledger": "EUR", "name": "early", "metadata": {"tier": "gold"}}]});
     api.pay("early", &update).fails(400, "invalid_request").says("upgrade finish");
+    let close = |api: &Api| api.post("/v1/ledgers/EUR/close-period", json!({"before": "2020-11-01T00:00:00Z"}));
+    close(&api).fails(400, "invalid_request").says("upgrade finish");
 
     rig.says(0, "backup saved");
     rig.expect(0, "restore saved --prepare new.toml", "1 of the reserved keys");
@@ -32,5 +34,6 @@ fn r20_no_planted_chart_survives_the_upgrade() {
     api.get(path).fails(404, "no_such_chart");
     until("the level is known", || api.put(path, chart.clone()).status == 200);
     until("all groups know it", || api.pay("early", &update).status == 201);
+    close(&api).is(200).has(json!({"totals_kept": true}));
     rig.says(0, "upgrade finish");
 }

@@ -2,7 +2,7 @@
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    Change, ChangeFilter, Changed, Decided, Freeze, Grant, NewAccount, PendingState, PendingTransfer, Posting,
+    self, Change, ChangeFilter, Changed, Decided, Freeze, Grant, NewAccount, PendingState, PendingTransfer, Posting,
     PostingKind, Record, Sides, Switch, Terms, Transfer, Transition, Update, UserRole,
 };
 use drachma_types::stream::ChangeCursor;
@@ -183,4 +183,19 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
     // The stream is wider than the filter, also for other rows.
     let raw = [created(2), posted(1, 100)];
     assert_eq!([euros.clone(), of("bob"), of("eve")].map(|it| count(&it, &Grant::UNRESTRICTED, &raw)), [2, 1, 0]);
+}
+
+#[test]
+fn r21_a_closing_has_one_event_whichever_transaction_records_it() {
+    let closing = |from, to| {
+        let update =
+            model::Update { closed_before: Some(Date(to)), ..model::Update::of(AccountId::of_ledger(978), 978) };
+        let before = model::Terms { closed_before: Date(from), ..model::Terms::default() };
+        vec![Changed::Transition(Box::new(Transition::Updated(update.applied_to(before))))]
+    };
+    let [first] = &events(70, RAW, closing(0, 50))[..] else { panic!("one event") };
+    assert!(matches!(&first.what, Happened::PeriodClosed { ledger, before: Date(50), .. } if ledger.number == 978));
+    assert_eq!(events(90, TxnId { id: TransferId(6), ..RAW }, closing(20, 50))[0].id, first.id);
+    assert_ne!(events(70, RAW, closing(0, 51))[0].id, first.id);
+    assert_eq!(events(80, RAW, closing(50, 50)), []);
 }

@@ -332,8 +332,31 @@ fn obeys_rules(account: &Account, overdraft: u128) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::model::{AccountType, ChartLine, Condition, Decided, Reason, Selector, Transaction};
+    use crate::model::{NewAccount, Posting, PostingKind, Terms, Update};
     use crate::placement::layout::Layout;
     use crate::time::Moment;
+
+    #[test]
+    fn r13_a_posting_in_a_closed_period_is_counted_but_no_error() {
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 2, initial_balance: 10, ancestors: Vec::new() };
+        let (mut books, definition) = (Replay::new(&origin), AccountId::of_ledger(1));
+        let txn = |id| TxnId { id: TransferId(id), first: AccountId(1) };
+        let paid = |date| {
+            let (debit, credit, effective_at) = (AccountId(1), AccountId(2), Date(date));
+            let transfer = Transfer { debit, credit, amount: 1, ledger: 1, effective_at, ..Transfer::default() };
+            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+        };
+        let closing =
+            Update { closed_before: Some(Date(50)), ..Update::of(definition, 1) }.applied_to(Terms::default());
+        let [defined, closed] =
+            [Transition::Created((NewAccount::new(definition, 1), None)), Transition::Updated(closing)]
+                .map(|it| Changed::Transition(Box::new(it)));
+        for (id, what) in (1..).zip([defined, paid(49), closed, paid(50), paid(0), paid(49), paid(1)]) {
+            books.apply(&[Change { at: Date(100).into(), txn: txn(id), by: None, what }]).unwrap();
+        }
+        assert_eq!(books.late, Some(LatePostings { transactions: 2, first: txn(6) }));
+        assert_eq!(books.account(AccountId(1)).unwrap().debits_posted, 5);
+    }
 
     fn chart(code: u16) -> Chart {
         let selector = Selector { pattern: None, code: Some(code) };

@@ -10,7 +10,7 @@ use crate::ids::ShardId;
 use crate::message::cut::Unfenced;
 use crate::message::moves::{CopyState, MoveCommand};
 use crate::message::txn::Refusal;
-use crate::model::{Fence, LEDGERS_LIMIT, Operation, Pend, Transaction};
+use crate::model::{Fence, LEDGERS_LIMIT, Operation, Pend};
 
 const OCTOBER: Fence = Fence { ledger: 1, before: Date(50) };
 const CLOSED: TransferResult = rejected(Reason::PeriodClosed);
@@ -36,10 +36,6 @@ impl World {
     }
 }
 
-fn result(world: &mut World, transaction: &Transaction) -> TransferResult {
-    world.transact(transaction).expect("it does not wait").result
-}
-
 #[test]
 fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snapshot() {
     let mut world = november(G1);
@@ -50,7 +46,7 @@ fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snaps
     let first_day = Transfer { effective_at: OCTOBER.before, ..move_money(3, 1, 2, 1) };
     let results = [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|it| world.transfer(it));
     assert_eq!(results, [CLOSED, COMMITTED, COMMITTED].map(Some));
-    assert_eq!(result(&mut world, &of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
+    assert_eq!(world.result(&of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
 }
 
 #[test]
@@ -124,9 +120,9 @@ fn r10_a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
 fn r11_a_retry_gets_its_stored_outcome() {
     let (mut world, import) = (november(G1), late_booking(1, 1, 2, 1));
     let transaction = of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
-    assert_eq!((world.transfer(import), result(&mut world, &transaction)), (Some(COMMITTED), COMMITTED));
+    assert_eq!((world.transfer(import), world.result(&transaction)), (Some(COMMITTED), COMMITTED));
     world.fence(OCTOBER);
-    assert_eq!((world.transfer(import), result(&mut world, &transaction)), (Some(COMMITTED), COMMITTED));
+    assert_eq!((world.transfer(import), world.result(&transaction)), (Some(COMMITTED), COMMITTED));
     assert_eq!(world.balance(1), 8);
 }
 
@@ -141,7 +137,7 @@ fn r11_what_has_waited_is_checked_again() {
     world.fence(OCTOBER);
     let outputs = world.decide(all, 1, Verdict::Abort);
     assert_eq!(votes(&outputs), [VoteKind::No(Reason::PeriodClosed.into())]);
-    assert_eq!((world.transfer(late_booking(2, 1, 2, 1)), result(&mut world, &transaction)), (Some(CLOSED), CLOSED));
+    assert_eq!((world.transfer(late_booking(2, 1, 2, 1)), world.result(&transaction)), (Some(CLOSED), CLOSED));
     assert_eq!(world.balance(1), 10);
 }
 
@@ -160,6 +156,6 @@ fn r11_a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
     let hold = |id| of(id, &[Operation::Pend(Pend { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
     world.committed(&hold(1));
     world.fence(OCTOBER);
-    let results = [hold(2), post(3, (1, 1, 2), None), void(4, (1, 1, 2))].map(|it| result(&mut world, &it));
+    let results = [hold(2), post(3, (1, 1, 2), None), void(4, (1, 1, 2))].map(|it| world.result(&it));
     assert_eq!((results, world.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
 }

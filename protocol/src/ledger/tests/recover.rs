@@ -18,6 +18,7 @@ use crate::message::moves::MoveCommand;
 use crate::model::{
     Change, Changed, Flags, Freeze, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value,
 };
+use crate::model::{Fence, KeptTotals, LedgerDefinition};
 use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
 use crate::stream::chain::{Part, Tip};
 use crate::stream::{Replay, Verifier};
@@ -552,4 +553,38 @@ fn r16_a_recovery_completes_updates_and_funds_no_account_that_may_be_overdrawn()
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.balances([11, 12, 3]), after.kinds()), ([-20, -5, -40], vec!["completed"]));
     assert_eq!(after.books.account(AccountId(13)).unwrap().terms.frozen, Freeze::All);
+}
+
+#[test]
+fn r12_a_closing_after_the_first_loss_is_dropped_with_its_totals() {
+    let (mut g1, mut g2) = pair();
+    let totals = |ledger, date| KeptTotals::key(Fence { ledger, before: Date(date) }, &[]);
+    let defined = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 0 };
+    let map = genesis(G2, Limits::default()).map;
+    let is_in_g2 = |it: &LedgerDefinition| {
+        it.accounts().iter().all(|new| map.owner_of(new.id) == Some(G2))
+            && map.owner_of_key(&totals(it.number, 1)) == G2
+    };
+    let definition = (2..10_000).map(defined).find(is_in_g2).expect("one in 27 is");
+    let ledger = definition.number;
+    g2.committed(&Transaction::define(TransferId(1), definition));
+    // The survivor of g1 has seen the time between the two closings.
+    for (now, date) in [(100, 50), (300, 250)] {
+        let fence = Fence { ledger, before: Date(date) };
+        g2.time = now;
+        g2.fence(fence);
+        g2.committed(&fence.record(TransferId(now.into())));
+        g2.committed(&of(u128::from(now) + 1, &[put(&totals(ledger, date), "sums")]));
+    }
+    g1.time = 200;
+    g1.run([]);
+    let kept = |after: &Recovered| [50, 250].map(|date| after.value(&totals(ledger, date)).is_some());
+
+    let after = merge([survivor(&g1, g1.log.len()), healthy(&g2)]);
+    assert_eq!((after.books.closed_before(ledger), kept(&after)), (Date(50), [true, false]));
+    let findings = Vec::from_iter(after.findings.iter().map(|it| it.what.clone()));
+    assert_eq!(findings, [Repair::ClosingDropped(Fence { ledger, before: Date(250) })]);
+
+    let after = merge([healthy(&g1), healthy(&g2)]);
+    assert_eq!((after.books.closed_before(ledger), kept(&after), after.kinds()), (Date(250), [true; 2], vec![]));
 }

@@ -1,0 +1,80 @@
+//! Closing a period.
+
+use serde_json::{Value, json};
+
+use super::api::{Api, leg};
+use super::schema::assert_obeys;
+use super::start;
+
+const CLOSE: &str = "/v1/ledgers/EUR/close-period";
+const CLOSING: &str = "/v1/ledgers/EUR/closing";
+const OCTOBER: &str = "dates=effective&since=2020-10-01T00:00:00Z&until=2020-11-01T00:00:00Z";
+const CLOSED_BEFORE: &str = "2020-11-01T00:00:00.000000Z";
+
+fn booking(day: &str, amount: &str) -> Value {
+    json!({"transfers": [leg("bank", "alice", amount)], "effective_at": format!("2020-{day}T00:00:00Z")})
+}
+
+fn before(day: &str) -> Value {
+    json!({"before": format!("2020-{day}T00:00:00Z")})
+}
+
+#[test]
+fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
+    let (rig, api) = start("http-periods", &[1]);
+    api.put("/v1/ledgers/EUR/accounts/alice", json!({})).is(201);
+    api.pay("september", &booking("09-30", "100.00")).is(201);
+    let october = api.pay("october", &booking("10-31", "20.00")).is(201);
+    let report = |query: &str| api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}{query}")).is(200);
+    let statement = || api.get(&format!("/v1/ledgers/EUR/accounts/alice/entries?{OCTOBER}")).is(200);
+    assert_eq!(api.get(CLOSING).is(200).json, json!({}));
+
+    let [finance, till, tenant] = rig
+        .tokens([
+            "finance --role manager --ledgers 978 --keys own --names finance",
+            "till --role importer",
+            "tenant --role manager --ledgers 392 --names all",
+        ])
+        .map(|token| api.as_user(&token));
+    for stranger in [&till, &tenant] {
+        stranger.post(CLOSE, before("11-01")).fails(403, "denied");
+    }
+    api.post(CLOSE, json!({"before": "2999-01-01T00:00:00Z"}))
+        .fails(400, "invalid_request")
+        .has(json!({"pointer": "#/before"}));
+    api.post("/v1/ledgers/USD/close-period", before("11-01")).fails(404, "no_such_ledger");
+    api.pay("refusals-set-no-fence", &booking("09-01", "1.00")).is(201);
+
+    finance.post(CLOSE, before("10-01")).is(200).has(json!({"totals_kept": false}));
+    let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
+    finance.put("/v1/ledgers/EUR/chart", chart).is(200);
+    finance.post(CLOSE, before("10-01")).is(200).has(json!({"totals_kept": true}));
+    report("").has(json!({"complete": false}));
+    statement().has(json!({"complete": false}));
+
+    finance.post(CLOSE, before("11-01")).is(200).has(json!({"closed_before": CLOSED_BEFORE, "totals_kept": true}));
+    finance.post(CLOSE, before("10-01")).fails(409, "already_closed");
+    let closing = till.get(CLOSING).is(200).has(json!({"closed_before": CLOSED_BEFORE}));
+    assert_obeys(CLOSING, &closing);
+
+    api.pay("late", &booking("10-31", "5.00")).fails(402, "period_closed");
+    api.pay("october", &booking("10-31", "20.00")).replays(&october);
+    api.pay("november", &booking("11-01", "7.00")).is(201);
+    let figures = json!({"opening": "101.00", "change": "20.00", "closing": "121.00"});
+    let kept = report("").has(json!({"complete": true, "totals": {"asset": figures}}));
+    assert_eq!(kept.json, report("&recompute=true").json);
+    report("&by=name").has(json!({"complete": true}));
+    statement().has(json!({"complete": true}));
+
+    announces_each_closing_once(&api);
+}
+
+fn announces_each_closing_once(api: &Api) {
+    let (target, closed) =
+        ("/v1/events?type=period.closed", |before| json!({"ledger": "EUR", "closed_before": before}));
+    let events = api.get(target).is(200);
+    assert_obeys(target, &events);
+    let data = ["2020-10-01T00:00:00.000000Z", CLOSED_BEFORE].map(|before| json!({"data": closed(before)}));
+    events.has(json!({"data": data})).says("finance");
+    api.get("/v1/changes").is(200).says("\"type\":\"period_closed\"");
+}
