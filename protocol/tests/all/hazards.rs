@@ -91,6 +91,11 @@ fn every_hazard_of_accounts_that_change_has_the_tests_that_are_listed() {
 }
 
 #[test]
+fn every_hazard_of_closed_periods_has_the_tests_that_are_listed() {
+    assert_eq!(check("Closed periods\n"), 6);
+}
+
+#[test]
 fn every_hazard_of_disks_memory_and_access_has_the_tests_that_are_listed() {
     assert_eq!(check("Disks, memory and access\n"), 30);
 }
