@@ -250,9 +250,10 @@ impl Attempt {
                 sent.unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
             }
             (Phase::Sent(sent), Ok(Answer::Transacted { status, replayed, decision })) => {
-                return match decision.and_then(|decision| decided(&sent.0, sent.1, decision)) {
+                let (transaction, note) = *sent;
+                return match decision.and_then(|decision| decided(&transaction, note, decision)) {
                     Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
-                    None => undecided(status, &sent.0).map(Next::Wait),
+                    None => undecided(status, &transaction).map(Next::Wait),
                 };
             }
             (Phase::Rival(refusal), Ok(Answer::Record(reply))) => match reply {
