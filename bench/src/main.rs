@@ -26,7 +26,8 @@ use drachma::output::Format;
 use tokio::task::LocalSet;
 
 use experiments::{
-    balance, books, costly, figures, growth, large, moves, payments, reclaim, repair, reshard, scale, stream, upgrade,
+    balance, books, controls, costly, figures, growth, large, moves, payments, reclaim, repair, reshard, scale, stream,
+    upgrade,
 };
 use options::{Cli, Command};
 
@@ -70,6 +71,7 @@ fn main() -> ExitCode {
         Command::Stream(options) => on_one_thread(stream::measure(&options)),
         Command::Report(options) => on_one_thread(books::report(&options)),
         Command::Search(options) => on_one_thread(books::search(&options)),
+        Command::Controls(options) => on_one_thread(controls::measure(&options)),
         Command::Scale(options) => on_one_thread(scale::measure(&options)),
         Command::Page(options) => page::main(&options),
         Command::Figures(options) => figures::main(&options),

@@ -64,6 +64,8 @@ pub(crate) enum Command {
     Report(experiments::books::ReportOptions),
     /// Measure searches, lists and events among many named payments
     Search(experiments::books::SearchOptions),
+    /// Measure freezes of a busy account and closings of periods, and their impact on payments
+    Controls(experiments::controls::ControlsOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
     Compare(experiments::compare::CompareOptions),

@@ -199,10 +199,11 @@ fn capped_groups_are_measured_in_parts_and_drawn() {
 
 #[test]
 #[ignore = "slow: ./check.sh runs it"]
-fn reports_and_searches_are_measured() {
+fn reports_searches_and_controls_are_measured() {
     for (line, part) in [
         ("report --groups 2 --accounts 100 --transfers 2000 --clients 1 --duration 50ms", "on read-only members"),
         ("search --payments 1000", "279 events"),
+        ("controls --groups 2 --replicas 1 --clients 2 --duration 300ms", "payments during closings"),
     ] {
         let output = Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(line.split(' ')).output().unwrap();
         assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");

@@ -5,12 +5,13 @@
 //! of one user on another; they use the clients of [`transfers`]. [`payments`] measures the HTTP API and [`scale`] the capacity of
 //! several groups, both with the clients of [`payer`]. [`stream`] measures the change stream, backups and restores, and
 //! [`large`] the memory and the restart of a large node. [`upgrade`] replaces the build of a cluster under load.
-//! [`repair`] measures the repair of a damaged page, and [`books`] reports, lists and events.
+//! [`repair`] measures the repair of a damaged page, [`books`] reports, lists and events, and [`controls`] freezes and closings.
 
 pub(crate) mod balance;
 pub(crate) mod books;
 #[cfg(feature = "compare")]
 pub(crate) mod compare;
+pub(crate) mod controls;
 pub(crate) mod costly;
 pub(crate) mod figures;
 pub(crate) mod growth;
