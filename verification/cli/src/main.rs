@@ -57,7 +57,10 @@ impl Command {
 }
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| ["node", "backup", "disk"].iter().any(|it| word == *it)) {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| ["node", "backup", "disk", "shard", "restore", "recover"].iter().any(|it| word == *it))
+    {
         return drachma::cli::main();
     }
     let Cli { globals, command } = match drachma::cli::command_line() {

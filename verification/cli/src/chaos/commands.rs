@@ -1,6 +1,6 @@
 //! The checks that use the operator's commands: a continuous backup, and `disk check`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use drachma::exit::Failure;
@@ -10,9 +10,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::nodes::Nodes;
 use super::report::Verdict;
 
-fn command(local: &LocalCluster, words: &[&str]) -> Command {
+/// A command for a cluster.
+pub(super) fn command(local: &LocalCluster, words: &[&str]) -> Command {
+    command_with(local, &local.data().join("cluster.toml"), words)
+}
+
+/// The same with another configuration.
+pub(super) fn command_with(local: &LocalCluster, config: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(local.executable());
-    command.args(words).arg("--config").arg(local.data().join("cluster.toml"));
+    command.args(words).arg("--config").arg(config);
     command
         .args(["--timeout", "30s"])
         .env_remove("DRACHMA_ENDPOINTS")
@@ -22,7 +28,7 @@ fn command(local: &LocalCluster, words: &[&str]) -> Command {
 }
 
 /// Runs a command; the error has its output.
-fn run(command: &mut Command) -> Result<(), String> {
+pub(super) fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| error.to_string())?;
     let said = || String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).trim().to_owned();
     if output.status.success() { Ok(()) } else { Err(said()) }

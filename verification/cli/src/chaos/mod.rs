@@ -2,10 +2,11 @@
 //!
 //! [`read`] parses the script. Its director in `drachma_sim` decides what to do when, for both kinds of cluster.
 //! [`real`] shows it the processes, and [`nodes`] and [`growth`] carry out its actions, while the clients of [`load`] run a
-//! workload, and those of [`shop`] use HTTP. [`simulated`] runs all that in the simulator. Both produce a [`report`], which [`page`] converts to a file
-//! for a browser.
+//! workload, and those of [`shop`] and [`controls`] use HTTP; [`sequels`] then moves, restores and recovers the cluster. [`simulated`] runs
+//! a script in the simulator. Both produce a [`report`], which [`page`] converts to a file for a browser.
 
 mod commands;
+mod controls;
 mod growth;
 mod judgement;
 mod leaders;
@@ -15,6 +16,7 @@ mod page;
 mod read;
 mod real;
 mod report;
+mod sequels;
 mod shop;
 mod simulated;
 
@@ -73,7 +75,7 @@ pub(crate) struct ChaosArgs {
     /// Record all requests and responses in this file, for `drachma verify`
     #[arg(long, value_name = "FILE", conflicts_with = "sim")]
     pub history: Option<PathBuf>,
-    /// Switch TLS on, and add clients that race payments, holds, refunds and cancels over HTTP
+    /// Switch TLS on, and add clients that race payments, holds, refunds, cancels, freezes and closings over HTTP
     #[arg(long, conflicts_with = "sim")]
     pub http: bool,
 }

@@ -13,11 +13,13 @@ use drachma_workload::play::Play;
 use tempfile::TempDir;
 
 use super::commands::{self, Backup};
+use super::controls::Office;
 use super::growth::Growth;
 use super::leaders::Leaders;
 use super::load::Load;
 use super::nodes::Nodes;
 use super::report::{Event, Report, State, Verdict};
+use super::sequels::Sequels;
 use super::shop::Shop;
 use super::{Plan, judgement};
 use drachma::exit::{Exit, Failure};
@@ -28,7 +30,7 @@ use drachma_admin::audit::{self, Opening};
 /// Polling interval for the processes.
 const LOOK: Duration = Duration::from_millis(5);
 /// How long nodes may take to start and to elect leaders.
-const START: Duration = Duration::from_secs(30);
+pub(super) const START: Duration = Duration::from_secs(30);
 /// How long the cluster may take to recover after the last fault has ended.
 const HEALS: Duration = Duration::from_secs(60);
 /// How long the last operations may take then.
@@ -81,6 +83,7 @@ impl Stage<'_> {
             growth.watch();
         }
         let shop = if plan.http { Some(Shop::start(Site::of(&local)?, &recorder, &mut rng).await?) } else { None };
+        let office = if plan.http { Some(Office::start(Site::of(&local)?, &mut rng).await?) } else { None };
         let backup = plan.script.backup.then(|| Backup::start(&local)).transpose()?;
         let nodes = Nodes::new(local, client.clone(), leaders.clone(), growth, rng.fork());
         let play = Play::new(plan.script.workload, plan.settings.accounts());
@@ -92,14 +95,30 @@ impl Stage<'_> {
         if let Some(shop) = shop {
             verdicts.push(shop.close(ENDS).await);
         }
+        let mut sequels = None;
+        if let Some(office) = office {
+            let (verdict, closed) = office.close(ENDS).await;
+            verdicts.push(verdict);
+            sequels = Some(Sequels { closed, groups: stage.nodes.growth.groups(), rng: rng.fork() });
+        }
         verdicts.extend(stage.judge().await);
         verdicts.extend(backup.map(|backup| backup.judge(&stage.nodes.local)));
+        if let Some(sequels) = &mut sequels {
+            stage.progress.tell(stage.now(), "moving all shards, and restoring a backup");
+            verdicts.push(Verdict::of("periods", sequels.move_and_restore(&stage.nodes.local).await));
+        }
         if plan.script.verbs().any(|verb| verb == Verb::Rot) {
             // During the last checks, a node may have exited, or a snapshot may have linked a damaged file.
             stage.await_recovery().await?;
             stage.tick()?;
             verdicts.extend(stage.nodes.flaws.drain(..).map(|flaw| Verdict::of("processes", Err(flaw))));
             verdicts.push(commands::judge_disks(&mut stage.nodes)?);
+        }
+        // A recovery marks the directories, so after a failure they stay as they are.
+        if let Some(mut sequels) = sequels.filter(|_| verdicts.iter().all(|verdict| verdict.state != State::Bad)) {
+            stage.progress.tell(stage.now(), "recovering from the loss of a majority");
+            stage.nodes.local.stop_all()?;
+            verdicts.push(Verdict::of("periods", sequels.recover(&stage.nodes.local).await));
         }
         recorder.flush().map_err(cannot)?;
         stage.progress.tell(stage.now(), "checking the history");

@@ -52,6 +52,31 @@ fn transfers(legs: &[Leg]) -> Vec<Value> {
     legs.iter().map(transfer).collect()
 }
 
+/// Repeats a request through random nodes until it has a final answer.
+///
+/// # Errors
+/// If that has none of these statuses.
+pub(super) async fn insist(
+    site: &Site,
+    rng: &mut Rng,
+    (method, path): (&str, &str),
+    key: Option<&str>,
+    body: &str,
+    finals: &[u16],
+) -> Result<Response, String> {
+    loop {
+        let turn = rng.next_u64();
+        let attempt = async { site.connect(turn).await?.send(method, path, key, body).await };
+        match timeout(ATTEMPT, attempt).await {
+            Ok(Ok(response)) if finals.contains(&response.status) => return Ok(response),
+            Ok(Ok(response)) if ![429, 503].contains(&response.status) => {
+                return Err(format!("{path} {body}: {response:?}"));
+            }
+            _ => sleep(PAUSE).await,
+        }
+    }
+}
+
 /// The final answers.
 #[derive(Default)]
 struct Books {
@@ -242,20 +267,10 @@ impl Service {
         }
     }
 
-    /// Repeats a request through random nodes until it has one of these statuses.
+    /// Posts until it has one of these statuses, or an unexpected one.
     async fn insist(&mut self, path: &str, key: Option<&str>, body: &str, finals: &[u16]) -> Option<Response> {
-        loop {
-            let turn = self.rng.next_u64();
-            let attempt = async { self.shared.site.connect(turn).await?.send("POST", path, key, body).await };
-            match timeout(ATTEMPT, attempt).await {
-                Ok(Ok(response)) if finals.contains(&response.status) => return Some(response),
-                Ok(Ok(response)) if ![429, 503].contains(&response.status) => {
-                    self.books().unexpected.push(format!("{path} {body}: {response:?}"));
-                    return None;
-                }
-                _ => sleep(PAUSE).await,
-            }
-        }
+        let response = insist(&self.shared.site, &mut self.rng, ("POST", path), key, body, finals).await;
+        response.map_err(|flaw| self.books().unexpected.push(flaw)).ok()
     }
 
     /// Sends a request that posts `legs`, which may be none. Returns whether it has committed.

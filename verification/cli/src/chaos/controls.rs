@@ -1,0 +1,367 @@
+//! The back office of `chaos run --http`, in a ledger of its own. A manager freezes a card that others are paying with, and raises a
+//! credit line. An accountant closes one period after another, while late bookings race the closings. [`Seen`] checks the answers, and
+//! [`Closed`] is what must stay the same for good.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use drachma::exit::Failure;
+use drachma_bench::http::{Site, amount};
+use drachma_formats::date;
+use drachma_protocol::rng::Rng;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::report::{State, Verdict};
+use super::shop::insist;
+
+const LEDGER: &str = "CHF";
+const PATH: &str = "/v1/ledgers/CHF";
+/// The outcome of a transaction that has no rejection's code.
+const COMMITTED: &str = "committed";
+/// How long before the present a closed period ends, in microseconds. Late bookings go back twice as far.
+const MARGIN: u64 = 2_000_000;
+/// The mean pause of a client that pays or books, and of one that freezes or closes, in milliseconds.
+const SHORT_PAUSE: u64 = 30;
+const LONG_PAUSE: u64 = 500;
+
+/// From the first attempt of a request to its final answer.
+type During = Range<Instant>;
+
+/// A late booking.
+#[derive(Debug)]
+struct Booking {
+    during: During,
+    effective: u64,
+    cents: u64,
+    outcome: String,
+}
+
+/// A period that was closed, and its report right afterwards.
+#[derive(Clone, Debug)]
+struct Period {
+    during: During,
+    before: u64,
+    report: Value,
+}
+
+/// The final answers.
+#[derive(Default)]
+struct Seen {
+    /// The unforced debits of the card, with their outcomes.
+    debits: Vec<(During, String)>,
+    /// Each freeze of the card, and the update that has ended it.
+    freezes: Vec<[During; 2]>,
+    bookings: Vec<Booking>,
+    periods: Vec<Period>,
+}
+
+impl Seen {
+    fn judge(&self) -> Result<(), String> {
+        for (during, outcome) in &self.debits {
+            let is_within = |[freeze, thaw]: &[During; 2]| freeze.end < during.start && during.end < thaw.start;
+            let overlaps = |[freeze, thaw]: &[During; 2]| freeze.start <= during.end && during.start <= thaw.end;
+            let (must, may) = (self.freezes.iter().any(is_within), self.freezes.iter().any(overlaps));
+            if !is_possible(outcome, "frozen", must, may) {
+                let card = if must { "frozen" } else { "not frozen" };
+                return Err(format!("a debit has the outcome `{outcome}`, but its card was {card}"));
+            }
+        }
+        for booking in &self.bookings {
+            let periods = || self.periods.iter().filter(|period| booking.effective < period.before);
+            let must = periods().any(|period| period.during.end < booking.during.start);
+            let may = periods().any(|period| period.during.start <= booking.during.end);
+            if !is_possible(&booking.outcome, "period_closed", must, may) {
+                return Err(format!("the period of {booking:?} was {}", if must { "closed" } else { "open" }));
+            }
+        }
+        for Period { before, report, .. } in &self.periods {
+            let booked = self.bookings.iter().filter(|it| it.effective < *before && it.outcome == COMMITTED);
+            let booked = amount(booked.map(|it| it.cents).sum());
+            if report["complete"] != true || report["lines"][0]["credits"] != booked {
+                return Err(format!("{booked} were booked before {}, but its report is {report}", date::show(*before)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a request that only has one reason to be rejected can get an outcome.
+fn is_possible(outcome: &str, reason: &str, must: bool, may: bool) -> bool {
+    if outcome == reason { may } else { outcome == COMMITTED && !must }
+}
+
+struct Shared {
+    site: Site,
+    stop: AtomicBool,
+    seen: Mutex<Seen>,
+}
+
+/// Running clients.
+pub(super) struct Office {
+    shared: Arc<Shared>,
+    clients: JoinSet<Result<(), String>>,
+}
+
+/// What a client does, again and again.
+#[derive(Clone, Copy)]
+enum Duty {
+    Pay,
+    Freeze,
+    Lend,
+    Book,
+    Close,
+}
+
+impl Office {
+    /// Opens the ledger, and starts the clients.
+    ///
+    /// # Errors
+    /// If the ledger cannot be opened.
+    pub(super) async fn start(site: Site, rng: &mut Rng) -> Result<Office, Failure> {
+        let mut first = Clerk::new(site, rng.fork());
+        first.open().await.map_err(Failure::failed)?;
+        let mut clients = JoinSet::new();
+        for duty in [Duty::Pay, Duty::Pay, Duty::Freeze, Duty::Lend, Duty::Book, Duty::Book, Duty::Close] {
+            clients.spawn(Clerk { shared: first.shared.clone(), rng: rng.fork(), debt: 0 }.run(duty));
+        }
+        Ok(Office { shared: first.shared, clients })
+    }
+
+    /// Lets every request get its final answer, and checks the answers. Returns the closed periods, too.
+    pub(super) async fn close(self, patience: Duration) -> (Verdict, Closed) {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        let ended = match timeout(patience, self.clients.join_all()).await {
+            Ok(results) => results.into_iter().collect::<Result<(), String>>(),
+            Err(_) => Err("a client still has no final answer".to_owned()),
+        };
+        let seen = self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let frozen = seen.debits.iter().filter(|(_, outcome)| outcome != COMMITTED).count();
+        let late = seen.bookings.iter().filter(|booking| booking.outcome != COMMITTED).count();
+        let (freezes, periods) = (seen.freezes.len(), seen.periods.len());
+        let text =
+            format!("{freezes} freezes stopped {frozen} debits; {periods} closings stopped {late} late bookings");
+        let mut verdict = Verdict::of("controls", ended.and_then(|()| seen.judge()).map(|()| text));
+        if frozen == 0 || late == 0 {
+            verdict.state = verdict.state.max(State::Undecided);
+        }
+        (verdict, Closed(seen.periods.clone()))
+    }
+}
+
+/// The closed periods of a run.
+pub(super) struct Closed(Vec<Period>);
+
+impl Closed {
+    /// The number of periods.
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Checks that a cluster has the same reports, both from its kept totals and from its postings, and that it rejects a late booking.
+    pub(super) async fn are_final_at(&self, site: Site, rng: Rng) -> Result<(), String> {
+        let mut clerk = Clerk::new(site, rng);
+        for Period { before, report, .. } in &self.0 {
+            for recompute in [false, true] {
+                let now = clerk.report(*before, recompute).await?;
+                if ["complete", "lines", "totals"].into_iter().any(|member| now[member] != report[member]) {
+                    return Err(format!("the report before {} was {report}, and is {now}", date::show(*before)));
+                }
+            }
+        }
+        let Some(last) = self.0.last() else { return Ok(()) };
+        clerk.expect(booking(last.before - 1, 1), "period_closed").await.map(drop)
+    }
+}
+
+fn payment(from: &str, to: &str, cents: u64) -> Value {
+    json!({ "transfers": [{ "ledger": LEDGER, "from": from, "to": to, "amount": amount(cents) }] })
+}
+
+fn forced(mut payment: Value) -> Value {
+    payment["transfers"][0]["force"] = true.into();
+    payment
+}
+
+fn booking(effective: u64, cents: u64) -> Value {
+    let mut booking = payment("bank", "accruals", cents);
+    booking["effective_at"] = date::show(effective).into();
+    booking
+}
+
+fn update(account: &str, member: &str, value: &str) -> Value {
+    json!({ "update": [{ "ledger": LEDGER, "name": account, member: value }] })
+}
+
+/// One client.
+struct Clerk {
+    shared: Arc<Shared>,
+    rng: Rng,
+    /// What the account `loan` owes, in cents. Only one client uses it.
+    debt: u64,
+}
+
+impl Clerk {
+    fn new(site: Site, rng: Rng) -> Clerk {
+        Clerk { shared: Arc::new(Shared { site, stop: AtomicBool::new(false), seen: Mutex::default() }), rng, debt: 0 }
+    }
+
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(mut self, duty: Duty) -> Result<(), String> {
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            let mean = match duty {
+                Duty::Pay => self.pay().await.map(|()| SHORT_PAUSE),
+                Duty::Freeze => self.freeze().await.map(|()| LONG_PAUSE),
+                Duty::Lend => self.lend().await.map(|()| LONG_PAUSE),
+                Duty::Book => self.book().await.map(|()| SHORT_PAUSE),
+                Duty::Close => self.close().await.map(|()| LONG_PAUSE),
+            }?;
+            sleep(Duration::from_millis(self.rng.below(2 * mean))).await;
+        }
+        Ok(())
+    }
+
+    /// Repeats a request until it succeeds, or is rejected. Only a transaction gets a key.
+    async fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<(During, Value), String> {
+        let key = (path == "/v1/transactions").then(|| format!("office-{:016x}", self.rng.next_u64()));
+        let (sent, body) = (Instant::now(), if body.is_null() { String::new() } else { body.to_string() });
+        let finals: &[u16] = if key.is_some() { &[201, 402] } else { &[200, 201] };
+        let response = insist(&self.shared.site, &mut self.rng, (method, path), key.as_deref(), &body, finals).await?;
+        let mut answer: Value = serde_json::from_str(&response.body).map_err(|error| format!("{path}: {error}"))?;
+        if key.is_some() {
+            answer = if response.status == 201 { COMMITTED.into() } else { answer["code"].take() };
+        }
+        Ok((sent..Instant::now(), answer))
+    }
+
+    /// Returns the outcome of a transaction.
+    async fn transact(&mut self, body: &Value) -> Result<(During, String), String> {
+        let (during, outcome) = self.send("POST", "/v1/transactions", body).await?;
+        Ok((during, outcome.as_str().unwrap_or_default().to_owned()))
+    }
+
+    async fn expect(&mut self, body: Value, expected: &str) -> Result<During, String> {
+        let (during, outcome) = self.transact(&body).await?;
+        if outcome == expected {
+            Ok(during)
+        } else {
+            Err(format!("{body} has the outcome `{outcome}`, not `{expected}`"))
+        }
+    }
+
+    async fn open(&mut self) -> Result<(), String> {
+        self.send("PUT", PATH, &json!({ "number": 756, "scale": 2 })).await?;
+        self.send("PUT", &format!("{PATH}/accounts/bank"), &json!({ "rule": "none" })).await?;
+        for name in ["accruals", "card", "loan", "merchant"] {
+            self.send("PUT", &format!("{PATH}/accounts/{name}"), &json!({ "rule": "no_overdraft" })).await?;
+        }
+        let lines = json!([
+            { "label": "Accruals", "type": "liability", "match": "accruals" },
+            { "label": "Cash", "type": "asset", "match": "bank" },
+        ]);
+        self.send("PUT", &format!("{PATH}/chart"), &json!({ "lines": lines })).await?;
+        // More than any run spends.
+        self.expect(payment("bank", "card", 1 << 40), COMMITTED).await.map(drop)
+    }
+
+    async fn pay(&mut self) -> Result<(), String> {
+        let debit = self.transact(&payment("card", "merchant", 1)).await?;
+        self.seen().debits.push(debit);
+        Ok(())
+    }
+
+    /// Freezes the card for a while. Forced debits pass, and credits unless all is frozen.
+    async fn freeze(&mut self) -> Result<(), String> {
+        let (frozen, credit) = if self.rng.chance(50) { ("debits", COMMITTED) } else { ("all", "frozen") };
+        let freeze = self.expect(update("card", "frozen", frozen), COMMITTED).await?;
+        self.pay().await?;
+        self.expect(forced(payment("card", "merchant", 1)), COMMITTED).await?;
+        self.expect(payment("bank", "card", 1), credit).await?;
+        let thaw = self.expect(update("card", "frozen", "no"), COMMITTED).await?;
+        self.seen().freezes.push([freeze, thaw]);
+        self.pay().await
+    }
+
+    /// Raises a limit, spends it to the last cent, and forces two more. A repayment passes although the account stays below its floor.
+    async fn lend(&mut self) -> Result<(), String> {
+        let cents = 1 + self.rng.below(10_000);
+        self.expect(update("loan", "overdraft_limit", &amount(self.debt + cents)), COMMITTED).await?;
+        self.expect(payment("loan", "merchant", cents), COMMITTED).await?;
+        self.expect(payment("loan", "merchant", 1), "exceeds_credits").await?;
+        self.expect(forced(payment("loan", "merchant", 2)), COMMITTED).await?;
+        self.expect(payment("bank", "loan", 1), COMMITTED).await?;
+        self.debt += cents + 1;
+        Ok(())
+    }
+
+    async fn book(&mut self) -> Result<(), String> {
+        let (effective, cents) = (date::now() - self.rng.below(2 * MARGIN), 1 + self.rng.below(10_000));
+        let (during, outcome) = self.transact(&booking(effective, cents)).await?;
+        self.seen().bookings.push(Booking { during, effective, cents, outcome });
+        Ok(())
+    }
+
+    async fn close(&mut self) -> Result<(), String> {
+        let before = date::now() - MARGIN;
+        let body = json!({ "before": date::show(before) });
+        let (during, _) = self.send("POST", &format!("{PATH}/close-period"), &body).await?;
+        let report = self.report(before, true).await?;
+        self.seen().periods.push(Period { during, before, report });
+        Ok(())
+    }
+
+    async fn report(&mut self, before: u64, recompute: bool) -> Result<Value, String> {
+        let path = format!("{PATH}/report?dates=effective&until={}&recompute={recompute}", date::show(before));
+        self.send("GET", &path, &Value::Null).await.map(|(_, report)| report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn during(origin: Instant, [start, end]: [u64; 2]) -> During {
+        origin + Duration::from_secs(start)..origin + Duration::from_secs(end)
+    }
+
+    #[test]
+    fn r14_a_debit_during_a_freeze_or_a_rejection_outside_it_is_found() {
+        let origin = Instant::now();
+        let passes = |span, outcome: &str| {
+            let freezes = vec![[during(origin, [10, 20]), during(origin, [30, 40])]];
+            Seen { debits: vec![(during(origin, span), outcome.to_owned())], freezes, ..Seen::default() }
+                .judge()
+                .is_ok()
+        };
+        for (span, may_commit, may_fail) in
+            [([1, 9], true, false), ([15, 25], true, true), ([21, 29], false, true), ([41, 50], true, false)]
+        {
+            assert_eq!((passes(span, COMMITTED), passes(span, "frozen")), (may_commit, may_fail), "{span:?}");
+            assert!(!passes(span, "exceeds_credits"));
+        }
+    }
+
+    #[test]
+    fn r9_a_booking_after_its_closing_or_missing_from_the_report_is_found() {
+        let origin = Instant::now();
+        let passes = |span, effective, outcome: &str, (complete, credits): (bool, &str)| {
+            let report = json!({ "complete": complete, "lines": [{ "credits": credits }] });
+            let periods = vec![Period { during: during(origin, [10, 20]), before: 100, report }];
+            let bookings =
+                vec![Booking { during: during(origin, span), effective, cents: 5, outcome: outcome.to_owned() }];
+            Seen { bookings, periods, ..Seen::default() }.judge().is_ok()
+        };
+        let (with, without) = ((true, "0.05"), (true, "0.00"));
+        assert!(passes([5, 25], 99, COMMITTED, with) && !passes([5, 25], 99, COMMITTED, without));
+        assert!(!passes([5, 25], 99, COMMITTED, (false, "0.05")));
+        assert!(passes([21, 25], 99, "period_closed", without) && !passes([21, 25], 99, COMMITTED, with));
+        assert!(passes([21, 25], 100, COMMITTED, without) && !passes([21, 25], 100, "period_closed", without));
+        assert!(!passes([1, 9], 99, "period_closed", without));
+    }
+}

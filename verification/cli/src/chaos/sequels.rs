@@ -1,0 +1,90 @@
+//! What follows a run with `--http`: moves, a restore and a recovery, none of which may change a closed period.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use drachma::exit::Failure;
+use drachma::local::{LocalCluster, LocalOptions, data};
+use drachma_bench::http::Site;
+use drachma_config::{Settings, TlsMode};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::rng::Rng;
+
+use super::commands::{command, command_with, run};
+use super::controls::Closed;
+use super::real::START;
+
+/// The cluster into which a backup is restored.
+const SHAPE: &str = r#"
+node = [{ id = "n1" }]
+group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n1"] }]
+"#;
+/// How long one cluster may take for the reports of all periods.
+const REPORTS: Duration = Duration::from_secs(300);
+
+/// The closed periods of a run.
+pub(super) struct Sequels {
+    pub(super) closed: Closed,
+    /// The open data groups after the run.
+    pub(super) groups: Vec<GroupFact>,
+    pub(super) rng: Rng,
+}
+
+impl Sequels {
+    /// Moves all shards to the last group, and restores a backup.
+    pub(super) async fn move_and_restore(&mut self, local: &LocalCluster) -> Result<String, String> {
+        self.compare(local, "the faults").await?;
+        if let [_, .., last] = &self.groups[..] {
+            run(&mut command(local, &["shard", "move", "all", &last.group.to_string(), "--force"]))?;
+            self.compare(local, "the moves").await?;
+        }
+        let backup = local.data().join("last-backup");
+        run(command(local, &["backup"]).arg(&backup))?;
+        self.restore(local, &backup, "a restore").await?;
+        Ok(format!("the reports of {} closed periods are the same after moves and a restore", self.closed.count()))
+    }
+
+    /// Recovers from the loss of all but one disk of the last group. The nodes have stopped, and never start again.
+    pub(super) async fn recover(&mut self, local: &LocalCluster) -> Result<String, String> {
+        let has_state = |fact: &GroupFact, node: &NodeId| !fact.witnesses.contains(node);
+        let mut survivors = BTreeSet::from_iter(self.groups.iter().flat_map(|fact| fact.voters.iter().copied()));
+        survivors.retain(|node| self.groups.last().is_none_or(|last| !last.voters.contains(node)));
+        survivors
+            .extend(self.groups.iter().filter_map(|fact| fact.voters.iter().copied().find(|it| has_state(fact, it))));
+        let (salvage, mut collect) = (local.data().join("salvage"), command(local, &["recover", "collect", "--yes"]));
+        for node in survivors {
+            collect.arg("--data").arg(data::directory(local.data(), node));
+        }
+        run(collect.arg(&salvage))?;
+        run(command(local, &["recover", "merge", "--yes"]).arg(&salvage))?;
+        self.restore(local, &salvage.join("backup"), "a recovery").await?;
+        Ok("they are the same after the loss of a majority".to_owned())
+    }
+
+    async fn restore(&mut self, old: &LocalCluster, backup: &Path, after: &str) -> Result<(), String> {
+        let [shape, config, directory] = ["shape.toml", "toml", "data"].map(|it| backup.with_extension(it));
+        std::fs::write(&shape, SHAPE).map_err(|error| format!("{}: {error}", shape.display()))?;
+        run(command_with(old, &shape, &["restore"]).arg(backup).arg("--prepare").arg(&config))?;
+        let new = start(&config, &directory).await.map_err(|failure| format!("no cluster for {after}: {failure}"))?;
+        run(command(&new, &["restore"]).arg(backup))?;
+        self.compare(&new, after).await
+    }
+
+    async fn compare(&mut self, local: &LocalCluster, after: &str) -> Result<(), String> {
+        let site = Site::of(local).map_err(|failure| failure.to_string())?;
+        let compared = tokio::time::timeout(REPORTS, self.closed.are_final_at(site, self.rng.fork())).await;
+        compared
+            .unwrap_or_else(|_| Err("a report has no answer".to_owned()))
+            .map_err(|it| format!("after {after}, {it}"))
+    }
+}
+
+async fn start(config: &Path, directory: &Path) -> Result<LocalCluster, Failure> {
+    let settings = Settings::load(Some(config))?.with_tls(TlsMode::Required);
+    let mut local = LocalCluster::create(settings, directory.to_owned(), LocalOptions::embedded())?;
+    local.enable_http()?;
+    local.start_anew(START).await?;
+    Ok(local)
+}
