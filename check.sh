@@ -325,10 +325,14 @@ step_fuzzers() { verification/fuzz/run.sh 120; }
 
 step_many-seeds() {
   build_release
-  local seeds=2000 damaged
+  local seeds=2000 damaged kind with
   "$target/release/drachma" sim --seeds "$seeds" --from "$from" | tee "$work/seeds-report"
   damaged=$(sed -n 's/^\([0-9]*\) seeds damaged a majority .*/\1/p' "$work/seeds-report")
   [ $((2 * ${damaged:-0})) -gt "$seeds" ] || { echo "more than half of the seeds must damage a majority of some group"; return 1; }
+  for kind in freeze closing; do
+    with=$(sed -n "s/^seeds with a committed .* $kind \([0-9]*\).*/\1/p" "$work/seeds-report")
+    [ $((2 * ${with:-0})) -gt "$seeds" ] || { echo "more than half of the seeds must commit a $kind"; return 1; }
+  done
   "$target/release/drachma" sim --seeds 100 --from "$from" --with greedy=1
 }
 

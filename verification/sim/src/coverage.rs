@@ -187,7 +187,13 @@ const BACKUPS: &[&str] = &[
 /// The kinds of the bookkeeper's questions. Only answers that are not empty count.
 pub const READINGS: &[&str] = &["report", "sorted accounts", "list", "events"];
 /// What else the bookkeeper meets.
-const BOOKS: &[&str] = &["complete report", "empty page before the end", "read after a restore", "stranger denied"];
+const BOOKS: &[&str] = &[
+    "complete report",
+    "report of a closed period",
+    "empty page before the end",
+    "read after a restore",
+    "stranger denied",
+];
 
 /// What disasters take, and the kinds of findings of their recoveries.
 const DISASTERS: &[&str] = &[
@@ -206,6 +212,8 @@ const DISASTERS: &[&str] = &[
     "key_lost",
     "account_recreated",
     "account_reopened",
+    "freeze_passed",
+    "closing_dropped",
     "hold_recreated",
     "hold_voided",
     "suspense",

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use drachma_payments::{Cancellation, Details, Error, Event, Payment, Receipt, TransactionFilter};
+use drachma_payments::{
+    Cancellation, Details, Error, Event, Payment, Receipt, Report, ReportRequest, TransactionFilter,
+};
 use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
 use drachma_protocol::message::client::{Response, TransactionDone, TransfersDone, Why};
 use drachma_protocol::message::cut::{Check, TrialBalance};
 use drachma_protocol::message::level::Level;
 use drachma_protocol::model::{
-    Account, ChangeFilter, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer, TxnName,
+    Account, ChangeFilter, Chart, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer, TxnName,
 };
 use drachma_protocol::stream::Window;
 use drachma_protocol::stream::report::{Sorted, SortedRequest, Summed, SumsRequest};
@@ -344,6 +346,15 @@ pub enum Reading {
     },
     /// All events of these timestamps.
     Events(Range<Timestamp>, Vec<Event>),
+    /// A report of the shop's ledger by effective dates, which may come from kept totals.
+    Period {
+        /// What it asks for.
+        request: ReportRequest,
+        /// The chart that it has read.
+        chart: Option<Chart>,
+        /// The result.
+        report: Box<Report>,
+    },
 }
 
 impl Reading {
@@ -353,7 +364,7 @@ impl Reading {
             Reading::Report(_, Summed { cut, .. })
             | Reading::Accounts(_, Sorted { cut, .. })
             | Reading::Transactions { cut, .. } => Some(*cut),
-            Reading::Events(..) => None,
+            Reading::Events(..) | Reading::Period { .. } => None,
         }
     }
 }
@@ -421,8 +432,21 @@ pub struct CallRecord {
     pub is_hidden: bool,
     /// Whether it was told that an account is missing.
     pub misses_account: bool,
+    /// Whether a forger has sent its note without its update.
+    pub is_forged: bool,
     /// Its result, with the time.
     pub ended: Option<(u64, Ended)>,
+}
+
+/// An attempt to close a period of the shop's ledger.
+#[derive(Clone, Copy, Debug)]
+pub struct ClosingRecord {
+    /// The end of the period.
+    pub before: Date,
+    /// When it began. Any group may have a fence from then on.
+    pub invoked: u64,
+    /// When it was acknowledged, if it was.
+    pub closed: Option<u64>,
 }
 
 /// Every request and response of a run.
@@ -444,6 +468,10 @@ pub struct History {
     pub hostile: BTreeMap<TxnId, Vec<HostileRecord>>,
     /// The calls of the shop, in the order in which they began.
     pub calls: Vec<CallRecord>,
+    /// The first answer to each of its requests without a name.
+    pub raw_outcomes: BTreeMap<TxnId, Outcome>,
+    /// In the order in which they began.
+    pub closings: Vec<ClosingRecord>,
     /// The reads of outcomes by users who could read only one ledger: when each arrived, the id's first account, and that ledger.
     pub bounded_reads: Vec<(u64, AccountId, u32)>,
     /// In the order in which they ended.

@@ -215,6 +215,7 @@ impl Search<'_> {
             "witnesses",
             "account-moves",
             "shard-moves",
+            "controls",
             "payments",
             "audits",
             "books",

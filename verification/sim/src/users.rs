@@ -54,7 +54,7 @@ impl Rights {
 
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
     pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &Shape) -> Rights {
-        use UserRole::{Importer, Manager, Operator, Poster, Reader};
+        use UserRole::{Forcer, Importer, Manager, Operator, Poster, Reader};
         let lag = Rng::new(seed ^ u64::from(node.0)).below(3 * period);
         let mut rng = Rng::new(seed ^ (u64::from(client) << 48) ^ ((now + lag) / period) << 16);
         if !rng.chance(RESTRICTED) {
@@ -70,6 +70,7 @@ impl Rights {
             .then(|| KeyRanges::of(shape).parts.into_iter().map(|(_, part)| part).filter(|_| rng.chance(60)).collect());
         let names = rng.chance(50).then(|| pick(&mut rng, &PREFIXES));
         let max_amount = pick(&mut rng, &[None, None, Some(DEFAULT_MAX_AMOUNT), Some(2), Some(20)]);
+        let roles = if roles == [Poster] && rng.chance(50) { &[Forcer] } else { roles };
         Rights { roles, ledger, keys, names, max_amount, ..Rights::all(client) }
     }
 

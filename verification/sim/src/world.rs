@@ -330,6 +330,10 @@ impl<'a> World<'a> {
         if self.swarm.payments.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Shop(ShopAlarm::Customer));
         }
+        if self.swarm.controls.is_some() {
+            self.at(self.now + SAMPLE_EVERY, Event::Shop(ShopAlarm::Case));
+            self.at(self.now + SAMPLE_EVERY, Event::Periods);
+        }
         if self.swarm.audits.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Audit);
         }
@@ -505,6 +509,7 @@ impl<'a> World<'a> {
             Event::Audit => auditor::on_turn(self),
             Event::Stream => follower::on_turn(self),
             Event::Books => bookkeeper::on_turn(self),
+            Event::Periods => bookkeeper::periods::on_turn(self),
             Event::Disaster => disaster::on_turn(self),
             Event::Restore => restorer::on_turn(self),
             Event::Upgrade => upgrade::on_turn(self),

@@ -2,13 +2,15 @@
 //!
 //! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
 //! that is dropped. [`replay`] judges the order at the end, `windows` what the change stream has delivered of it,
-//! `backups` what its follower has stored, `books` the reports, lists and events, and [`recovery`] what is left after a disaster. The rules are in `docs/internals/cut.md`.
+//! `backups` what its follower has stored, `books` the reports, lists and events, `terms` the floors, freezes and closings, and
+//! [`recovery`] what is left after a disaster. The rules are in `docs/internals/cut.md`.
 
 mod backups;
 mod books;
 pub mod recovery;
 pub mod replay;
 pub mod restored;
+mod terms;
 mod windows;
 
 use std::collections::BTreeMap;
@@ -50,6 +52,8 @@ pub struct Cut {
     questions: BTreeMap<u64, CutQuestion>,
     /// The date up to which each account was declared complete.
     complete: BTreeMap<AccountId, Date>,
+    /// The latest closing of each ledger that any group has recorded.
+    closed: BTreeMap<u32, Date>,
     /// Only in a run with disasters.
     recoveries: Option<Recoveries>,
 }
@@ -75,6 +79,15 @@ fn keys(ledger: &Ledger) -> Vec<(Key, Value)> {
         keys.extend(page.rows);
         let Some((shard, key)) = page.next else { return keys };
         (call.shard, call.from) = (shard, Some(key));
+    }
+}
+
+/// A group with shards has a fence for every closing, even if it had no shard at the time (hazard R10).
+fn has_fences(group: GroupId, ledger: &Ledger, closed: &BTreeMap<u32, Date>) -> Verdict {
+    let open = closed.iter().find(|(number, before)| ledger.timeline().fence(**number) < **before);
+    match open.filter(|_| !ledger.view().map().shards_of(group).is_empty()) {
+        Some((number, before)) => Err(format!("{group} has shards, but no fence before {before:?} in ledger {number}")),
+        None => Ok(()),
     }
 }
 
@@ -195,11 +208,19 @@ impl Cut {
         }
         for change in changes {
             self.check_change(&change, mark)?;
+            if let Some(closing) = change.what.updated().filter(|it| it.account.is_definition()) {
+                let closed = self.closed.entry(closing.ledger).or_default();
+                *closed = closing.after.closed_before.max(*closed);
+            }
             self.order.add(change)?;
         }
         outputs.iter().try_for_each(|output| self.check_commit(output))?;
         outputs.iter().try_for_each(|output| self.check_move(output, mark, ledger.timeline().next()))?;
-        if ledger.view().map().epoch == epoch { Ok(()) } else { self.check_key_changes(chosen.group, ledger) }
+        if ledger.view().map().epoch == epoch {
+            return Ok(());
+        }
+        has_fences(chosen.group, ledger, &self.closed)?;
+        self.check_key_changes(chosen.group, ledger)
     }
 }
 

@@ -11,10 +11,10 @@ use drachma_protocol::ids::{AccountId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
-use drachma_protocol::model::UserRole::{self, Importer, Manager, Operator, Poster, Reader};
+use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use drachma_protocol::model::{
     CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, Pend, Reason, RecordReply, Reply as Shown,
-    Subject, Transaction, Transfer, TransferResult, TxnName, UserName,
+    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::from_slice;
@@ -63,7 +63,7 @@ enum Allowed {
 fn has(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
     let is_auditor = role == Reader && rights.roles.contains(&Operator);
     let includes = |own: &UserRole| {
-        if *own == Importer { role <= Poster || role == Importer } else { (role..=Manager).contains(own) }
+        if [Importer, Forcer].contains(own) { role <= Poster || role == *own } else { (role..=Manager).contains(own) }
     };
     is_auditor || rights.roles.iter().any(includes) && is_within()
 }
@@ -84,7 +84,8 @@ fn subject_of(call: &CancelCall) -> Subject<'_> {
 fn role_of(operation: &Operation) -> UserRole {
     match operation {
         Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Reader,
-        Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => Manager,
+        Operation::Update(it) if *it == Update { forced: true, ..Update::of(it.account, it.ledger) } => Forcer,
+        Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => Manager,
         Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) if transfer.effective_at.0 > 0 => {
             Importer
         }
@@ -129,6 +130,9 @@ impl Grants {
         match subject {
             Subject::Account(account) if account.is_name_home() => false,
             Subject::Account(account) => has_ledger(rights, role, self.ledgers.get(&account).copied()),
+            Subject::Key(key) if key.ledger().is_some() => {
+                has_ledger(rights, if role == Reader { Reader } else { Manager }, key.ledger())
+            }
             Subject::Key(key) => has(rights, role, || {
                 rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
             }),
@@ -150,6 +154,7 @@ impl Grants {
         let defines = transaction.labels.iter().any(|label| matches!(label, Label::Ledger(_)));
         if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger()))
             || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
+            || transaction.updates().any(|it| it.forced && !has_ledger(rights, Forcer, Some(it.ledger)))
             || (defines && rights.ledger.is_some())
             || (self.bounds_amounts
                 && rights.max_amount.is_some_and(|most| operations.iter().any(|it| moved(it) > most)))

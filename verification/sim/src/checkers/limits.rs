@@ -1,4 +1,5 @@
-//! Property 7: no account ever violates its balance rules, neither after a posting nor in any observed state.
+//! Property 7: no account ever violates its balance rules, neither after a posting nor in any observed state. The shop's accounts
+//! may be below their floors, so [`cut`](super::cut) judges each of their transactions instead.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,7 @@ use drachma_protocol::model::{Account, Flags, Posted, Sides};
 use super::pending::is_pending_account;
 use super::{Applied, Checker, Sample, Verdict};
 use crate::faults::Swarm;
+use crate::shop;
 
 /// See the module.
 #[derive(Default)]
@@ -63,7 +65,7 @@ impl Checker for Limits {
     }
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
-        for account in sample.accounts {
+        for account in sample.accounts.iter().filter(|it| !(it.id.is_named() && it.code == shop::CODE)) {
             within(account).map_err(|text| format!("{} on {}: {text}", sample.group, sample.node))?;
             if !(1..=u128::from(self.genesis)).contains(&account.id.0) {
                 let opening = Account { debits_posted: 0, credits_posted: 0, ..*account };

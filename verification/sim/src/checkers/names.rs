@@ -195,7 +195,8 @@ fn postings(name: &Name, rows: &[&Posted]) -> Verdict {
 fn definitions(all: &BTreeMap<AccountId, Account>) -> Verdict {
     for account in all.values().filter(|account| account.id.is_definition()) {
         let twins = [AccountId(account.user_data_128), AccountId::of_ledger(account.ledger)];
-        let is_alike = |id: &AccountId| all.get(id) == Some(&Account { id: *id, ..*account });
+        let is_alike =
+            |id: &AccountId| all.get(id).is_some_and(|it| *it == Account { id: *id, terms: it.terms, ..*account });
         if !twins.contains(&account.id) || !twins.iter().all(is_alike) || account.flags != Flags::CLOSED {
             return Err(format!("{account:?} is not one of two closed accounts that define a ledger"));
         }

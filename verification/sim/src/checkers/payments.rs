@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use drachma_payments::{
-    AccountRef, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Kind, Line, Payment, Quantity,
-    Receipt,
+    AccountRef, AccountUpdate, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Kind, Line,
+    Payment, Quantity, Receipt,
 };
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
+use drachma_protocol::model::{Account, Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
 
 use super::{Checker, End, Verdict};
 use crate::history::{Asked, CallRecord, Ended, History};
@@ -81,6 +81,14 @@ impl Name<'_> {
 
     fn is_rejected(&self, reason: Reason) -> bool {
         self.receipt.outcome == Outcome::Rejected(reason)
+    }
+
+    /// The outcome that the ledger must have. The shop sets no conditions, so one that fails is that of a sweep (hazard R17).
+    fn recorded(&self) -> Outcome {
+        let failed = Outcome::Rejected(Reason::Condition);
+        let sweeps = self.requests().any(|(it, _)| it.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
+        let is_guarded = sweeps && self.outcome == Some(failed) && self.is_rejected(Reason::ExceedsCredits);
+        if is_guarded { failed } else { self.receipt.outcome }
     }
 
     /// Its transfers with these effects, if it has committed.
@@ -161,9 +169,7 @@ impl<'a> Books<'a> {
 
     /// Checks that the ledger has the receipt's outcome, postings and pending transfers.
     fn ledger(&self, name: &Name<'_>) -> Verdict {
-        require(name.outcome == Some(name.receipt.outcome), || {
-            format!("the ledger has the outcome {:?}", name.outcome)
-        })?;
+        require(name.outcome == Some(name.recorded()), || format!("the ledger has the outcome {:?}", name.outcome))?;
         let held = name.held.iter().map(|row| movement(&row.transfer)).collect();
         let posting = [Effect::Posted, Effect::Captured, Effect::Reversed];
         for (what, effects, mut found) in
@@ -252,11 +258,12 @@ impl<'a> Books<'a> {
                 (has_users, "a record is hidden")
             }
             (Asked::Pay(payment), Ended::Failed(Error::Conflict(_))) => {
-                let has_rival = name.requests().any(|(other, _)| other != &**payment && self.fits(name, other));
+                let has_rival = name.requests().any(|(other, _)| other != &**payment && self.fits(name, other))
+                    || name.calls.iter().any(|call| call.is_forged) && name.receipt.updated.is_empty();
                 (has_rival && name.owners().all(|owner| owner != &**payment), "no other request has the name")
             }
             (_, Ended::Settled(cancellation)) => {
-                (*cancellation == Cancellation::from(name.receipt.outcome), "the cancel has found another outcome")
+                (*cancellation == Cancellation::from(name.recorded()), "the cancel has found another outcome")
             }
             (_, Ended::Found(details)) => (self.are_true(name, details, &during, history), "the details are not true"),
             (_, Ended::Failed(Error::Unknown(_))) => (true, ""),
@@ -265,6 +272,8 @@ impl<'a> Books<'a> {
                 let was_known = wanted.and_then(|it| self.0.get(&it.id())).is_some_and(|it| it.known < call.invoked);
                 let is_right = match refusal.code {
                     Code::NoSuchTransaction => has_users || !was_known,
+                    // The shop's transport only passes this on while a group may lack format level 2.
+                    Code::Invalid => refusal.detail.contains("format level 2"),
                     code => has_users && code == Code::Denied,
                 };
                 (is_right, "it is refused without a reason")
@@ -294,15 +303,19 @@ impl<'a> Books<'a> {
             (line.effect, &line.from, &line.to, line.amount) == (effect, from, to, amount)
         };
         let own_effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
+        let recorded = |it: &AccountUpdate| AccountUpdate { metadata: BTreeMap::new(), ..it.clone() };
         (&receipt.kind, receipt.hold, &receipt.metadata) == (&kind, payment.hold, &payment.metadata)
             && derived.iter().zip(earlier).enumerate().all(follows)
+            && receipt.updated.iter().cloned().eq(payment.update.iter().map(recorded))
             && own.len() == payment.transfers.len()
             && own.iter().zip(&payment.transfers).all(|(line, leg)| {
                 let is_amount = match leg.amount {
                     Quantity::Exactly(amount) => line.amount == amount,
                     Quantity::Sweep => swept(name, payment, &leg.from).any(|amount| amount == units(line)),
                 };
-                is_amount && (line.effect, &line.from, &line.to) == (own_effect, &leg.from, &leg.to)
+                is_amount
+                    && (line.forced == leg.force || units(line) == 0)
+                    && (line.effect, &line.from, &line.to) == (own_effect, &leg.from, &leg.to)
             })
     }
 
@@ -349,8 +362,9 @@ fn hides_reversals(history: &History, line: &Line, during: &RangeInclusive<u64>)
 fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> impl Iterator<Item = u128> + use<'a> {
     let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
     let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
+    let available = |it: &Account| it.credits_posted.saturating_sub(it.debits_posted + it.debits_pending);
     let calls = || name.requests().filter(|(other, _)| *other == payment).map(|(_, call)| call);
-    let amounts = calls().flat_map(|call| &call.read).map(|it| it.available().magnitude.saturating_sub(others));
+    let amounts = calls().flat_map(|call| &call.read).map(|it| available(it).saturating_sub(others));
     // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a commit of nothing.
     let is_missed = name.is_rejected(Reason::NoSuchAccount) && calls().any(|call| call.misses_account);
     Vec::from_iter(amounts.chain(is_missed.then_some(0))).into_iter()

@@ -103,6 +103,8 @@ fn is_true(end: &End<'_>, accounts: &BTreeMap<AccountId, Account>, transfer: &Tr
         | Reason::NotReversible
         | Reason::NoSuchTransaction
         | Reason::NotEmpty => false,
+        // Only the shop updates accounts, and books with effective dates.
+        Reason::Frozen | Reason::PeriodClosed | Reason::NoFloor => false,
         // No ledger decides this: it stands for a later version's reason.
         Reason::Other => false,
         // A conflict concerns content that the history does not have under this id.

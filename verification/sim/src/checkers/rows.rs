@@ -8,7 +8,7 @@ use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::model::{
     Account, BalancesAt, Entry, Flags, Grant, Label, List, ListOf, ListedRows, Operation, Outcome, PendingState,
-    PendingTransfer, Posted, Record, Reply, Sides, Transition,
+    PendingTransfer, Posted, Record, Reply, Sides, Terms, Transition,
 };
 use drachma_protocol::time::{Date, Dated};
 
@@ -157,6 +157,7 @@ impl Checker for Rows {
 fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BTreeSet<AccountId>) -> Verdict {
     let mut replayed = BTreeMap::new();
     let mut closed: BTreeMap<AccountId, bool> = BTreeMap::new();
+    let mut terms: BTreeMap<AccountId, Terms> = BTreeMap::new();
     for transition in &stored.transitions {
         let is_possible = match transition {
             Transition::Created((new, label)) => {
@@ -166,10 +167,11 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
                     && replayed.insert(new.id, (*new, label.clone())).is_none()
             }
             Transition::Switched(it) => closed.insert(it.account, it.is_closed).unwrap_or(false) != it.is_closed,
+            Transition::Updated(it) => terms.insert(it.account, it.after).unwrap_or_default() == it.before,
             Transition::Hold(_) => true,
         };
         if !is_possible {
-            return Err(format!("{transition:?} is repeated, or has a wrong label"));
+            return Err(format!("{transition:?} is repeated, follows a lost one, or has a wrong label"));
         }
     }
     let mut expected = Vec::new();
@@ -181,6 +183,9 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
             || is_closed != account.flags.has(Flags::CLOSED)
         {
             return Err(format!("{account:?} was created as {created:?}, and is closed by its rows: {is_closed}"));
+        }
+        if terms.get(&account.id).copied().unwrap_or_default() != account.terms {
+            return Err(format!("{account:?} has {:?} by its rows", terms.get(&account.id)));
         }
         expected.extend((!account.id.is_definition()).then_some((*account, created.and_then(|(_, label)| label))));
     }

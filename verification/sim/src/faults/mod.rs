@@ -357,6 +357,9 @@ pub struct Swarm {
     /// Mean time between two customers of the [shop](crate::shop), in microseconds, if there is one. Only a
     /// [`Plan`](crate::plan::Plan) draws it.
     pub payments: Option<u64>,
+    /// Mean time between two cases of the shop's back office, and between two closings of periods, in microseconds, if there are any.
+    /// Only a [`Plan`](crate::plan::Plan) draws it.
+    pub controls: Option<u64>,
     /// Mean time between two turns of a client that asks for trial balances, in microseconds, if there is one.
     pub audits: Option<u64>,
     /// Mean time between two turns of a client that reads reports, lists and events, in microseconds, if there is one. Only a
@@ -447,6 +450,7 @@ impl Swarm {
             wrong_majority,
             moves,
             payments: None,
+            controls: None,
             audits: None,
             books: None,
             stream: None,
@@ -517,7 +521,7 @@ impl Swarm {
         self.shape = shape;
         self.kinds.clear();
         (self.rights, self.audits, self.stream, self.disasters) = (None, None, None, 0);
-        self.books = None;
+        (self.books, self.controls) = (None, None);
         self.move_shards(None);
         (self.members, self.policies, self.clients.changing) = (None, None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);

@@ -4,7 +4,10 @@
 //! `orders` draws the calls, and `transport` routes their requests. The calls share the connections of the raw clients, and with
 //! those their faults and their changing rights. A call may give up at any step; the same request then usually begins again on
 //! another connection. Now and then a raw cancel takes the id that a reversal or a hold is about to use. At the end of the run, every
-//! name without a receipt is cancelled and looked up. The checker [`payments`](crate::checkers::payments) judges the results.
+//! name without a receipt is cancelled and looked up.
+//!
+//! Its back office updates the same accounts, forces debits and books late, partly with raw transfers. A forger takes the names of some
+//! updates. The checkers [`payments`](crate::checkers::payments) and [`cut`](crate::checkers::cut) judge the results.
 
 mod orders;
 mod transport;
@@ -15,20 +18,24 @@ use std::collections::BTreeMap;
 use drachma_payments::{Answer, Code, Effect, Error, Kind, Lookup, Payer, Quantity, Question, Receipt, Titles, title};
 use drachma_protocol::ids::{NodeId, TxnId};
 use drachma_protocol::message::client::{Request, Response};
-use drachma_protocol::model::{Operation, Outcome, Reason, RecordReply, Reply, Status, TxnName};
+use drachma_protocol::model::{
+    Action, Freeze, Operation, Outcome, Reason, RecordReply, Reply, Status, Transaction, TxnName,
+};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Date;
 
-pub use orders::{CODE, Order, accounts};
-use orders::{Orders, ledger};
+use orders::Orders;
+pub use orders::{CODE, LEDGER, Order, accounts, ledger};
 use transport::{CORRELATIONS, Got, Transport, Wanted};
 
 use crate::draw::{between, exponential};
 use crate::faults::Swarm;
 use crate::history::{Asked, CallRecord, Ended, History};
 
-/// The kinds of committed payments that a hunt counts the seeds of.
-pub const COMMITS: &[&str] = &["payment", "hold", "capture", "release", "sweep", "reversal"];
+/// The kinds of committed transactions that a hunt counts the seeds of.
+pub const COMMITS: &[&str] =
+    &["payment", "hold", "capture", "release", "sweep", "reversal", "freeze", "limit", "forced posting", "closing"];
 /// The other things that it counts.
 pub const TURNS: &[&str] = &[
     "replay",
@@ -39,6 +46,11 @@ pub const TURNS: &[&str] = &[
     "reversal too large",
     "hold ended before",
     "hold expired",
+    "account frozen",
+    "limit without a floor",
+    "period closed",
+    "name forged",
+    "too early",
     "refused",
     "given up",
     "looked up",
@@ -48,6 +60,8 @@ pub const TURNS: &[&str] = &[
 const CALLS_LIMIT: usize = 24;
 /// How long most calls wait for their results, in microseconds.
 const PATIENCE: u64 = 5_000_000;
+/// The call to which raw requests belong. It never ends, so they are repeated until the shop stops.
+const RAW: usize = usize::MAX;
 
 /// What the shop asks of the world.
 #[derive(Debug)]
@@ -79,6 +93,12 @@ pub enum ShopAction {
 pub enum ShopAlarm {
     /// The next customer comes.
     Customer,
+    /// The back office takes its next case.
+    Case,
+    /// Book something around this date, before which a period is being closed.
+    Import(Date),
+    /// Send a request without a name.
+    Raw(Action),
     /// Begin a call.
     Begin(Box<Order>),
     /// The pause of this call is over.
@@ -112,6 +132,8 @@ struct Running {
 pub struct Shop {
     /// Mean time between two customers, in microseconds; `None` once it has stopped.
     mean: Option<u64>,
+    /// The same for two cases of the back office.
+    cases: Option<u64>,
     clients: u32,
     founding: ShardMap,
     rng: Rng,
@@ -139,6 +161,7 @@ impl Shop {
     pub fn new(swarm: &Swarm, mut rng: Rng) -> Shop {
         Shop {
             mean: swarm.payments.filter(|_| swarm.client_count > 0),
+            cases: swarm.controls,
             clients: swarm.client_count,
             founding: swarm.shape.map.clone(),
             orders: Orders::new(rng.fork()),
@@ -180,6 +203,7 @@ impl Shop {
     /// Takes no more orders, and forces an outcome for every name without a receipt. The calls in progress go on.
     pub fn stop(&mut self, now: u64) {
         self.mean = None;
+        self.transport.abandon(RAW);
         let open = Vec::from_iter(self.names.iter().filter(|(_, is_known)| !**is_known).map(|(name, _)| name.clone()));
         self.schedule(now, open.into_iter().map(|name| Order { after: 0, name, asked: Asked::Cancel }));
     }
@@ -192,6 +216,17 @@ impl Shop {
                 self.wake(at, ShopAlarm::Customer);
                 self.schedule(now, orders);
             }
+            (ShopAlarm::Case, Some(_)) => {
+                let Some(mean) = self.cases else { return };
+                let (at, orders) = (now + 1 + exponential(&mut self.rng, mean), self.orders.draw_case());
+                self.wake(at, ShopAlarm::Case);
+                self.schedule(now, orders);
+            }
+            (ShopAlarm::Import(before), Some(_)) => {
+                let orders = self.orders.draw_imports(before);
+                self.schedule(now, orders);
+            }
+            (ShopAlarm::Raw(action), Some(_)) => self.send_raw(now, action),
             (ShopAlarm::Begin(order), Some(_)) if self.calls.len() < CALLS_LIMIT => self.begin(now, *order, history),
             (ShopAlarm::Begin(order), None) if self.is_unsettled(&order.name) => self.begin(now, *order, history),
             (ShopAlarm::Resume(call), _) => {
@@ -200,7 +235,8 @@ impl Shop {
             }
             (ShopAlarm::GiveUp(call), Some(_)) => self.answer(now, call, Err(Status::Unknown.into()), history),
             (ShopAlarm::Retry { correlation, is_silent }, _) => self.transport.retry(now, correlation, is_silent),
-            (ShopAlarm::Customer | ShopAlarm::Begin(_) | ShopAlarm::GiveUp(_), _) => {}
+            (ShopAlarm::Customer | ShopAlarm::Case | ShopAlarm::Import(_) | ShopAlarm::Raw(_), None)
+            | (ShopAlarm::Begin(_) | ShopAlarm::GiveUp(_), _) => {}
         }
     }
 
@@ -218,6 +254,7 @@ impl Shop {
             (Got::Transacted(outcome, done), _) => {
                 Ok(Answer::Transacted { status: outcome.into(), replayed: done.replayed, decision: done.decision })
             }
+            (Got::TooEarly, _) => Ok(Answer::TooEarly),
             (Got::Failed(status), _) => Err(status.into()),
             (Got::Replies(_), None) => unreachable!("a cancel reads nothing"),
             (Got::Replies(replies), Some(question)) => {
@@ -243,6 +280,23 @@ impl Shop {
 
     fn schedule(&mut self, now: u64, orders: impl IntoIterator<Item = Order>) {
         orders.into_iter().for_each(|order| self.wake(now + order.after, ShopAlarm::Begin(Box::new(order))));
+        for (after, action) in std::mem::take(&mut self.orders.raw) {
+            self.wake(now + after, ShopAlarm::Raw(action));
+        }
+    }
+
+    /// Some come again much later, when their period may be closed or their account frozen (hazard R11).
+    fn send_raw(&mut self, now: u64, action: Action) {
+        if self.rng.chance(30) {
+            let at = now + exponential(&mut self.rng, 2_000_000);
+            self.wake(at, ShopAlarm::Raw(action.clone()));
+        }
+        let (txn, client) = (action.txn(&self.founding), self.rng.below(self.clients.into()) as u32);
+        let wanted = match action {
+            Action::Transfer(transfer) => Wanted::Transfer(*transfer),
+            other => Wanted::Transact(txn, other.transaction().expect("the shop sends no expiry").clone()),
+        };
+        self.transport.ask(now, client, wanted, Some((RAW, 0)));
     }
 
     fn begin(&mut self, now: u64, Order { name, asked, .. }: Order, history: &mut History) {
@@ -264,6 +318,7 @@ impl Shop {
             read: Vec::new(),
             is_hidden: false,
             misses_account: false,
+            is_forged: false,
             ended: None,
         });
         let patience = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { PATIENCE };
@@ -274,7 +329,7 @@ impl Shop {
     /// Sends the requests for the question of a call.
     fn ask(&mut self, now: u64, call: usize, history: &mut History) {
         let Some(Running { client, machine, parts }) = self.calls.get_mut(&call) else { return };
-        let (name, mut coveted) = (&history.calls[call].name, None);
+        let (name, mut coveted, mut forged) = (&history.calls[call].name, None, None);
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
             let reads = |ids: &[TxnId]| Wanted::Query(ids.iter().copied().map(read).collect());
             Vec::from_iter(ids.chunk_by(|one, other| one.first == other.first).map(reads))
@@ -295,6 +350,7 @@ impl Shop {
             Some(Question::Titles(ids)) => each(ids, Operation::Record),
             Some(Question::Transact(transaction)) => {
                 coveted = transaction.operations.iter().find_map(Operation::named);
+                forged = forgery(transaction).map(|it| Wanted::Transact(name.txn(&self.founding), it));
                 vec![Wanted::Transact(name.txn(&self.founding), (*transaction).clone())]
             }
             Some(Question::Pause) => {
@@ -309,6 +365,11 @@ impl Shop {
         }
         if let Some(id) = coveted.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
             self.transport.ask(now, *client, Wanted::Cancel(id, None), None);
+        }
+        if let Some(forged) = forged.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
+            history.calls[call].is_forged = true;
+            self.transport.actions.push(ShopAction::Count("name forged"));
+            self.transport.ask(now, *client, forged, None);
         }
         *parts = vec![None; requests.len()];
         for (place, wanted) in requests.into_iter().enumerate() {
@@ -370,6 +431,13 @@ impl Shop {
     }
 }
 
+/// What a poster can send to take the name of an update: the same note, without any effect (hazard R27).
+fn forgery(transaction: &Transaction) -> Option<Transaction> {
+    let only_updates = transaction.updates().count() == transaction.operations.len();
+    let is_update = only_updates && !transaction.operations.is_empty();
+    is_update.then(|| Transaction { operations: Vec::new(), labels: Vec::new(), ..transaction.clone() })
+}
+
 /// The answer that the replies to a question's reads make.
 fn answer_of(question: &Question<'_>, replies: Vec<Reply>) -> Answer {
     let record = |reply| if let Reply::Record(record) = reply { record } else { RecordReply::Absent };
@@ -395,6 +463,10 @@ fn answer_of(question: &Question<'_>, replies: Vec<Reply>) -> Answer {
 
 /// Which of [`COMMITS`] a receipt is, if any. Only a call that has asked for a sweep can tell one.
 fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
+    if let Some(update) = receipt.updated.first().filter(|_| receipt.outcome == Outcome::Committed) {
+        let freeze = update.frozen.filter(|frozen| *frozen != Freeze::No).map(|_| "freeze");
+        return freeze.or(update.overdraft_limit.map(|_| "limit"));
+    }
     let moved = receipt.transfers.iter().rfind(|line| line.amount.digits() > 0)?;
     let is_sweep = matches!(asked, Asked::Pay(it) if it.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
     let what = match receipt.kind {
@@ -402,6 +474,7 @@ fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
         Kind::Release(_) => "release",
         Kind::Reversal(_) => "reversal",
         _ if moved.effect == Effect::Held => "hold",
+        _ if moved.forced => "forced posting",
         _ if is_sweep && receipt.transfers.last() == Some(moved) => "sweep",
         _ => "payment",
     };
@@ -416,11 +489,15 @@ fn turn(ended: &Ended) -> Option<&'static str> {
         Ended::Failed(Error::Conflict(_)) => "name reused",
         Ended::Failed(Error::Unknown(_)) => "given up",
         Ended::Failed(error) if error.code() == Some(Code::Denied) => "refused",
+        Ended::Failed(error) if error.code() == Some(Code::Invalid) => "too early",
         Ended::Failed(Error::Rejected(receipt)) => match receipt.outcome {
             Outcome::Rejected(Reason::Cancelled) => "name cancelled",
             Outcome::Rejected(Reason::ExceedsReversible) => "reversal too large",
             Outcome::Rejected(Reason::PendingAlreadyPosted | Reason::PendingAlreadyVoided) => "hold ended before",
             Outcome::Rejected(Reason::PendingExpired) => "hold expired",
+            Outcome::Rejected(Reason::Frozen) => "account frozen",
+            Outcome::Rejected(Reason::NoFloor) => "limit without a floor",
+            Outcome::Rejected(Reason::PeriodClosed) => "period closed",
             _ => return None,
         },
         _ => return None,

@@ -1,10 +1,12 @@
 //! What the shop asks for, and what it does about a receipt. Most orders race each other.
 
+mod office;
+
 use drachma_payments::{
     AccountRef, Action, Amount, Amounts, Create, Effect, Hold, Kind, Ledger, Leg, Payment, Quantity, Receipt, Rule,
     with_home,
 };
-use drachma_protocol::model::{NewAccount, Outcome, TxnName};
+use drachma_protocol::model::{self, NewAccount, Outcome, TxnName};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
 
@@ -17,7 +19,7 @@ use crate::history::Asked;
 /// The code of the shop's accounts and transfers; no other has it.
 pub const CODE: u16 = 80;
 /// The ledger of most other accounts, so that the same rights and trial balances cover these.
-const LEDGER: u32 = 1;
+pub const LEDGER: u32 = 1;
 const SCALE: u8 = 2;
 const SECOND: u64 = 1_000_000;
 
@@ -27,7 +29,7 @@ const FEES: &str = "till:fees";
 const WALLETS: [&str; 3] = ["till:ann", "till:ben", "till:seller"];
 
 /// The shop's ledger. Its clients have the definition in their caches.
-pub(super) fn ledger() -> Ledger {
+pub fn ledger() -> Ledger {
     Ledger { name: Some("DRA".parse().expect("a valid name")), number: LEDGER, scale: SCALE }
 }
 
@@ -50,7 +52,8 @@ fn cents(cents: u64) -> Amount {
 }
 
 fn leg(from: &str, to: &str, amount: impl Into<Quantity>) -> Leg {
-    Leg { ledger: (&ledger()).into(), from: account(from), to: account(to), amount: amount.into(), code: CODE }
+    let (from, to) = (account(from), account(to));
+    Leg { ledger: (&ledger()).into(), from, to, amount: amount.into(), code: CODE, force: false }
 }
 
 /// A call to make.
@@ -70,11 +73,13 @@ pub(super) struct Orders {
     /// Whether the accounts are known to exist.
     is_open: bool,
     drawn: Vec<Order>,
+    /// Requests without a name that go with the last orders, each with its delay.
+    pub(super) raw: Vec<(u64, model::Action)>,
 }
 
 impl Orders {
     pub(super) fn new(rng: Rng) -> Orders {
-        Orders { rng, issued: Vec::new(), is_open: false, drawn: Vec::new() }
+        Orders { rng, issued: Vec::new(), is_open: false, drawn: Vec::new(), raw: Vec::new() }
     }
 
     /// The orders of a new customer.
@@ -112,6 +117,7 @@ impl Orders {
         let of = || receipt.name.clone();
         if receipt.outcome == Outcome::Committed && !matches!(receipt.kind, Kind::Reversal(_)) {
             self.is_open = true;
+            self.follow_case(receipt);
             if held.iter().any(|amount| *amount > 0) {
                 self.end_hold(receipt, &held);
             }
@@ -224,7 +230,7 @@ impl Orders {
         let text = |rng: &mut Rng| pick(rng, &["Aurora", "aurora", "dana@one", "dana@two", "stay-30"]).to_owned();
         payment.reference = rng.chance(25).then(|| text(rng));
         payment.metadata.extend(rng.chance(35).then(|| (pick(rng, &["merchant", "guest"]).to_owned(), text(rng))));
-        if payment.action == Action::Pay && payment.hold.is_none() && rng.chance(30) {
+        if payment.action == Action::Pay && payment.hold.is_none() && payment.effective_at.is_none() && rng.chance(30) {
             payment.effective_at = Some(Date(EPOCH - 10 * SECOND + rng.below(90 * SECOND)));
         }
         payment

@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
+use drachma_protocol::format::{FIRST, SECOND};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::{
     Call, CancelCall, MapCall, QueryCall, ReadCall, Refused, Request, Response, TransactionDone, Why,
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    Operation, Outcome, Reason, Reply, Status, Subject, Transaction, TransferResult, TxnName,
+    Operation, Outcome, Reason, Reply, Status, Subject, Transaction, Transfer, TransferResult, TxnName,
 };
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::rng::Rng;
@@ -34,6 +35,7 @@ const PAUSE: u64 = 30_000;
 #[derive(Debug)]
 pub(super) enum Wanted {
     Transact(TxnId, Transaction),
+    Transfer(Transfer),
     Read(AccountId),
     /// Reads of the history of one account.
     Query(Vec<Operation>),
@@ -46,6 +48,8 @@ pub(super) enum Got {
     Replies(Vec<Reply>),
     Settled(Outcome),
     Failed(Status),
+    /// The transaction needs a later format level.
+    TooEarly,
 }
 
 /// A call, and the place of a request among those of its question.
@@ -73,6 +77,8 @@ struct Router {
 pub(super) struct Transport {
     options: ClientOptions,
     nodes: Vec<NodeId>,
+    /// Whether any group may lack format level 2.
+    has_first_level: bool,
     rng: Rng,
     routers: Vec<Router>,
     exchanges: Vec<Exchange>,
@@ -89,6 +95,7 @@ impl Wanted {
     fn accounts(&self) -> Vec<AccountId> {
         match self {
             Wanted::Transact(_, transaction) => transaction.subjects().filter_map(Subject::anchor).collect(),
+            Wanted::Transfer(transfer) => vec![transfer.debit, transfer.credit],
             Wanted::Read(account) | Wanted::Cancel(TxnId { first: account, .. }, _) => vec![*account],
             Wanted::Query(reads) => reads.iter().take(1).filter_map(|it| it.subjects()[0]?.account()).collect(),
         }
@@ -102,7 +109,8 @@ impl Transport {
             Router { map: Whereabouts::new(&swarm.shape.map), routes: listed.routes(), listed }
         };
         let (routers, nodes) = ((0..swarm.client_count).map(router).collect(), swarm.shape.nodes());
-        Transport { options: swarm.clients.clone(), nodes, rng, routers, exchanges: Vec::new(), actions: Vec::new() }
+        let (options, has_first_level) = (swarm.clients.clone(), swarm.shape.level < SECOND);
+        Transport { options, nodes, has_first_level, rng, routers, exchanges: Vec::new(), actions: Vec::new() }
     }
 
     /// Sends a request until it has a final response; only once if it is no part of a call.
@@ -127,6 +135,17 @@ impl Transport {
         // Any node can say that it has no such group.
         let node = routes.target(group).unwrap_or_else(|| pick(&mut self.rng, &self.nodes));
         let (deadline, epoch) = (Span(self.options.deadline), map.epoch);
+        let command = |kind, body: Vec<u8>| {
+            Call::Command(ClientCommand {
+                kind,
+                session: None,
+                sequence: 0,
+                deadline,
+                epoch,
+                count: 1,
+                body: body.into(),
+            })
+        };
         let call = match &*wanted {
             Wanted::Transact(_, transaction) => {
                 let (across, at_once) = (map.participants(transaction).are_several(), self.rng.chance(60));
@@ -137,8 +156,12 @@ impl Transport {
                     (false, true) => (CommandKind::TransactionsAtOnce, batch()),
                     (true, true) => (CommandKind::TransactionsAcrossAtOnce, batch()),
                 };
-                let (session, body) = (None, body.into());
-                Call::Command(ClientCommand { kind, session, sequence: 0, deadline, epoch, count: 1, body })
+                command(kind, body)
+            }
+            Wanted::Transfer(transfer) => {
+                let is_across = map.owner_of(transfer.credit) != Some(group);
+                let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
+                command(kind, to_vec(&vec![*transfer]))
             }
             Wanted::Read(account) => Call::Read(ReadCall { account: *account, deadline, epoch }),
             Wanted::Query(reads) => {
@@ -211,7 +234,9 @@ impl Transport {
             }
             _ => routes.confirm(group, from),
         }
-        if let Some(got) = exchange.judge(now, response, (exchange.client.into(), correlation), history) {
+        let request = (exchange.client.into(), correlation);
+        let too_early = exchange.too_early(response).filter(|_| self.has_first_level);
+        if let Some(got) = too_early.or_else(|| exchange.judge(now, response, request, history)) {
             return Some((self.exchanges[number].part.take()?, got));
         }
         if says_moved(response) {
@@ -229,7 +254,23 @@ fn split(correlation: u64) -> (usize, usize) {
     ((own / COPIES) as usize, (own % COPIES) as usize)
 }
 
+/// Records the outcome of a request without a name. Every repetition must get the same.
+fn settle_raw(txn: TxnId, outcome: Outcome, history: &mut History) {
+    let first = *history.raw_outcomes.entry(txn).or_insert(outcome);
+    if first != outcome {
+        history.surprises.push(format!("{txn} was answered {first:?}, and later {outcome:?}"));
+    }
+}
+
 impl Exchange {
+    /// What a response says if it refuses an update as malformed. Another copy may have met a group that was raised.
+    fn too_early(&self, response: &Response) -> Option<Got> {
+        let is_new = matches!(&self.wanted, Wanted::Transact(_, transaction) if transaction.level() > FIRST);
+        let is_refused = matches!(response, Response::Refused(Refused { why: Why::Malformed, .. }));
+        let got = if self.copies.len() > 1 { Got::Failed(Status::Unknown) } else { Got::TooEarly };
+        (is_new && is_refused).then_some(got)
+    }
+
     /// Records a response; returns what it says, unless the request must be repeated.
     fn judge(&self, now: u64, response: &Response, request: (u64, u64), history: &mut History) -> Option<Got> {
         // Another copy may have taken effect with other rights (hazard H26).
@@ -246,6 +287,9 @@ impl Exchange {
             (_, Response::Refused(refused), _) if refused.why != Why::Malformed => None,
             (Wanted::Transact(txn, transaction), _, Some(done)) => match done.result {
                 TransferResult::Done(outcome) => {
+                    if transaction.name().is_none() {
+                        settle_raw(*txn, outcome, history);
+                    }
                     // A cancel answers every content.
                     if done.decision.is_some() && outcome != Outcome::Rejected(Reason::Cancelled) {
                         history.answer_payment((self.invoked, now), request, (*txn, transaction), (outcome, done));
@@ -255,6 +299,15 @@ impl Exchange {
                 TransferResult::Denied => Some(denied),
                 _ => None,
             },
+            (Wanted::Transfer(transfer), Response::Transfers(done), _) => {
+                match done.items.first().map_or(TransferResult::Done(Outcome::Committed), |item| item.result) {
+                    TransferResult::Done(outcome) => {
+                        settle_raw(TxnId::from(transfer), outcome, history);
+                        Some(Got::Settled(outcome))
+                    }
+                    result => (result == TransferResult::Denied).then_some(denied),
+                }
+            }
             (Wanted::Read(_), Response::Read(done), _) => {
                 Some(Got::Replies(vec![done.account.map_or(Reply::Done(Nothing {}), Reply::Account)]))
             }

@@ -163,6 +163,8 @@ pub(super) enum Event {
     Stream,
     /// The bookkeeper reads reports, lists and events.
     Books,
+    /// The turn of the client that closes periods.
+    Periods,
     /// Disks may be lost in pretence, to try a recovery.
     Disaster,
     /// An operator restores a backup.

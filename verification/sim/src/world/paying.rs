@@ -14,12 +14,15 @@ pub(super) fn carry_out(world: &mut World<'_>) {
                 world.check(found);
                 world.ask(client, node, correlation, &request);
             }
-            ShopAction::Count(name) => {
-                if COMMITS.contains(&name) && world.coverage.count(Kind::Payment, name) == 0 {
-                    world.count(Kind::PaymentSeeds, name);
-                }
-                world.count(Kind::Payment, name);
-            }
+            ShopAction::Count(name) => count(world, name),
         }
     }
+}
+
+/// Counts what has happened, and also the seed if it is the first commit of its kind.
+pub(super) fn count(world: &mut World<'_>, name: &'static str) {
+    if COMMITS.contains(&name) && world.coverage.count(Kind::Payment, name) == 0 {
+        world.count(Kind::PaymentSeeds, name);
+    }
+    world.count(Kind::Payment, name);
 }

@@ -30,7 +30,7 @@ use crate::coverage::Kind;
 use crate::disk::Crash;
 use crate::draw::{between, exponential, pick, shuffle};
 use crate::faults::{FaultKind, Swarm};
-use crate::history::History;
+use crate::history::{ClosingRecord, History};
 use crate::roles::RealRoles;
 use crate::shape::Shape;
 
@@ -146,9 +146,12 @@ pub(super) fn restore(
     let (books, has_keys) = backup::replay(&founding.origin, parts, cut, |_, _| {})?;
     let expected = Restored::new(backup::rows(parts), books.keys, cut)?;
     let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
-    let swarm = Swarm { books: (!old.books.is_empty()).then_some(TURN), ..draw_swarm(founding, cut, rng) };
+    let [books_turn, controls] = [old.books.len(), old.closings.len()].map(|count| (count > 0).then_some(TURN));
+    let swarm = Swarm { books: books_turn, controls, ..draw_swarm(founding, cut, rng) };
     let roles = RealRoles::new(swarm.shape.clone());
     let mut world = World::new(&swarm, &roles, checkers(parts), rng, lines);
+    // Each may be beyond the cut.
+    world.history.closings = old.closings.iter().map(|it| ClosingRecord { closed: None, ..*it }).collect();
     // Sometimes the backup has dates in the new cluster's future.
     world.now = latest.unwrap_or(0).saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
     let mut later = retries(&swarm.shape.map, old, &expected, rng);

@@ -28,10 +28,15 @@ fn every_seed_keeps_every_promise() {
     println!("{summary}");
     assert!(summary.failed.is_empty(), "{} of {count} seeds failed", summary.failed.len());
     assert!(summary.committed > count * 20 && summary.reads > count, "the runs did something");
-    for kind in ["payment", "capture", "sweep", "reversal"] {
+    for kind in ["payment", "capture", "sweep", "reversal", "closing"] {
         let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
         // A handful of chosen seeds may well lack them.
         assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
+    }
+    for kind in ["freeze", "limit", "forced posting"] {
+        // They need both a shop and format level 2, which about two of three seeds have.
+        let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
+        assert!(count < 12 || 3 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }
     for kind in READINGS {
         let seeds = summary.coverage.count(Kind::BooksSeeds, kind);

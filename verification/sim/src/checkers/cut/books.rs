@@ -1,6 +1,7 @@
 //! Compares what the bookkeeper has read with the order of all changes.
 //!
 //! - A report equals a replay up to its cut, and no posting joins the period of a complete one.
+//! - By effective dates, a report is complete once its closing is acknowledged, and never without one.
 //! - A page of sorted accounts lacks none that was created below its cut.
 //! - The pages of a list are the filtered stream, reversed.
 //! - Events tell each transaction once, with the money that it has posted, and an id means one event.
@@ -12,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use drachma_payments::{
-    Effect, Event, EventId, EventKind, Happened, Kind, LedgerRef, Ledgers, Line, Outcomes, Receipt, Stored,
-    TransactionFilter,
+    Effect, Event, EventId, EventKind, Happened, Kind, LedgerRef, Ledgers, Line, Outcomes, Receipt, Report,
+    ReportRequest, Stored, TransactionFilter,
 };
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
-    By, Change, Changed, Grouping, Label, LineKey, LineSums, Operation, Outcome, Pattern, Pend, PendingState, Posting,
-    Record, Selector, Sides, Transition, Turnover, TxnName,
+    By, Change, Changed, Chart, Freeze, Grouping, Label, LineKey, LineSums, Operation, Outcome, Pattern, Pend,
+    PendingState, Posting, Record, Selector, Sides, Transition, Turnover, TxnName,
 };
 use drachma_protocol::stream::report::{Sorted, SortedRequest, Summed, SumsRequest};
 use drachma_protocol::time::{Date, Dated, Moment, Timestamp};
@@ -58,6 +59,11 @@ pub(super) fn judge(all: &[Change], opening: &State, history: &History) -> Verdi
             Reading::Accounts(request, page) => books.sorted(request, page).map_err(|it| format!("{request:?}: {it}")),
             Reading::Transactions { filter, limit, cut, pages } => {
                 books.list((filter, rights), (*limit, *cut), pages).map_err(|it| format!("{filter:?}: {it}"))
+            }
+            Reading::Period { request, chart, report } => {
+                let mut known = history.closings.iter().filter(|it| it.closed.is_some_and(|at| at < *invoked));
+                let is_due = known.any(|it| request.until <= Some(it.before));
+                books.period(request, chart.as_ref(), report, is_due).map_err(|it| format!("{request:?}: {it}"))
             }
             Reading::Events(span, events) => {
                 books.events(span, rights, events, &mut ids).map_err(|it| format!("the events of {span:?}: {it}"))
@@ -167,6 +173,9 @@ fn movement(line: &Line) -> Movement {
 enum Told {
     Created(AccountId),
     Switched(AccountId),
+    /// With the freeze and the limit before and after it.
+    Updated(AccountId, [(Freeze, u128); 2]),
+    Closed(u32, Date),
     Expired(TxnId),
     /// With what it has posted, if its note follows the rules of payments.
     Named(String, Option<Vec<Movement>>),
@@ -194,6 +203,11 @@ fn told(event: &Event) -> Told {
         Happened::Expired { hold, .. } => Told::Expired(*hold),
         Happened::Created { account, .. } => Told::Created(account.id),
         Happened::Switched { ledger, name, .. } => Told::Switched(name.id(ledger.number)),
+        Happened::PeriodClosed { ledger, before, .. } => Told::Closed(ledger.number, *before),
+        Happened::Updated { ledger, name, change } => {
+            let terms = [change.before, change.after].map(|it| (it.frozen, it.overdraft_limit.digits()));
+            Told::Updated(name.id(ledger.number), terms)
+        }
     }
 }
 
@@ -229,16 +243,45 @@ impl<'a> Books<'a> {
 
     /// Hazards R5 to R8.
     fn report(&self, request: &SumsRequest, sums: &Summed) -> Verdict {
+        let lines = self.lines(request, sums.cut, sums.is_complete)?;
+        if lines == sums.lines { Ok(()) } else { Err(format!("it has {sums:?}, but a replay gives {lines:?}")) }
+    }
+
+    /// A complete report has every posting that its period ever gets (hazard R35). It `is_due` if its closing was known.
+    fn period(&self, request: &ReportRequest, chart: Option<&Chart>, report: &Report, is_due: bool) -> Verdict {
+        if !report.complete {
+            return if is_due { Err("its period is closed, but it is not complete".to_owned()) } else { Ok(()) };
+        }
+        let (ReportRequest { since, until, dates: dated, balances, .. }, ledger) =
+            (request.clone(), report.ledger.number);
+        let mut updates = self.all.iter().filter_map(|row| row.what.updated());
+        if !updates.any(|it| it.ledger == ledger && until <= Some(it.after.closed_before)) {
+            return Err("it is complete, but its period was never closed".to_owned());
+        }
+        let grouping = request.grouping(chart).map_err(|error| error.to_string())?;
+        let lines =
+            self.lines(&SumsRequest { ledger, grouping, since, until, dated, balances }, Timestamp(u64::MAX), true)?;
+        let expected = Report::of(report.ledger.clone(), request, chart, lines, true);
+        if expected == *report { Ok(()) } else { Err(format!("it is {report:?}, but a replay gives {expected:?}")) }
+    }
+
+    /// The sums of the postings below a cut.
+    fn lines(
+        &self,
+        request: &SumsRequest,
+        cut: Timestamp,
+        is_complete: bool,
+    ) -> Result<BTreeMap<LineKey, LineSums>, String> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
         for (id, account) in self.accounts.iter().filter(|(_, it)| it.ledger == request.ledger) {
             let mut own = LineSums::default();
             for (at, effective, amounts) in &account.postings {
                 let date = if request.dated == Dated::Effective { *effective } else { at.date };
-                match (is_within(date, None, request.until), at.timestamp < sums.cut) {
+                match (is_within(date, None, request.until), at.timestamp < cut) {
                     (true, true) if is_within(date, request.since, None) => own.during += *amounts,
                     (true, true) if request.balances => own.before += *amounts,
-                    (true, false) if sums.is_complete => {
-                        return Err(format!("it is complete at {:?}, but {id} gets a posting at {at:?}", sums.cut));
+                    (true, false) if is_complete => {
+                        return Err(format!("it is complete at {cut:?}, but {id} gets a posting at {at:?}"));
                     }
                     _ => {}
                 }
@@ -247,7 +290,7 @@ impl<'a> Books<'a> {
                 *lines.entry(line).or_default() += own;
             }
         }
-        if lines == sums.lines { Ok(()) } else { Err(format!("it has {sums:?}, but a replay gives {lines:?}")) }
+        Ok(lines)
     }
 
     fn sorted(&self, request: &SortedRequest, page: &Sorted) -> Verdict {
@@ -318,6 +361,15 @@ impl<'a> Books<'a> {
                     events.insert(Told::Created(new.id));
                 }
                 (_, Some(Transition::Switched(switch))) => _ = events.insert(Told::Switched(switch.account)),
+                (_, Some(Transition::Updated(it))) if it.account.is_definition() => {
+                    events.extend((it.before != it.after).then_some(Told::Closed(it.ledger, it.after.closed_before)));
+                }
+                (_, Some(Transition::Updated(it))) if !it.forced || it.metadata || it.before != it.after => {
+                    events.insert(Told::Updated(
+                        it.account,
+                        [it.before, it.after].map(|it| (it.frozen, it.overdraft_limit)),
+                    ));
+                }
                 (_, Some(Transition::Hold(hold))) if hold.state == PendingState::Expired => {
                     events.insert(Told::Expired(TxnId::from(&hold.transfer)));
                 }

@@ -19,7 +19,7 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{
-    Change, Changed, Key, Label, Outcome, Posting, PostingKind, Sides, Transfer, Transition, Value,
+    Change, Changed, KeptTotals, Key, Label, Outcome, Posting, PostingKind, Sides, Transfer, Transition, Value,
 };
 use drachma_protocol::recover::{Finding, Plan, Repair};
 use drachma_protocol::stream::chain::Part;
@@ -31,6 +31,7 @@ use super::replay::{decided, transition, with_sides};
 use super::{Cut, is_before};
 use crate::backup;
 use crate::checkers::{Chosen, End, Verdict};
+use crate::shop::LEDGER;
 
 /// A loss, and its recovery.
 pub struct Disaster<'a> {
@@ -185,8 +186,15 @@ impl Stream {
         self.transactions.get(&place).map_or(&[], |(_, rows)| rows)
     }
 
-    /// It has the outcome that a row gives, if any, and the row itself unless `may_differ`.
+    /// The date before which a ledger is closed.
+    fn closed_before(&self, ledger: u32) -> Date {
+        let updates = self.transactions.values().flat_map(|(_, rows)| rows).filter_map(Changed::updated);
+        updates.filter(|it| it.ledger == ledger).map(|it| it.after.closed_before).max().unwrap_or_default()
+    }
+
+    /// It has the outcome that a row gives, if any, and the row itself unless `may_differ`. A closing may be dropped.
     fn has(&self, row: &Change, may_differ: bool, why: &str) -> Verdict {
+        let may_differ = may_differ || row.what.updated().is_some_and(|it| it.account.is_definition());
         let found = self.rows(place(row));
         let is_there = |side: &Changed| {
             decided(row.txn, side).is_none_or(|(id, outcome)| self.outcomes.get(&id) == Some(&outcome))
@@ -319,6 +327,7 @@ impl Recoveries {
             transactions
                 .try_for_each(|place| result.is_true(*place, &truth, &tails))
                 .and_then(|()| result.has_future(&self.facts[result.applied..]))
+                .and_then(|()| result.has_closed_periods(&self.facts))
                 .and_then(|()| result.has_answers(&truth, end))
                 .and_then(|()| result.has_keys(&self.facts, &truth, end))
                 .map_err(|text| format!("a recovery at {} us: {text}; the plan is {:?}", result.at, result.plan))
@@ -338,9 +347,11 @@ impl Recovered {
                 Repair::Completed | Repair::BundleEnded(_) | Repair::Dropped => false,
                 Repair::Aborted => self.stream.outcomes.contains_key(&finding.txn),
                 Repair::Suspense(it) => is_exact || is_healthy(it.debit) || is_healthy(it.credit),
-                Repair::AccountRecreated(id) | Repair::AccountReopened(id) => is_exact || is_healthy(*id),
+                Repair::AccountRecreated(id) | Repair::AccountReopened(id) | Repair::FreezePassed(id) => {
+                    is_exact || is_healthy(*id)
+                }
                 Repair::HoldRecreated(hold) | Repair::HoldVoided(hold) => is_exact || is_healthy(hold.first),
-                Repair::Adopted | Repair::RecordRebuilt | Repair::PartlyLost => is_exact,
+                Repair::Adopted | Repair::RecordRebuilt | Repair::PartlyLost | Repair::ClosingDropped(_) => is_exact,
                 // A backup may have the rows without the keys.
                 Repair::KeyLost(_) => self.plan.exact_until.is_none(),
             };
@@ -364,6 +375,9 @@ impl Recovered {
         self.findings.iter().any(|finding| match (&finding.what, transition(row)) {
             (Repair::Suspense(it), None) => posted(row) == Some(it),
             (Repair::Suspense(it), Some(Transition::Created((new, _)))) => [it.debit, it.credit].contains(&new.id),
+            (Repair::Suspense(it), Some(Transition::Updated(updated))) => {
+                updated.only_forces() && [it.debit, it.credit].contains(&updated.account)
+            }
             (Repair::AccountRecreated(id), Some(Transition::Created((new, _)))) => new.id == *id,
             (Repair::AccountReopened(id), Some(Transition::Switched(switch))) => switch.account == *id,
             (Repair::HoldVoided(id), Some(Transition::Hold(hold))) => TxnId::from(&hold.transfer) == *id,
@@ -418,6 +432,20 @@ impl Recovered {
         })
     }
 
+    /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals (hazard R12).
+    fn has_closed_periods(&self, facts: &[Fact]) -> Verdict {
+        let closed = self.stream.closed_before(LEDGER);
+        if let Some(key) = self.keys.keys().find(|key| KeptTotals::closing_of(key).is_some_and(|it| it.before > closed))
+        {
+            return Err(format!("it keeps {key:?}, but is only closed before {closed:?}"));
+        }
+        let is_closed = |row: &&Change| {
+            posted(&row.what).is_some_and(|it| it.ledger == LEDGER && it.effective_date(row.at.date) < closed)
+        };
+        let mut rows = facts.iter().map(|fact| &fact.row).filter(is_closed);
+        rows.try_for_each(|row| self.stream.has(row, false, "which is in a closed period"))
+    }
+
     /// Before any loss, it has every outcome that a client had been told. Some rejections are not recorded.
     fn has_answers(&self, truth: &Stream, End { history, .. }: &End<'_>) -> Verdict {
         let transfers = history.transfers.iter().map(|(txn, it)| (txn, it.answers.first().copied()));
@@ -453,8 +481,10 @@ impl Recovered {
                 expected.insert(key, value.as_ref());
             }
         }
+        let closed = self.stream.closed_before(LEDGER);
         let is_promised = |key: &Key| {
-            (self.plan.exact_until.is_none() || self.healthy.shards.contains(&end.map.shard_of_key(key)))
+            KeptTotals::closing_of(key).is_none_or(|it| it.before <= closed)
+                && (self.plan.exact_until.is_none() || self.healthy.shards.contains(&end.map.shard_of_key(key)))
                 && !self.findings.iter().any(|it| matches!(&it.what, Repair::KeyLost(lost) if lost == key))
         };
         match expected.into_iter().find(|&(key, value)| self.keys.get(key) != value && is_promised(key)) {

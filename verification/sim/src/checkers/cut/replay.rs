@@ -13,7 +13,7 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::time::{Date, Moment, Timestamp};
 
-use crate::checkers::limits::within;
+use super::terms::{self, Lives};
 use crate::checkers::{End, Verdict};
 use crate::history::{AuditRecord, History, TransactionRecord};
 
@@ -129,17 +129,20 @@ impl Order {
         let cuts = audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
         let of_books = history.books.iter().filter_map(|it| Some((it.invoked, it.reading.cut()?)));
         have_acknowledged(cuts.chain(of_books), history, &outcomes)?;
-        for ((timestamp, txn), (_, rows)) in &self.0 {
+        let (mut lives, is_restored) = (Lives::new(history), !end.shape.ancestors.is_empty());
+        for ((timestamp, txn), (date, rows)) in &self.0 {
             while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
                 state.has_sums(audit, end)?;
             }
             let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
             is_whole((*timestamp, *txn), rows, &outcomes)
                 .and_then(|()| record.map_or(Ok(()), |record| state.was_read(*txn, record, rows)))
-                .and_then(|()| state.apply(rows))
+                .and_then(|()| state.apply(rows, *date, is_restored))
+                .and_then(|changed| lives.add(*txn, rows, &changed))
                 .map_err(|text| format!("{txn} at {timestamp:?}: {text}"))?;
         }
         audits.iter().try_for_each(|audit| state.has_sums(audit, end))?;
+        lives.judge()?;
         Ok(state)
     }
 }
@@ -197,8 +200,10 @@ impl State {
         self.accounts.get_mut(&id).ok_or_else(|| format!("{id} does not exist yet"))
     }
 
-    fn apply(&mut self, rows: &[Changed]) -> Verdict {
-        let (mut touched, mut reopened) = (BTreeSet::new(), BTreeSet::new());
+    /// Applies a transaction with this date; returns the accounts that it has changed.
+    fn apply(&mut self, rows: &[Changed], date: Date, is_restored: bool) -> Result<Vec<Account>, String> {
+        let (mut before, mut reopened) = (BTreeMap::new(), BTreeSet::new());
+        rows.iter().try_for_each(|row| self.is_in_open_period(row, date))?;
         // Creations come first, because the rows of different logs are in no order.
         for row in rows {
             if let Some(Transition::Created((new, _))) = transition(row)
@@ -208,7 +213,9 @@ impl State {
             }
         }
         for row in rows {
-            touched.extend(account_of(row));
+            if let Some(id) = account_of(row) {
+                before.entry(id).or_insert(*self.account(id)?);
+            }
             match (row, transition(row)) {
                 (Changed::Key((key, Some(value))), _) => _ = self.keys.insert(key.clone(), value.clone()),
                 (Changed::Key((key, None)), _) => _ = self.keys.remove(key),
@@ -221,6 +228,11 @@ impl State {
                     account.flags = if switch.is_closed { open.with(Flags::CLOSED) } else { open };
                     reopened.insert(switch.account);
                 }
+                (_, Some(Transition::Updated(updated))) => {
+                    let account = self.account(updated.account)?;
+                    terms::may_update(account, updated, date)?;
+                    account.terms = updated.after;
+                }
                 _ => self.add_amount(row)?,
             }
         }
@@ -230,7 +242,18 @@ impl State {
                 return Err(format!("a closed account gets {row:?}"));
             }
         }
-        touched.into_iter().try_for_each(|id| within(&self.accounts[&id]))
+        before.iter().try_for_each(|(id, before)| terms::obeys(before, &self.accounts[id], rows, is_restored))?;
+        Ok(before.keys().map(|id| self.accounts[id]).collect())
+    }
+
+    /// No posting follows the closing of its period (hazards R9 to R11).
+    fn is_in_open_period(&self, row: &Changed, date: Date) -> Verdict {
+        let Changed::Posted(Posting { transfer, .. }) = row else { return Ok(()) };
+        let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { date };
+        match self.accounts.get(&AccountId::of_ledger(transfer.ledger)).map(|it| it.terms.closed_before) {
+            Some(closed) if effective < closed => Err(format!("{row:?} follows the closing before {closed:?}")),
+            _ => Ok(()),
+        }
     }
 
     fn add_amount(&mut self, row: &Changed) -> Verdict {

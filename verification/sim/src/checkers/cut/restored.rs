@@ -11,7 +11,7 @@ use drachma_protocol::time::Timestamp;
 
 use super::replay::{Order, State};
 use super::windows::order_of;
-use super::{accounts, books, keys};
+use super::{accounts, books, has_fences, keys};
 use crate::checkers::{End, Verdict, rows};
 use crate::history::History;
 use crate::shape::Shape;
@@ -69,6 +69,9 @@ impl Restored {
         let (order, groups) = (order_of(all)?, BTreeMap::new());
         books::judge(&order.changes(), &opening, history)?;
         order.replay(opening, &End::new(shape, history, &groups, None))?.equals(&last)?;
+        let definitions = last.accounts.values().filter(|it| it.id == AccountId::of_ledger(it.ledger));
+        let closed = definitions.map(|it| (it.ledger, it.terms.closed_before)).collect();
+        ledgers.iter().try_for_each(|(group, ledger)| has_fences(*group, ledger, &closed))?;
         let outcomes = order.outcomes()?;
         for (id, (_, outcome)) in &outcomes {
             let home = shape.map.owner_of(id.first).and_then(|group| ledgers.get(&group));

@@ -14,7 +14,7 @@ use crate::trace::Keep;
 /// Changes a reading; returns `None` if it has nothing of the kind.
 type Lie = fn(&mut Reading) -> Option<()>;
 
-const LIES: [(&str, Lie); 8] = [
+const LIES: [(&str, Lie); 10] = [
     ("a report without a line", |reading| {
         let Reading::Report(_, sums) = reading else { return None };
         sums.lines.pop_first().map(drop)
@@ -22,6 +22,14 @@ const LIES: [(&str, Lie); 8] = [
     ("a complete report of an open period", |reading| {
         let Reading::Report(_, sums) = reading else { return None };
         (!sums.is_complete).then(|| sums.is_complete = true)
+    }),
+    ("a closed period without a line", |reading| {
+        let Reading::Period { report, .. } = reading else { return None };
+        report.lines.pop().map(drop)
+    }),
+    ("a closed period that is not complete", |reading| {
+        let Reading::Period { report, .. } = reading else { return None };
+        report.complete.then(|| report.complete = false)
     }),
     ("sorted accounts without the first", |reading| {
         let Reading::Accounts(_, page) = reading else { return None };
@@ -87,7 +95,7 @@ fn every_lie_about_the_books_is_found() {
     let checkers = || Checkers { checkers: vec![Box::new(Liar(Cut::default()))], ..Checkers::none() };
     let calm =
         "groups=1,kinds=none,loss=0,members=0,shard-moves=0,upgrade=0,stream=0,disasters=0,operations=0,damage=0";
-    let with = format!("{calm},payments=100000,books=2000,safety=3s").parse().unwrap();
+    let with = format!("{calm},payments=100000,format=2,controls=100000,books=2000,safety=3s").parse().unwrap();
     let outcome = Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 2, with }, Keep::NOTHING, u64::MAX);
     assert_eq!(outcome.violation.unwrap().text, "all were found");
 }

@@ -2,14 +2,16 @@
 //! events. [`Cut`](crate::checkers::cut::Cut) compares each answer with a replay.
 //!
 //! It asks any replica, however stale, and pauses between pages, so that postings and moves fall between them. Sometimes it has only
-//! a tenant's rights. After the healing, one question of each kind must get its answer, also in a restored cluster.
+//! a tenant's rights. After the healing, one question of each kind must get its answer, also in a restored cluster. [`periods`] closes periods in the same way.
 
+pub(super) mod periods;
 mod questions;
 mod trespass;
 
 use std::collections::BTreeMap;
 
 use drachma_payments::{EventBatch, Known, Ledgers, ListStep, Lister, Paging, TransactionFilter};
+use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, Request, Response, Why};
@@ -50,7 +52,9 @@ const STEPS: usize = 5_000;
 pub(super) struct Bookkeeper {
     rng: Rng,
     asked: u64,
-    job: Option<Job>,
+    /// Its own job, and the two of [`periods`].
+    jobs: [Option<Job>; 3],
+    agenda: periods::Agenda,
     /// The number of jobs that it has begun and finished since the healing.
     last_jobs: usize,
     /// The number of their steps.
@@ -79,6 +83,7 @@ enum Machine {
     Accounts(Box<Reporter>, SortedRequest),
     List(Box<List>),
     Events(Box<Reader>),
+    Period(Box<periods::Period>),
 }
 
 /// A list of transactions, of which `lister` reads the next page.
@@ -96,12 +101,17 @@ enum Next {
     Ask(Vec<(GroupId, Call)>),
     Begin,
     Done(Reading),
+    /// The closing with this index in the history has succeeded.
+    Closed(usize),
+    /// It has ended without anything to record.
+    End,
 }
 
 impl Bookkeeper {
     pub(super) fn new(rng: Rng) -> Bookkeeper {
         // The checker tells its questions from those of the auditor and the follower by their correlation ids.
-        Bookkeeper { rng, asked: 2 << 32, job: None, last_jobs: 0, steps: 0, trespasses: trespass::Open::new() }
+        let (jobs, agenda) = Default::default();
+        Bookkeeper { rng, asked: 2 << 32, jobs, agenda, last_jobs: 0, steps: 0, trespasses: trespass::Open::new() }
     }
 }
 
@@ -209,6 +219,16 @@ impl Machine {
 }
 
 impl Job {
+    fn new(world: &World<'_>, user: u32, machine: Machine) -> Job {
+        let (calls, asked, replicas) = Default::default();
+        Job { user, invoked: world.now, is_last: world.healed, machine, calls, asked, begun: world.now, replicas }
+    }
+
+    /// Whether it is given up. That never happens to a job that has begun after the healing.
+    fn is_overdue(&self, now: u64, is_healed: bool) -> bool {
+        !self.is_last && (is_healed || now >= self.invoked + JOB_PATIENCE)
+    }
+
     /// Passes the answers to its machine, or lets that begin.
     fn step(&mut self, world: &World<'_>, rng: &mut Rng, answers: Option<Vec<Response>>) -> Result<Next, String> {
         let groups = world.census.data().map(|group| group.id());
@@ -219,6 +239,7 @@ impl Job {
                 Some(answers) => reporter.on_answers(answers),
                 None => Ok(reporter.begin(&groups)),
             },
+            Machine::Period(period) => return period.step(world, &groups, answers),
             Machine::List(list) => {
                 let step = match answers {
                     Some(answers) => list.lister.on_answers(answers).map_err(|it| format!("a list fails: {it}"))?,
@@ -257,7 +278,11 @@ impl Job {
 
 /// The job that the healed cluster has not answered yet.
 pub(super) fn unrest(world: &World<'_>) -> Option<String> {
-    let Bookkeeper { job, last_jobs, .. } = &world.newest.bookkeeper;
+    own_unrest(world).or_else(|| periods::unrest(world))
+}
+
+fn own_unrest(world: &World<'_>) -> Option<String> {
+    let Bookkeeper { jobs: [job, ..], last_jobs, .. } = &world.newest.bookkeeper;
     let kind = READINGS.get(*last_jobs).filter(|_| world.swarm.books.is_some())?;
     let open = job.iter().flat_map(|job| &job.calls).find(|(.., answer)| answer.is_none());
     Some(format!("the bookkeeper waits for its {kind}, at {open:?}"))
@@ -266,19 +291,24 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
 /// Its turn.
 pub(super) fn on_turn(world: &mut World<'_>) {
     let (now, is_healed) = (world.now, world.healed);
-    let Some(mean) = world.swarm.books.filter(|_| !is_healed || unrest(world).is_some()) else { return };
+    let Some(mean) = world.swarm.books.filter(|_| !is_healed || own_unrest(world).is_some()) else { return };
     let mut rng = world.newest.bookkeeper.rng.fork();
     let pause = exponential(&mut rng, if is_healed { HEALED_TURN } else { mean }).min(STEP_PATIENCE);
     world.at(now + 1 + pause, Event::Books);
     if !is_healed && rng.chance(3) {
         trespass::send(world, &mut rng);
     }
-    let goes_on = |job: &Job| job.is_last || !is_healed && now < job.invoked + JOB_PATIENCE;
-    let known = world.newest.bookkeeper.job.take().filter(goes_on);
-    let Some(job) = known.or_else(|| draw_job(world, &mut rng)) else { return };
-    let is_stuck = job.calls.is_empty() || now > job.begun + STEP_PATIENCE;
-    let job = if is_stuck { advance(world, &mut rng, job, None) } else { Some(job) };
-    world.newest.bookkeeper.job = job.map(|job| ask(world, &mut rng, job));
+    let known = world.newest.bookkeeper.jobs[0].take().filter(|job| !job.is_overdue(now, is_healed));
+    world.newest.bookkeeper.jobs[0] = known.or_else(|| draw_job(world, &mut rng));
+    resume(world, &mut rng, 0);
+}
+
+/// Repeats the open calls of the job in a place, or lets it begin again.
+fn resume(world: &mut World<'_>, rng: &mut Rng, place: usize) {
+    let Some(job) = world.newest.bookkeeper.jobs[place].take() else { return };
+    let is_stuck = job.calls.is_empty() || world.now > job.begun + STEP_PATIENCE;
+    let job = if is_stuck { advance(world, rng, job, None) } else { Some(job) };
+    world.newest.bookkeeper.jobs[place] = job.map(|job| ask(world, rng, job));
 }
 
 fn draw_job(world: &mut World<'_>, rng: &mut Rng) -> Option<Job> {
@@ -289,8 +319,7 @@ fn draw_job(world: &mut World<'_>, rng: &mut Rng) -> Option<Job> {
         false => return None,
     };
     let machine = Machine::draw(world, rng, kind, user).map_err(|text| world.fail("cut", Class::Safety, text)).ok()?;
-    let (calls, asked, replicas) = Default::default();
-    Some(Job { user, invoked: world.now, is_last, machine, calls, asked, begun: world.now, replicas })
+    Some(Job::new(world, user, machine))
 }
 
 /// Takes the next step of a job; returns it unless it has ended.
@@ -298,9 +327,14 @@ fn advance(world: &mut World<'_>, rng: &mut Rng, mut job: Job, answers: Option<V
     let calls = match job.step(world, rng, answers) {
         Ok(Next::Ask(calls)) => calls,
         Ok(Next::Begin) => Vec::new(),
+        Ok(Next::Closed(index)) => {
+            periods::on_closed(world, rng, index);
+            return None;
+        }
+        Ok(Next::End) => return None,
         Ok(Next::Done(reading)) => {
             count(world, &reading);
-            world.newest.bookkeeper.last_jobs += usize::from(job.is_last);
+            world.newest.bookkeeper.last_jobs += usize::from(job.is_last && !matches!(job.machine, Machine::Period(_)));
             world.history.books.push(BooksRecord { invoked: job.invoked, rights: rights(job.user), reading });
             return None;
         }
@@ -326,6 +360,9 @@ fn count(world: &mut World<'_>, reading: &Reading) {
             (2, pages.iter().all(|page| page.rows.is_empty()), is_short.then_some("empty page before the end"))
         }
         Reading::Events(_, events) => (3, events.is_empty(), None),
+        Reading::Period { report, .. } => {
+            (0, report.lines.is_empty(), report.complete.then_some("report of a closed period"))
+        }
     };
     if is_empty {
         return;
@@ -341,8 +378,12 @@ fn count(world: &mut World<'_>, reading: &Reading) {
 /// Sends a request as one of its users; returns the correlation id.
 fn send(world: &mut World<'_>, user: u32, node: NodeId, request: &Request) -> u64 {
     world.newest.bookkeeper.asked += 1;
-    let correlation = world.newest.bookkeeper.asked;
-    world.ask(world.swarm.client_count + user, node, correlation, request);
+    let (client, correlation) = (world.swarm.client_count + user, world.newest.bookkeeper.asked);
+    if matches!(request.call, Call::Command(_)) {
+        let found = world.checkers.ask(|checker| checker.on_request(client, request));
+        world.check(found);
+    }
+    world.ask(client, node, correlation, request);
     correlation
 }
 
@@ -350,7 +391,7 @@ fn send(world: &mut World<'_>, user: u32, node: NodeId, request: &Request) -> u6
 fn ask(world: &mut World<'_>, rng: &mut Rng, mut job: Job) -> Job {
     for (index, (group, call, _)) in job.calls.iter().enumerate().filter(|(_, (.., answer))| answer.is_none()) {
         let known = match call {
-            Call::Cut(_) => world.leaders.get(group).copied(),
+            Call::Cut(_) | Call::Command(_) | Call::Read(_) | Call::Query(_) => world.leaders.get(group).copied(),
             _ => job.replicas.remove(group),
         };
         let mut nodes = world.census.voters(*group);
@@ -366,11 +407,17 @@ fn ask(world: &mut World<'_>, rng: &mut Rng, mut job: Job) -> Job {
 /// A response has arrived. After `Moved` the job begins again; after any other refusal, the next turn repeats the call.
 pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u64), response: &Response) {
     trespass::on_response(world, correlation, response);
-    let Bookkeeper { job: current, rng, .. } = &mut world.newest.bookkeeper;
+    let has_first_level = world.swarm.shape.level < SECOND;
+    let Bookkeeper { jobs, rng, .. } = &mut world.newest.bookkeeper;
+    let has_asked = |job: &Option<Job>| job.as_ref().is_some_and(|job| job.asked.contains_key(&correlation));
+    let Some(place) = jobs.iter().position(has_asked) else { return };
+    let current = &mut jobs[place];
     let Some(job) = current else { return };
     let Some(index) = job.asked.remove(&correlation) else { return };
     let (group, call, answer) = &mut job.calls[index];
+    let may_be_early = has_first_level && matches!(call, Call::Command(_));
     match response {
+        Response::Refused(refused) if refused.why == Why::Malformed && may_be_early => *answer = Some(response.clone()),
         Response::Refused(refused) if matches!(refused.why, Why::Denied | Why::Malformed) => {
             let text = format!("{call:?} of {:?} is refused: {:?}", rights(job.user), refused.why);
             return world.fail("grants", Class::Safety, text);
@@ -382,7 +429,7 @@ pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u
         Response::Refused(_) => return,
         _ => *answer = Some(response.clone()),
     }
-    if !matches!(call, Call::Cut(_)) {
+    if matches!(call, Call::Changes(_) | Call::Report(_)) {
         job.replicas.insert(*group, from);
     }
     let Some(mut job) = current.take_if(|job| job.calls.iter().all(|(.., answer)| answer.is_some())) else { return };
@@ -391,5 +438,5 @@ pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u
     // Marks are asked for until they have moved, so they wait for a turn.
     let is_mark = matches!(job.calls.first(), Some((_, Call::Changes(ChangesCall::Mark(_)), _)));
     let is_due = !is_mark && (job.is_last || rng.chance(90));
-    world.newest.bookkeeper.job = Some(if is_due { ask(world, &mut rng, job) } else { job });
+    world.newest.bookkeeper.jobs[place] = Some(if is_due { ask(world, &mut rng, job) } else { job });
 }

@@ -43,11 +43,6 @@ pub(super) fn send(world: &mut World<'_>, rng: &mut Rng) {
     };
     let Some(node) = world.leaders.get(&group).copied() else { return };
     let (text, request) = (format!("{call:?} about ledger {ledger}, by {:?}", rights(user)), Request { group, call });
-    if matches!(request.call, Call::Command(_)) {
-        let client = world.swarm.client_count + user;
-        let found = world.checkers.ask(|checker| checker.on_request(client, &request));
-        world.check(found);
-    }
     let correlation = super::send(world, user, node, &request);
     world.newest.bookkeeper.trespasses.insert(correlation, (is_allowed, text));
 }

@@ -1,0 +1,282 @@
+//! The terms of accounts, in the order of all changes.
+//!
+//! - Every transaction obeys the floors and freezes from before it, unless it is forced, and posts nothing into a closed period.
+//! - A payment comes after every update of its accounts that was acknowledged before it was sent.
+//! - A rejection for a floor or a freeze was true at some moment of its request, and one for a closed period needs a closing.
+//! - A sweep never pays with the limit.
+//!
+//! It shares no code with the ledger or the verifier of backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_payments::Quantity;
+use drachma_protocol::ids::{AccountId, TransferId, TxnId};
+use drachma_protocol::model::{
+    Account, Blame, Changed, Flags, Freeze, Operation, Outcome, Pend, PendingState, Reason, Record, Sides, Updated,
+};
+use drachma_protocol::time::Date;
+
+use crate::checkers::Verdict;
+use crate::history::{Asked, History};
+use crate::shop::{CODE, LEDGER};
+
+/// The debits with those of holds.
+fn used(account: &Account) -> u128 {
+    account.debits_posted.saturating_add(account.debits_pending)
+}
+
+fn is_below_floor(account: &Account, used: u128) -> bool {
+    account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)
+        && used > account.credits_posted.saturating_add(account.terms.overdraft_limit)
+}
+
+/// Checks what the rows of one transaction have done to an account. A recovery marks any transaction as forced that has lost its
+/// unfreezing, so in a cluster that `is_restored` this excuses credits, too (hazard R31).
+pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed], is_restored: bool) -> Verdict {
+    let is_forced = rows.iter().filter_map(Changed::updated).any(|it| it.account == after.id && it.forced);
+    let (mut debited, mut captured, mut is_credited) = (0_u128, 0_u128, false);
+    for row in rows {
+        let ended = row.hold().filter(|hold| hold.state != PendingState::Open);
+        match (row.sided(), ended) {
+            (Some((it, Sides::Debit)), None) if it.debit == after.id => debited = debited.saturating_add(it.amount),
+            (Some((it, Sides::Debit)), Some(hold)) if it.debit == after.id => captured += hold.posted,
+            (Some((it, Sides::Credit)), None) => is_credited |= it.credit == after.id,
+            _ => {}
+        }
+    }
+    let is_frozen = match before.terms.frozen {
+        Freeze::No => false,
+        Freeze::Debits => debited > captured && !is_forced,
+        Freeze::All => debited > 0 && !is_forced || is_credited && !(is_forced && is_restored),
+    };
+    let takes = used(after).saturating_sub(used(before)) > after.credits_posted - before.credits_posted;
+    let sinks = takes && !is_forced && is_below_floor(&Account { terms: before.terms, ..*after }, used(after));
+    let credits = after.credits_posted.saturating_add(after.credits_pending);
+    let rises = after.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && credits > after.debits_posted;
+    match (is_frozen, sinks || rises) {
+        (true, _) => Err(format!("it passes a freeze: {before:?} becomes {after:?}")),
+        (_, true) => Err(format!("beyond its limit: {before:?} becomes {after:?}")),
+        _ => Ok(()),
+    }
+}
+
+/// Checks an update of an account in a transaction with this date.
+pub(super) fn may_update(account: &Account, update: &Updated, date: Date) -> Verdict {
+    let (Updated { before, after, .. }, has_floor) =
+        (*update, account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS));
+    let is_right = before == account.terms
+        && (has_floor || after.overdraft_limit == 0)
+        && (before.closed_before..=date).contains(&after.closed_before);
+    if is_right { Ok(()) } else { Err(format!("{account:?} cannot get {update:?} at {date:?}")) }
+}
+
+/// When the first call under a name began, and when the first one had its receipt.
+#[derive(Clone, Copy)]
+struct Span {
+    invoked: u64,
+    known: u64,
+}
+
+/// An account after a transaction.
+struct Stage {
+    account: Account,
+    /// The transaction, if it has a name of the shop.
+    span: Option<(TxnId, Span)>,
+    is_update: bool,
+}
+
+/// What the shop's accounts have gone through.
+pub(super) struct Lives<'a> {
+    history: &'a History,
+    spans: BTreeMap<TransferId, Span>,
+    /// The name, the payer and the payee of each sweep.
+    sweeps: BTreeSet<(TransferId, AccountId, AccountId)>,
+    stages: BTreeMap<AccountId, Vec<Stage>>,
+    records: Vec<(Record, Span)>,
+}
+
+impl<'a> Lives<'a> {
+    pub(super) fn new(history: &'a History) -> Lives<'a> {
+        let (mut spans, mut sweeps) = (BTreeMap::new(), BTreeSet::new());
+        for call in &history.calls {
+            // The calls are in the order in which they began.
+            let span = spans.entry(call.name.id()).or_insert(Span { invoked: call.invoked, known: u64::MAX });
+            if let Some((at, _)) = call.ended.as_ref().filter(|(_, ended)| ended.receipt().is_some()) {
+                span.known = span.known.min(*at);
+            }
+            let Asked::Pay(payment) = &call.asked else { continue };
+            let legs = payment.transfers.iter().filter(|leg| leg.amount == Quantity::Sweep);
+            sweeps.extend(legs.map(|leg| (call.name.id(), leg.from.id(LEDGER), leg.to.id(LEDGER))));
+        }
+        Lives { history, spans, sweeps, stages: BTreeMap::new(), records: Vec::new() }
+    }
+
+    /// Takes in a transaction, with the accounts that it has changed.
+    pub(super) fn add(&mut self, txn: TxnId, rows: &[Changed], changed: &[Account]) -> Verdict {
+        let span = self.spans.get(&txn.id).copied();
+        for account in changed.iter().filter(|account| account.code == CODE) {
+            let is_update = rows.iter().filter_map(Changed::updated).any(|it| it.account == account.id);
+            let stage = Stage { account: *account, span: span.map(|span| (txn, span)), is_update };
+            self.stages.entry(account.id).or_default().push(stage);
+            let mut paid = rows.iter().filter_map(Changed::sided).filter(|(it, _)| it.debit == account.id);
+            let is_swept = paid.any(|(it, _)| self.sweeps.contains(&(txn.id, it.debit, it.credit)));
+            if is_swept && used(account) > account.credits_posted {
+                return Err(format!("a sweep takes more than is available, and leaves {account:?}"));
+            }
+        }
+        let records = rows.iter().filter_map(|row| if let Changed::Outcome(it) = row { it.decoded() } else { None });
+        self.records.extend(records.zip(span));
+        Ok(())
+    }
+
+    /// Compares the order with what the shop knew, after the last transaction.
+    pub(super) fn judge(&self) -> Verdict {
+        for stages in self.stages.values() {
+            let mut latest: Option<(TxnId, Span)> = None;
+            for (stage, own) in stages.iter().filter_map(|stage| Some((stage, stage.span?))) {
+                if let Some((early, _)) = latest.filter(|(_, other)| stage.is_update && own.1.known < other.invoked) {
+                    return Err(format!("{early} was sent after the update {} was known, but comes before it", own.0));
+                }
+                latest = latest.filter(|(_, other)| other.invoked > own.1.invoked).or(Some(own));
+            }
+        }
+        match self.records.iter().find(|(record, span)| !self.is_true(record, *span)) {
+            Some((record, Span { invoked, known })) => {
+                Err(format!("at no time from {invoked} to {known} us is {record:?} true"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The states that a request may have met. Updates lock their account, so they bound these exactly, which no other transaction does.
+    fn met(&self, account: AccountId, span: Span) -> impl Iterator<Item = &Account> {
+        let stages = self.stages.get(&account).map_or(&[][..], Vec::as_slice);
+        let update = |stage: &Stage| stage.span.filter(|_| stage.is_update).map(|(_, span)| span);
+        let first = stages.iter().rposition(|it| update(it).is_some_and(|it| it.known < span.invoked)).unwrap_or(0);
+        let is_early = move |stage: &&Stage| update(stage).is_none_or(|it| it.invoked <= span.known);
+        stages[first..].iter().take_while(is_early).map(|stage| &stage.account)
+    }
+
+    /// Whether a decision can follow from the terms and the closings.
+    fn is_true(&self, record: &Record, span: Span) -> bool {
+        let operations = || record.operations.iter().map(|(_, operation)| operation);
+        let transfers = || {
+            operations().filter_map(|operation| match operation {
+                Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) => Some(it),
+                _ => None,
+            })
+        };
+        let is_late = |before: Date| transfers().any(|it| it.effective_at > Date(0) && it.effective_at < before);
+        let mut closings = self.history.closings.iter().filter(|closing| is_late(closing.before));
+        let (reason, id) = match (record.decision.outcome, record.decision.blame) {
+            (Outcome::Committed, _) => return !closings.any(|it| it.closed.is_some_and(|at| at < span.invoked)),
+            (Outcome::Rejected(Reason::PeriodClosed), _) => return closings.any(|it| it.invoked <= span.known),
+            (Outcome::Rejected(reason), Some(Blame::Account(id))) => (reason, id),
+            (Outcome::Rejected(reason), _) => return reason != Reason::Frozen,
+        };
+        let is_forced = operations().any(|it| matches!(it, Operation::Update(it) if it.account == id && it.forced));
+        let taken: u128 = transfers().filter(|it| it.debit == id && !is_forced).map(|it| it.amount).sum();
+        let captures = operations().any(|it| matches!(it, Operation::Post(it) if [it.debit, it.credit].contains(&id)));
+        let moves = taken > 0 || captures || transfers().any(|it| it.credit == id);
+        let mut met = self.met(id, span);
+        match reason {
+            Reason::ExceedsCredits => taken > 0 && met.any(|it| is_below_floor(it, used(it) + taken)),
+            // No account of the shop is ever closed, but format level 1 has no other word for a freeze.
+            Reason::Frozen | Reason::Closed => met.any(|it| match it.terms.frozen {
+                Freeze::No => false,
+                Freeze::Debits => taken > 0,
+                Freeze::All => moves,
+            }),
+            Reason::NoFloor => met.all(|it| !it.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)),
+            _ => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::model::{
+        Decision, Posting, PostingKind, Terms, Transaction, Transfer, Transition, TxnName, Update,
+    };
+
+    use super::*;
+    use crate::history::ClosingRecord;
+
+    const WALLET: AccountId = AccountId(1);
+
+    fn wallet(debits_posted: u128, credits_posted: u128, overdraft_limit: u128, frozen: Freeze) -> Account {
+        let (flags, terms) =
+            (Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, Terms { overdraft_limit, frozen, ..Terms::default() });
+        Account { id: WALLET, code: CODE, flags, debits_posted, credits_posted, terms, ..Account::default() }
+    }
+
+    fn debit(amount: u128) -> Transfer {
+        Transfer { debit: WALLET, credit: AccountId(2), amount, ..Transfer::default() }
+    }
+
+    /// Whether an account may pay and receive these amounts in one transaction.
+    fn passes(before: Account, [paid, received]: [u128; 2], forced: bool) -> bool {
+        let credit = Transfer { debit: AccountId(2), credit: WALLET, ..debit(received) };
+        let sides = [(debit(paid), Sides::Debit), (credit, Sides::Credit)].into_iter().filter(|(it, _)| it.amount > 0);
+        let mut rows = Vec::from_iter(
+            sides.map(|(transfer, sides)| Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within })),
+        );
+        let updated = Update { forced, ..Update::of(WALLET, 0) }.applied_to(before.terms);
+        rows.push(Changed::Transition(Box::new(Transition::Updated(updated))));
+        let (debits_posted, credits_posted) = (before.debits_posted + paid, before.credits_posted + received);
+        obeys(&before, &Account { debits_posted, credits_posted, ..before }, &rows, false).is_ok()
+    }
+
+    #[test]
+    fn r16_only_an_unforced_transaction_that_takes_is_bound_by_the_floor() {
+        let (full, overdrawn) = (wallet(0, 100, 50, Freeze::No), wallet(200, 100, 50, Freeze::No));
+        assert!(passes(full, [150, 0], false) && !passes(full, [151, 0], false) && passes(full, [151, 0], true));
+        assert!(passes(overdrawn, [0, 10], false) && passes(overdrawn, [10, 10], false));
+        assert!(!passes(overdrawn, [11, 10], false));
+    }
+
+    #[test]
+    fn r25_a_freeze_is_judged_by_gross_amounts() {
+        let [debits, all] = [Freeze::Debits, Freeze::All].map(|frozen| wallet(0, 100, 0, frozen));
+        assert!(passes(debits, [0, 10], false) && !passes(debits, [10, 10], false) && passes(debits, [10, 10], true));
+        assert!(passes(all, [10, 0], true) && !passes(all, [10, 0], false) && !passes(all, [0, 10], true));
+    }
+
+    fn record(transfer: Transfer, outcome: Outcome) -> Record {
+        let name: TxnName = "a:1".parse().unwrap();
+        let transaction = Transaction::new(TransferId(0), Vec::new(), vec![Operation::Transfer(transfer)]).named(name);
+        Record::of(&transaction, Decision { outcome, blame: Some(Blame::Account(WALLET)), at: Date(1) }).unwrap()
+    }
+
+    #[test]
+    fn r15_a_rejection_by_terms_that_were_known_to_be_replaced_is_found() {
+        let history = History::default();
+        let mut lives = Lives::new(&history);
+        let update = Some((TxnId::default(), Span { invoked: 10, known: 20 }));
+        let stages = vec![
+            Stage { account: wallet(0, 100, 0, Freeze::Debits), span: None, is_update: false },
+            Stage { account: wallet(0, 100, 500, Freeze::No), span: update, is_update: true },
+        ];
+        lives.stages.insert(WALLET, stages);
+        let is_true = |amount, reason, invoked| {
+            lives.is_true(&record(debit(amount), Outcome::Rejected(reason)), Span { invoked, known: 30 })
+        };
+        for reason in [Reason::ExceedsCredits, Reason::Frozen] {
+            assert!(is_true(600, reason, 19) && !is_true(600, reason, 21), "{reason}");
+        }
+        assert!(is_true(601, Reason::ExceedsCredits, 21) && !is_true(100, Reason::ExceedsCredits, 19));
+    }
+
+    #[test]
+    fn r10_a_late_booking_after_its_closing_or_a_rejection_before_it_is_found() {
+        let closings = vec![ClosingRecord { before: Date(100), invoked: 10, closed: Some(20) }];
+        let history = History { closings, ..History::default() };
+        let is_true = |effective, outcome, invoked| {
+            let record = record(Transfer { effective_at: Date(effective), ..debit(1) }, outcome);
+            Lives::new(&history).is_true(&record, Span { invoked, known: invoked + 5 })
+        };
+        let (committed, late) = (Outcome::Committed, Outcome::Rejected(Reason::PeriodClosed));
+        assert!(is_true(99, committed, 19) && !is_true(99, committed, 21) && is_true(100, committed, 21));
+        assert!(is_true(99, late, 5) && !is_true(99, late, 4) && !is_true(100, late, 21));
+    }
+}

@@ -1,0 +1,165 @@
+//! The shop's back office: it freezes wallets, grants limits, forces debits and books late. Payments race each of these, and others
+//! follow its receipt at once, while a group may still have it in doubt.
+
+use drachma_payments::{AccountUpdate, Leg, Payment, Quantity, Receipt};
+use drachma_protocol::ids::TransferId;
+use drachma_protocol::model::{Action, Freeze, Operation, Pend, PostPending, Transaction, Transfer};
+use drachma_protocol::time::{Date, Span};
+
+use super::{BANK, FEES, LEDGER, Order, Orders, WALLETS, account, cents, creations, ledger, leg};
+use crate::client::names;
+use crate::client::pending_accounts::LONGEST_TIMEOUT;
+use crate::draw::{between, exponential, pick};
+
+/// A limit that no wallet reaches by ordinary payments.
+const GENEROUS: u64 = 100_000;
+/// The mean time until a freeze ends, a limit is withdrawn or a debt is repaid, in microseconds.
+const A_WHILE: u64 = 300_000;
+
+fn update(name: &str, change: impl FnOnce(&mut AccountUpdate)) -> Payment {
+    let mut update = AccountUpdate::new((&ledger()).into(), account(name));
+    change(&mut update);
+    Payment { update: vec![update], ..Payment::default() }
+}
+
+fn freeze(wallet: &str, frozen: Freeze) -> Payment {
+    update(wallet, |it| it.frozen = Some(frozen))
+}
+
+fn limit(wallet: &str, amount: u64) -> Payment {
+    update(wallet, |it| it.overdraft_limit = Some(cents(amount)))
+}
+
+fn pay(from: &str, to: &str, amount: u64) -> Payment {
+    Payment::of([leg(from, to, cents(amount))])
+}
+
+fn forced(wallet: &str, to: &str, amount: impl Into<Quantity>) -> Payment {
+    Payment::of([Leg { force: true, ..leg(wallet, to, amount) }])
+}
+
+impl Orders {
+    /// The orders of one case.
+    pub(in crate::shop) fn draw_case(&mut self) -> Vec<Order> {
+        let wallet = pick(&mut self.rng, &WALLETS);
+        match self.rng.below(100) {
+            _ if !self.is_open => self.issue(0, Payment { create: creations(), ..limit(wallet, 20) }),
+            0..35 => {
+                let frozen = pick(&mut self.rng, &[Freeze::Debits, Freeze::Debits, Freeze::All]);
+                self.race(wallet, freeze(wallet, frozen));
+                // The call may give up, and then nothing follows its receipt.
+                self.issue(4 * A_WHILE, freeze(wallet, Freeze::No));
+            }
+            35..60 => {
+                let mut payment = limit(wallet, pick(&mut self.rng, &[0, 20, 100, GENEROUS, GENEROUS]));
+                // The old limit judges this transfer.
+                payment.transfers.extend(self.rng.chance(20).then(|| leg(wallet, FEES, cents(150))));
+                self.race(wallet, payment);
+            }
+            60..82 => {
+                let amount = cents(pick(&mut self.rng, &[5, 100, 600]));
+                self.race(wallet, forced(wallet, FEES, amount));
+            }
+            82..92 => {
+                let (key, value) = (pick(&mut self.rng, &["tier", "mail"]), pick(&mut self.rng, &["gold", "blue", ""]));
+                self.issue(0, update(wallet, |it| _ = it.metadata.insert(key.to_owned(), value.to_owned())));
+            }
+            92..96 => self.issue(0, limit(BANK, 20)),
+            _ => {
+                let update = WALLETS.into_iter().flat_map(|wallet| freeze(wallet, Freeze::No).update).collect();
+                self.issue(0, Payment { update, ..Payment::default() });
+            }
+        }
+        std::mem::take(&mut self.drawn)
+    }
+
+    /// Orders that book around the end of a period, in every way that an effective date can reach a posting (hazard R11).
+    pub(in crate::shop) fn draw_imports(&mut self, before: Date) -> Vec<Order> {
+        let effective_at = Date(before.0 + 1 - pick(&mut self.rng, &[0, 1, 2, 2, 2, 100_000]));
+        let (from, to) =
+            (pick(&mut self.rng, &[BANK, BANK, WALLETS[0]]), pick(&mut self.rng, &[FEES, WALLETS[1], WALLETS[2]]));
+        match self.rng.below(10) {
+            _ if !self.is_open => {}
+            0..4 => self.issue(0, Payment { effective_at: Some(effective_at), ..pay(from, to, 7) }),
+            4..8 => {
+                let transfer = Transfer { effective_at, ..self.raw_transfer(from, to, 7) };
+                self.raw.push((0, Action::Transfer(transfer.into())));
+            }
+            _ => {
+                let transfer = Transfer { effective_at, ..self.raw_transfer(from, to, 7) };
+                let (Transfer { id: pending, debit, credit, .. }, id) = (transfer, TransferId(self.rng.next_u128()));
+                let pend = Operation::Pend(Pend { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
+                let post = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
+                for (after, id, operation) in [(0, pending, pend), (exponential(&mut self.rng, A_WHILE), id, post)] {
+                    self.raw
+                        .push((after, Action::Transaction(Transaction::new(id, Vec::new(), vec![operation]).into())));
+                }
+            }
+        }
+        std::mem::take(&mut self.drawn)
+    }
+
+    /// Adds what follows a committed update or forced debit.
+    pub(super) fn follow_case(&mut self, receipt: &Receipt) {
+        let forced_line = receipt.transfers.iter().find(|line| line.forced);
+        let subject = receipt.updated.first().map(|it| &it.account).or(forced_line.map(|line| &line.from));
+        let Some(wallet) = WALLETS.into_iter().find(|wallet| subject == Some(&account(wallet))) else { return };
+        let (frozen, granted) = receipt.updated.first().map_or((None, None), |it| (it.frozen, it.overdraft_limit));
+        let later = exponential(&mut self.rng, A_WHILE);
+        match (frozen, granted.map(|amount| amount.digits() as u64), forced_line) {
+            (Some(Freeze::No), ..) => self.issue(0, pay(wallet, FEES, 1)),
+            (Some(_), ..) => {
+                // Its net effect takes nothing (hazard R25).
+                let through = Payment::of([leg(BANK, wallet, cents(10)), leg(wallet, FEES, cents(10))]);
+                let seizure = forced(wallet, BANK, Quantity::Sweep);
+                for payment in [through, seizure, pay(wallet, FEES, 1), pay(BANK, wallet, 1)] {
+                    if self.rng.chance(50) {
+                        self.issue(0, payment);
+                    }
+                }
+                self.issue(later, freeze(wallet, Freeze::No));
+            }
+            (_, Some(GENEROUS), _) => {
+                if self.rng.chance(50) {
+                    // Only the new limit allows it (hazard R15).
+                    self.issue(0, pay(wallet, FEES, GENEROUS / 10));
+                    self.issue(later, pay(BANK, wallet, GENEROUS / 10));
+                } else {
+                    // The floor would let both pay (hazard R17).
+                    (0..2).for_each(|_| self.issue(0, Payment::of([leg(wallet, BANK, Quantity::Sweep)])));
+                    self.issue(later, pay(BANK, wallet, 100));
+                }
+                let after = exponential(&mut self.rng, A_WHILE);
+                self.issue(after, limit(wallet, 0));
+            }
+            // The first may leave the wallet below its floor (hazard R16).
+            (.., Some(line)) => {
+                self.issue(0, pay(BANK, wallet, 10));
+                self.issue(later, pay(BANK, wallet, line.amount.digits() as u64));
+            }
+            _ => {}
+        }
+    }
+
+    /// Orders an update together with debits of its wallet: named ones, and raw ones, which travel in bundles (hazard R14).
+    fn race(&mut self, wallet: &str, payment: Payment) {
+        for _ in 0..self.rng.below(5) {
+            let (to, amount) = (pick(&mut self.rng, &[BANK, FEES]), between(&mut self.rng, 1, 40));
+            let after = exponential(&mut self.rng, 2_000);
+            if self.rng.chance(50) {
+                self.issue(after, pay(wallet, to, amount));
+            } else {
+                let transfer = self.raw_transfer(wallet, to, amount);
+                self.raw.push((after, Action::Transfer(transfer.into())));
+            }
+        }
+        let after = exponential(&mut self.rng, 4_000);
+        self.issue(after, payment);
+    }
+
+    /// No receipt explains it, so it must not have the shop's code.
+    fn raw_transfer(&mut self, from: &str, to: &str, amount: u64) -> Transfer {
+        let (id, [debit, credit]) = (TransferId(self.rng.next_u128()), [from, to].map(|it| account(it).id(LEDGER)));
+        Transfer { id, debit, credit, amount: amount.into(), ledger: LEDGER, code: names::CODE, ..Transfer::default() }
+    }
+}
