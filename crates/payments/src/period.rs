@@ -9,6 +9,7 @@ use drachma_types::model::{
     Account, By, Chart, Fence, KeptTotals, Key, LEDGERS_LIMIT, LineKey, LineSums, Operation, Put, Reason, Status,
     Transaction, Turnover, Value,
 };
+use drachma_types::planted::{Bug, is_planted, planted};
 use drachma_types::stream::report::{Summed, SumsRequest};
 use drachma_types::time::{Date, Dated, Moment, Timestamp};
 
@@ -171,7 +172,7 @@ impl Closer {
         self.enter(match self.stage {
             Stage::Probe => Stage::Definition,
             Stage::Ended => Stage::Fence,
-            Stage::Fence => Stage::Drain(cut),
+            Stage::Fence => planted!(Bug::RecordedUndrained => Stage::Record, else Stage::Drain(cut)),
             Stage::Drain(_) => Stage::Advance(cut),
             Stage::Advance(_) => Stage::Record,
             Stage::Level | Stage::Definition | Stage::Record => return Break(Err(UNKNOWN)),
@@ -285,12 +286,14 @@ pub struct Reporting {
     chart: Option<Chart>,
     /// What to ask for if the kept totals, which are being read, are missing.
     instead: Option<SumsRequest>,
+    /// Its sums, while [`Bug::ClosingReadLast`] reads the closing date.
+    early: Option<Summed>,
 }
 
 impl Reporting {
     /// A report on a ledger.
     pub fn new(ledger: Ledger, request: ReportRequest) -> Reporting {
-        Reporting { ledger, request, is_closed: false, chart: None, instead: None }
+        Reporting { ledger, request, is_closed: false, chart: None, instead: None, early: None }
     }
 
     fn ask_chart(&mut self) -> PeriodStep<Report> {
@@ -351,7 +354,10 @@ impl PeriodMachine for Reporting {
             (PeriodAnswer::Account(definition), _) => {
                 let closed = closed_before(definition);
                 self.is_closed = closed > Date(0) && self.request.until.is_some_and(|until| until <= closed);
-                self.ask_chart()
+                match self.early.take() {
+                    Some(summed) => self.finish(summed.lines, summed.is_complete),
+                    None => self.ask_chart(),
+                }
             }
             (PeriodAnswer::Keys(values), Some(sums)) => match between(&values, sums.grouping.chart.len()) {
                 Some(lines) => self.finish(lines, false),
@@ -364,6 +370,10 @@ impl PeriodMachine for Reporting {
                 }
                 Err(error) => Break(Err(error)),
             },
+            (PeriodAnswer::Sums(summed), _) if is_planted(Bug::ClosingReadLast) => {
+                self.early = Some(summed);
+                read_definition(self.ledger.number)
+            }
             (PeriodAnswer::Sums(summed), _) => self.finish(summed.lines, summed.is_complete),
             _ => Break(Err(UNKNOWN)),
         }

@@ -358,7 +358,11 @@ impl Plan {
             transaction.conditions =
                 self.conditions.iter().map(|it| exact(it).map_or_else(|| it.clone(), |it| it.1)).collect();
             transaction.labels = self.labels.clone();
-            let guards = if facts.guards_sweeps { self.guards(&note, &facts.swept) } else { Vec::new() };
+            let guards = if planted!(Bug::SweepUnguarded => false, else facts.guards_sweeps) {
+                self.guards(&note, &facts.swept)
+            } else {
+                Vec::new()
+            };
             note.culprit = (!guards.is_empty()).then_some(transaction.conditions.len() as u32);
             transaction.conditions.extend(guards);
         }
@@ -448,11 +452,12 @@ impl Plan {
         };
         let own = &self.note;
         let updates = self.updates.iter().filter_map(|it| if let Operation::Update(it) = it { Some(it) } else { None });
+        let has_updates = planted!(Bug::ForgedUpdateReplayed => true, else stored.updates().eq(updates));
         (own.digest, &own.kind, own.hold, &own.reference, &own.metadata, own.effective_at)
             == (other.digest, &other.kind, other.hold, &other.reference, &other.metadata, other.effective_at)
             && own.steps.len() == other.steps.len()
             && own.steps.iter().zip(&other.steps).enumerate().all(is_same)
-            && (other.is_doomed || (stored.creations().eq(&self.creations) && stored.updates().eq(updates)))
+            && (other.is_doomed || (stored.creations().eq(&self.creations) && has_updates))
     }
 }
 

@@ -306,6 +306,20 @@ bugs! {
     SweepIgnoresHolds = "sweep-ignores-holds", Safety: "A sweep asks for the whole balance, including what is held.";
     CaptureLeavesRest = "capture-leaves-rest", Safety: "A capture of zero leaves its transfer of the hold open (hazard H11).";
     HoldReversed = "hold-reversed", Safety: "A hold can be reversed like a payment (hazard H23).";
+    // Accounts that change, and closed periods.
+    UpdateUnlocked = "update-unlocked", Safety: "An update neither waits for what is in doubt, nor locks its account (hazard R14).";
+    RejectedByOldTerms = "rejected-by-old-terms", Safety:
+        "A limit or a freeze rejects a payment while its update is in doubt (hazard R15).";
+    FloorBindsCredits = "floor-binds-credits", Safety: "An account below its floor refuses even a top-up (hazard R16).";
+    SweepUnguarded = "sweep-unguarded", Safety: "A sweep relies on the account's floor, which a limit lowers (hazard R17).";
+    FreezeByNetEffect = "freeze-by-net-effect", Safety: "A freeze lets a debit pass that a credit makes up for (hazard R25).";
+    ForgedUpdateReplayed = "forged-update-replayed", Safety: "A record without an update answers a request with one (hazard R27).";
+    RecordedUndrained = "recorded-undrained", Safety: "A closing is recorded as soon as all groups have its fence (hazard R9).";
+    FencesStay = "fences-stay", Safety: "A shard arrives without the fences of its source (hazard R10).";
+    FenceBeforeOutcome = "fence-before-outcome", Safety:
+        "The repeat of a committed transfer is rejected once its period is closed (hazard R11).";
+    HoldPassesFence = "hold-passes-fence", Safety: "A hold hands its effective date to a posting in a closed period (hazard R11).";
+    ClosingReadLast = "closing-read-last", Safety: "A report reads the closing date after its sums (hazard R35).";
     // Moves of shards and accounts.
     ServesUndecided = "serves-undecided", Safety:
         "The target serves a shard as soon as its copy is complete, without the source's decision (hazard G9).";

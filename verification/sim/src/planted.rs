@@ -180,10 +180,12 @@ fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> O
 
 /// What the runs need to show a bug, beyond what seeds draw.
 fn overrides(bug: Bug) -> Overrides {
-    match damage_for(bug) {
-        Some(list) => format!("format=2,upgrade=0,destroy=0,disasters=0,restore=0,{list}").parse(),
-        // Damage only makes the other hunts slower.
-        None => options_for(bug).set("damage", 0).and_then(|with| with.set("pages", 1)),
+    const SECOND: &str = "format=2,upgrade=0,destroy=0,disasters=0,restore=0";
+    match (damage_for(bug), controls_for(bug)) {
+        (Some(list), _) => format!("{SECOND},controls=0,{list}").parse(),
+        // Damage and controls only make the other hunts slower.
+        (None, Some(list)) => format!("{SECOND},damage=0,pages=1,{list}").parse(),
+        (None, None) => options_for(bug).set("damage", 0).and_then(|with| with.set("pages", 1)?.set("controls", 0)),
     }
     .expect("it is a valid list")
 }
@@ -215,6 +217,30 @@ fn damage_for(bug: Bug) -> Option<String> {
         _ => return None,
     };
     Some(format!("{ALL_MANNERS},{list}"))
+}
+
+/// The load that shows a bug of updates or closings.
+fn controls_for(bug: Bug) -> Option<String> {
+    const BUSY: &str = "payments=500000,controls=300000,operations=5,rights=0,stream=0,audits=0,books=0,safety=20s";
+    const STEADY: &str = "kinds=none,members=0,policies=0,shard-moves=0";
+    let list = match bug {
+        // The payment must overtake the decision on its way to the account's group.
+        Bug::UpdateUnlocked | Bug::RejectedByOldTerms => format!("{STEADY},loss=50,straggler=50"),
+        Bug::FloorBindsCredits
+        | Bug::SweepUnguarded
+        | Bug::FreezeByNetEffect
+        | Bug::ForgedUpdateReplayed
+        | Bug::HoldPassesFence
+        | Bug::ClosingReadLast => format!("{STEADY},loss=0"),
+        // Only a transfer within a group takes that path.
+        Bug::FenceBeforeOutcome => format!("{STEADY},loss=0,groups=1"),
+        // A group must date an import later than another one dates the closing.
+        Bug::RecordedUndrained => "kinds=wall-clock,replicas=1,members=0,policies=0,shard-moves=0,loss=0".to_owned(),
+        // A group must get its first shard after a closing.
+        Bug::FencesStay => "kinds=none,loss=0,members=1000000,new-groups=3,shard-moves=200000".to_owned(),
+        _ => return None,
+    };
+    Some(format!("{BUSY},{list}"))
 }
 
 /// Many reports in a calm cluster. Under faults, few of them finish.

@@ -216,7 +216,8 @@ fn margin(used: u128, granted: u128, doubt: NetChange, amount: u128) -> Result<O
 /// The refusal by an account's terms. `Later` if an update is in doubt: its client may already know of the commit (hazard R15).
 #[cold]
 fn against_terms(busy: Option<&AccountInDoubt>, reason: Reason) -> Fit {
-    if busy.is_some_and(|busy| busy.has(|it| it.updates > 0)) { Fit::Later } else { Fit::Never(reason) }
+    let may_change = busy.is_some_and(|busy| busy.has(|it| it.updates > 0));
+    if planted!(Bug::RejectedByOldTerms => false, else may_change) { Fit::Later } else { Fit::Never(reason) }
 }
 
 /// Whether the account's balance rules have room for an effect.
@@ -228,7 +229,8 @@ fn limit(
     ahead: Ahead,
 ) -> Fit {
     let mut fit = Fit::Now;
-    if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && effect.debit_net().takes > 0 && !effect.forced {
+    let takes = || planted!(Bug::FloorBindsCredits => effect.writes(), else effect.debit_net().takes > 0);
+    if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && takes() && !effect.forced {
         let used = account.balances.debits_posted.saturating_add(account.balances.debits_pending);
         let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().debit_nets);
         let granted = account.balances.credits_posted.saturating_add(terms.overdraft_limit);

@@ -105,7 +105,9 @@ impl AccountEffect {
         let adds = |side: &SideChange| side.grows > 0 || side.posts > 0;
         match freeze {
             Freeze::No => false,
-            Freeze::Debits => self.debit.grows > 0 && !self.forced,
+            Freeze::Debits => {
+                planted!(Bug::FreezeByNetEffect => self.debit_net().takes, else self.debit.grows) > 0 && !self.forced
+            }
             Freeze::All => (adds(&self.debit) && !self.forced) || adds(&self.credit),
         }
     }

@@ -261,7 +261,7 @@ impl Importing {
 /// Takes over the source's fences, because this group may have had no shard when they were set (hazard R10). They stay if the move
 /// is cancelled: a manager has asked for them.
 fn take_fences(state: &mut LedgerState, seal: &Seal) {
-    if state.clock.level() >= SECOND {
+    if planted!(Bug::FencesStay => false, else state.clock.level() >= SECOND) {
         let fences = seal.fences.iter().map(|it| Fence { before: it.before.min(seal.date), ..*it });
         fences.for_each(|fence| state.admission.fences.raise(fence));
     }

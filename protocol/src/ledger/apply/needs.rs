@@ -316,7 +316,8 @@ impl<'a> LockSetBuilder<'a> {
         if update.closed_before.is_some_and(|date| date > fence) {
             return Err(because(Reason::Overflow, update.account));
         }
-        (effect.switched, effect.updated, effect.forced) = (true, true, update.forced);
+        effect.switched |= planted!(Bug::UpdateUnlocked => false, else true);
+        (effect.updated, effect.forced) = (true, update.forced);
         Ok(())
     }
 
@@ -332,7 +333,7 @@ impl<'a> LockSetBuilder<'a> {
         let same = |row: &PendingRow| row.pending.transfer.credit == named.credit;
         let pending = self.scope.pending(named).filter(|_| free).filter(same);
         // A posting gets the effective date of its hold (hazard R11).
-        if let Some(row) = pending.as_ref().filter(|_| amount.is_some()) {
+        if let Some(row) = pending.as_ref().filter(|_| planted!(Bug::HoldPassesFence => false, else amount.is_some())) {
             let checked = self.state.admission.fences.check(&row.pending.transfer);
             checked.map_err(|reason| OperationError::Never(reason.into()))?;
         }

@@ -103,6 +103,9 @@ impl LedgerState {
             planted!(Bug::DenialIsFinal => super::planted::record_denial(self, txn, by), else {});
             return Submitted::now(barred.into());
         }
+        if planted!(Bug::FenceBeforeOutcome => self.admission.fences.check(transfer).is_err(), else false) {
+            return Submitted::now(TransferResult::Done(Outcome::Rejected(Reason::PeriodClosed)));
+        }
         if let Some((outcome, replayed)) = self.history.known_transfer(transfer).answer() {
             return Submitted::Known { result: TransferResult::Done(outcome), replayed };
         }

@@ -84,6 +84,15 @@ fn the_bugs_of_payments_are_found_by_their_checker() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn the_bugs_of_updates_and_closings_are_found() {
+    let bugs = Bug::ALL.iter().filter(|bug| (Bug::UpdateUnlocked..=Bug::ClosingReadLast).contains(bug));
+    let findings = Vec::from_iter(bugs.map(|bug| hunt(&REAL, *bug, seeds(0, FEW))));
+    findings.iter().for_each(|finding| println!("{finding}"));
+    assert!(findings.iter().all(|finding| finding.found.is_some()));
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn b17_b18_b25_the_bugs_of_a_recovery_are_found() {
     for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry] {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
