@@ -1,7 +1,7 @@
 //! Accounts and their balances.
 
 use drachma_types::ids::{AccountId, Slot, TransferId};
-use drachma_types::model::{self, Balance, BalancesAt, CreateResult, Flags, Posted};
+use drachma_types::model::{self, Balance, BalancesAt, CreateResult, Flags, Freeze, Posted};
 use drachma_types::time::Date;
 
 use super::row::row;
@@ -32,6 +32,10 @@ row! {
         code: u16,
         /// The names of its flags, such as `closed`.
         flags: Vec<String>,
+        /// If it is frozen: `debits` or `all`.
+        frozen: Optional<&'static str>,
+        /// Its overdraft limit, if it has one.
+        overdraft_limit: Optional<u128>,
         /// The user's own data.
         user_data: UserData,
         /// Posted credits less posted debits.
@@ -57,6 +61,8 @@ impl From<&model::Account> for Account {
             ledger: account.ledger,
             code: account.code,
             flags: flags.iter().filter(|(flag, _)| account.flags.has(*flag)).map(|(_, name)| (*name).into()).collect(),
+            frozen: Optional((account.terms.frozen != Freeze::No).then(|| account.terms.frozen.word())),
+            overdraft_limit: Optional(Some(account.terms.overdraft_limit).filter(|limit| *limit > 0)),
             user_data: UserData::new(account.user_data_128, account.user_data_64, account.user_data_32),
             balance: account.balance(),
             available: account.available(),
