@@ -624,7 +624,7 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
         pay(900, 901, 1),
         Operation::Close(debit),
         Operation::Open(debit),
-        super::terms::limit(900, 1),
+        terms::limit(900, 1),
         Operation::Read(debit),
         Operation::Create(NewAccount { id: debit, ledger: 1, ..NewAccount::default() }),
     ];

@@ -27,7 +27,7 @@ fn operations(id: u128) -> Vec<Operation> {
         Operation::Read(account),
         Operation::Close(account),
         Operation::Open(account),
-        super::terms::force(OWN),
+        terms::force(OWN),
     ]
 }
 

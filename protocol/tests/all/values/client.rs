@@ -216,7 +216,7 @@ prop_compose! {
 prop_compose! {
     pub(super) fn account()(
         new in new_account(), debits_pending in u128s(), debits_posted in u128s(), credits_pending in u128s(),
-        credits_posted in u128s(), terms in option::of(super::operations::terms()),
+        credits_posted in u128s(), terms in option::of(operations::terms()),
     ) -> Account {
         let terms = terms.unwrap_or_default();
         Account { debits_pending, debits_posted, credits_pending, credits_posted, terms, ..new.into() }
