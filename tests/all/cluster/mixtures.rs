@@ -111,6 +111,7 @@ fn shape(rig: &Rig) -> Shape {
         parts: 1,
         holds: 0,
         lacks_memory: 0,
+        erasure: 0,
     }
 }
 

@@ -327,7 +327,7 @@ prop_compose! {
         quarantined in option::of(slot()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used: used.into(), holds: Box::new(drachma_protocol::message::memory::HoldsStatus { open: used.holds, limit: capacity.holds, ledger: foreign.then_some(7) }), announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8, damage: damage(start.0, foreign).into(), is_restoring: witness, retention: Box::new(drachma_protocol::message::erasure::RetentionStatus { period: foreign.then_some(drachma_protocol::time::Span(start.0)), date: drachma_protocol::time::Date(length.0), since: witness.then_some(drachma_protocol::time::Date(chosen.0)), cause: start.0.to_string() }) }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used: used.into(), holds: Box::new(drachma_protocol::message::memory::HoldsStatus { open: used.holds, limit: capacity.holds, ledger: foreign.then_some(7) }), announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8, damage: damage(start.0, foreign).into(), is_restoring: witness, retention: Box::new(drachma_protocol::message::erasure::RetentionStatus { period: foreign.then_some(Span(start.0)), date: Date(length.0), since: witness.then_some(Date(chosen.0)), cause: start.0.to_string() }) }
     }
 }
 
@@ -336,7 +336,7 @@ prop_compose! {
         node in node(), process in u32s(), uptime in u64s(), actors in vec(actor_status(), 0..4),
         counters in vec((text(), u64s()).prop_map(|(name, value)| Counter { name, value }), 0..4),
     ) -> NodeStatus {
-        NodeStatus { node, process, uptime, actors, counters, version: uptime.to_string(), known_level: process as u8, memory: Box::new(drachma_protocol::message::memory::MemoryStatus { budget: uptime, resident: process.into(), is_full: uptime % 2 == 1, derived: vec![("holds".to_owned(), uptime)] }), erasure: (process % 2 == 1).then(|| Box::new(drachma_protocol::message::erasure::ErasureStatus { before: drachma_protocol::time::Date(uptime), is_late: uptime % 2 == 1, cause: uptime.to_string() })) }
+        NodeStatus { node, process, uptime, actors, counters, version: uptime.to_string(), known_level: process as u8, memory: Box::new(drachma_protocol::message::memory::MemoryStatus { budget: uptime, resident: process.into(), is_full: uptime % 2 == 1, derived: vec![("holds".to_owned(), uptime)] }), erasure: (process % 2 == 1).then(|| Box::new(drachma_protocol::message::erasure::ErasureStatus { before: Date(uptime), is_late: uptime % 2 == 1, cause: uptime.to_string() })) }
     }
 }
 
