@@ -288,7 +288,13 @@ impl Restore {
         let Lane { pieces: number, hash, rows, users: _ } = std::mem::take(lane);
         (lane.pieces, lane.hash) = (number + 1, xxh3_64_with_seed(&rows, hash));
         let history = HistoryCursor { posted: lane.hash, ..HistoryCursor::default() };
-        self.ready.push(Piece { stream: Restore::offer(shard).stream, number, rows: rows.into(), history, seal });
+        self.ready.push(Piece {
+            stream: Restore::offer(shard).stream,
+            number,
+            rows: rows.into(),
+            history,
+            seal: seal.map(Box::new),
+        });
     }
 }
 

@@ -114,7 +114,13 @@ impl Draw<'_> {
         let fences = Vec::from_iter(self.once_in(4).then(|| self.fence()));
         let seal =
             self.once_in(2).then(|| Seal { attempt: 1, date: Date(0), summary: ShardSummary::default(), fences });
-        Piece { stream: self.stream(), number: self.below(3).into(), rows: rows.into(), history: self.history(), seal }
+        Piece {
+            stream: self.stream(),
+            number: self.below(3).into(),
+            rows: rows.into(),
+            history: self.history(),
+            seal: seal.map(Box::new),
+        }
     }
 
     fn move_end(&mut self) -> MoveEnd {

@@ -2,7 +2,7 @@
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    self, Change, ChangeFilter, Changed, Decided, Freeze, Grant, NewAccount, PendingState, PendingTransfer, Posting,
+    Change, ChangeFilter, Changed, Decided, Freeze, Grant, NewAccount, PendingState, PendingTransfer, Posting,
     PostingKind, Record, Sides, Switch, Terms, Transfer, Transition, Update, UserRole,
 };
 use drachma_types::stream::ChangeCursor;
@@ -188,9 +188,8 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
 #[test]
 fn r21_a_closing_has_one_event_whichever_transaction_records_it() {
     let closing = |from, to| {
-        let update =
-            model::Update { closed_before: Some(Date(to)), ..model::Update::of(AccountId::of_ledger(978), 978) };
-        let before = model::Terms { closed_before: Date(from), ..model::Terms::default() };
+        let update = Update { closed_before: Some(Date(to)), ..Update::of(AccountId::of_ledger(978), 978) };
+        let before = Terms { closed_before: Date(from), ..Terms::default() };
         vec![Changed::Transition(Box::new(Transition::Updated(update.applied_to(before))))]
     };
     let [first] = &events(70, RAW, closing(0, 50))[..] else { panic!("one event") };

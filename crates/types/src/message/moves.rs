@@ -359,8 +359,8 @@ pub struct Piece {
     pub rows: Bytes,
     /// How far the source's history is copied with this piece.
     pub history: HistoryCursor,
-    /// Only in the last piece of a frozen shard.
-    pub seal: Option<Seal>,
+    /// Only in the last piece of a frozen shard. Boxed, because every command is as large as a piece.
+    pub seal: Option<Box<Seal>>,
 }
 wire_struct!(Piece { stream, number, rows, history, seal });
 

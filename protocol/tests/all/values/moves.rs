@@ -108,10 +108,17 @@ fn offer() -> impl Strategy<Value = Offer> {
 }
 
 fn piece() -> BoxedStrategy<Piece> {
-    let seal = (u64s(), date(), summary(), proptest::collection::vec(super::cut::fence(), 0..3))
+    let seal = (u64s(), date(), summary(), vec(super::cut::fence(), 0..3))
         .prop_map(|(attempt, date, summary, fences)| Seal { attempt, date, summary, fences });
     let all = (stream(), u64s(), bytes(), history(), option::of(seal));
-    all.prop_map(|(stream, number, rows, history, seal)| Piece { stream, number, rows, history, seal }).boxed()
+    all.prop_map(|(stream, number, rows, history, seal)| Piece {
+        stream,
+        number,
+        rows,
+        history,
+        seal: seal.map(Box::new),
+    })
+    .boxed()
 }
 
 fn end() -> impl Strategy<Value = MoveEnd> {
