@@ -219,7 +219,7 @@ impl Commit {
             Ok((copying, pulled)) => {
                 group.copying = Some(copying);
                 let leader = group.leader;
-                self.give(state, leader, &Stimulus::Pulled(pulled));
+                self.give(state, leader, &Stimulus::Pulled(Box::new(pulled)));
             }
             Err(text) => state.breaks(text),
         }

@@ -223,7 +223,7 @@ pub(super) enum Stimulus {
     Owners(Vec<Ownership>),
     /// Owners from another group's announcement.
     Announced(Vec<Ownership>),
-    Pulled(Pulled),
+    Pulled(Box<Pulled>),
     Timer,
 }
 
@@ -332,7 +332,9 @@ impl Node {
                 .map(|role| local(role, LocalMessage::Owners(owners.clone())))
                 .into(),
             Stimulus::Announced(owners) => VecDeque::from([(RoleKind::Coordinator, Input::Owners(owners.clone()))]),
-            Stimulus::Pulled(pulled) => VecDeque::from([local(RoleKind::Mover, LocalMessage::Pulled(pulled.clone()))]),
+            Stimulus::Pulled(pulled) => {
+                VecDeque::from([local(RoleKind::Mover, LocalMessage::Pulled((**pulled).clone()))])
+            }
             Stimulus::Timer => {
                 self.now = self.deadline().map_or(self.now, |at| at.max(self.now));
                 all.map(|role| (role, Input::Timer)).into()

@@ -73,7 +73,7 @@ enum Work {
     /// With its index in the history.
     Close(Closer, usize),
     Keep(TotalsKeeper),
-    Report(Reporting, ReportRequest),
+    Report(Box<Reporting>, ReportRequest),
 }
 
 fn today(world: &World<'_>) -> Date {
@@ -126,7 +126,7 @@ fn begin(world: &mut World<'_>, rng: &mut Rng, task: Task, is_slow: bool) -> Job
         Task::Report(until) => {
             let request = request(world, rng, until);
             let (reporting, question) = first(Reporting::new(ledger, request.clone()));
-            (Work::Report(reporting, request), question)
+            (Work::Report(Box::new(reporting), request), question)
         }
     };
     let period = Period { work, question, reporter: None, chart: None, is_slow, withheld: None };
