@@ -116,7 +116,7 @@ fn fit_terms(draft: &mut Draft, books: &Replay) -> BTreeSet<AccountId> {
         row.after.closed_before = row.after.closed_before.max(row.before.closed_before);
         row.forced |= frozen.contains(&row.account);
         // An account that was recreated has no rule.
-        if !draft.account(row.account, books).is_some_and(|(_, it)| it.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)) {
+        if !draft.account(row.account, books).is_some_and(|(_, it)| it.allows_limit()) {
             row.after.overdraft_limit = 0;
         }
         draft.rows[index] = transition(Transition::Updated(row));

@@ -48,6 +48,12 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
+    /// Whether an account with these rules may have an [overdraft limit](Terms::overdraft_limit): it has a floor, and no ceiling.
+    /// One with both rules must stay at zero.
+    pub const fn allows_limit(self) -> bool {
+        self.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && !self.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)
+    }
+
     /// The bits, as encoded in messages.
     pub const fn bits(self) -> u8 {
         self.0

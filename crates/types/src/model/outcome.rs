@@ -79,7 +79,7 @@ pub enum Reason {
     Frozen,
     /// The effective date is in a closed period; or the closing date of an update is before the present one.
     PeriodClosed,
-    /// The account cannot have an overdraft limit, because its debits may exceed its credits anyway.
+    /// The account cannot have an overdraft limit, because its debits may exceed its credits anyway, or it must stay at zero.
     NoFloor,
 }
 wire_tags!(Reason {

@@ -50,8 +50,8 @@ impl fmt::Display for Freeze {
 /// What an [`Update`] sets. A new account has the default. They are no flags, which older decoders would refuse (hazard R19).
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub struct Terms {
-    /// How far the available amount may fall below zero, in smallest units. Only for accounts whose debits must not exceed
-    /// their credits. The debt may be greater: after a forced posting, or after the limit was lowered.
+    /// How far the available amount may fall below zero, in smallest units. Only if the account's rules
+    /// [allow it](super::Flags::allows_limit). The debt may be greater: after a forced posting, or after the limit was lowered.
     pub overdraft_limit: u128,
     /// The freeze.
     pub frozen: Freeze,
@@ -69,7 +69,7 @@ pub struct Update {
     pub account: AccountId,
     /// Its ledger.
     pub ledger: u32,
-    /// The new limit; `None` keeps it. Rejected with `NoFloor` unless the account's debits must not exceed its credits.
+    /// The new limit; `None` keeps it. Rejected with `NoFloor` unless the account's rules [allow one](super::Flags::allows_limit).
     pub overdraft_limit: Option<u128>,
     /// The new freeze; `None` keeps it.
     pub frozen: Option<Freeze>,

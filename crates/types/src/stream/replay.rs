@@ -246,9 +246,8 @@ impl Replay {
         if account.terms != before {
             return Err(format!("account {id} does not have the terms that its update replaces"));
         }
-        let has_floor = account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
-        if (after.overdraft_limit > 0 && !has_floor) || after.closed_before < before.closed_before {
-            return Err(format!("account {id} gets a limit without a floor, or reopens a period"));
+        if (after.overdraft_limit > 0 && !account.flags.allows_limit()) || after.closed_before < before.closed_before {
+            return Err(format!("account {id} gets a limit against its rules, or reopens a period"));
         }
         account.terms = after;
         self.has_updates = true;

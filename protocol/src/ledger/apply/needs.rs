@@ -17,7 +17,7 @@ use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
-    Action, Blame, Condition, Flags, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
+    Action, Blame, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
     Transaction, Transfer, TxnName, Update,
 };
 use crate::planted::{Bug, planted};
@@ -309,7 +309,7 @@ impl<'a> LockSetBuilder<'a> {
         if ledger != update.ledger {
             return Err(because(Reason::LedgerMismatch, update.account));
         }
-        if update.overdraft_limit.is_some() && !flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
+        if update.overdraft_limit.is_some() && !flags.allows_limit() {
             return Err(because(Reason::NoFloor, update.account));
         }
         // A restore drops the fences of a closing in progress, which must then not be recorded.

@@ -91,6 +91,9 @@ fn an_update_needs_its_account_and_a_limit_needs_a_floor() {
     assert_eq!(run(&mut world, &[create(102, floor), limit(102, 5), pay(102, 1, 1)]), EXCEEDS);
     assert_eq!(run(&mut world, &[create(102, floor), force(102), pay(102, 1, 1)]), COMMITTED);
     assert_eq!(world.balance(102), -1);
+
+    assert_eq!(run(&mut world, &[create(103, floor.with(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS))]), COMMITTED);
+    assert_eq!(run(&mut world, &[limit(103, 5)]), rejected(Reason::NoFloor), "it must stay at zero");
 }
 
 #[test]
