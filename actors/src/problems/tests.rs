@@ -80,7 +80,7 @@ fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
     let found = |mebibytes: u64, groups: &[u16]| {
         let (mut vitals, (leader, mut replica)) = (Vitals::default(), follower());
         vitals.settings.budget = Some(mebibytes << 20);
-        (replica.used.accounts, replica.capacity.accounts) = (300_000, 469_762);
+        (replica.used.accounts, replica.capacity.accounts) = (300_000, 403_229);
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
         let (mut problems, views) = (Problems::default(), [(GroupId(1), view)].into());
         let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
@@ -88,7 +88,7 @@ fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
         problems.update(Time(0), (NodeId(1), &map), &vitals, &views);
         problems.current().iter().find(|it| it.kind == "near_limit").map(|it| it.text.clone()).unwrap_or_default()
     };
-    let warning = "127% of [limits] accounts once this node restarts or leads";
+    let warning = "148% of [limits] accounts once this node restarts or leads";
     assert_eq!(found(512, &[1]), "");
     assert_eq!(found(512, &[1, 2]), warning, "it has got another group");
     assert_eq!(found(256, &[1]), warning, "it is smaller than the leader");

@@ -17,8 +17,9 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Span;
 
 const MIB: u64 = 1 << 20;
-/// The memory of an account, also while a snapshot is written.
-const ACCOUNT_BYTES: u64 = 200;
+/// The memory of an account, also while a snapshot is written. Its terms take 33 bytes of that, and count whether or not it has any:
+/// no limit may refuse a freeze (hazard R34).
+const ACCOUNT_BYTES: u64 = 233;
 /// The memory of an open hold with both sides in the group.
 const HOLD_BYTES: u64 = 500;
 
@@ -196,13 +197,13 @@ mod tests {
     fn defaults_follow_from_the_budget_at_level_2_and_settings_win() {
         let Capacities { first, later } = budget(1_000).capacities(2);
         assert_eq!(first, Capacity::default());
-        assert_eq!((later.accounts, later.key_bytes, later.holds), (458_752, 91_750_400, 183_500));
+        assert_eq!((later.accounts, later.key_bytes, later.holds), (393_778, 91_750_400, 183_500));
         let large = budget(64 << 10).capacities(1).later;
         assert_eq!(Capacity { holds: 0, ..large }, Capacity::default());
         let set = MemorySettings { accounts: Some(2_000_000), holds: Some(5), ..budget(1_000) };
         assert_eq!(set.derived(2), [("key_bytes".to_owned(), 91_750_400)]);
         assert_eq!([1, 2].map(|level| set.capacities(2).at(level).holds), [0, 5]);
-        assert!(set.warning(1).unwrap().starts_with("[limits] allow 381 MiB for each group, but its share"));
+        assert!(set.warning(1).unwrap().starts_with("[limits] allow 444 MiB for each group, but its share"));
         assert_eq!((budget(64).warning(64), MemorySettings { accounts: Some(9), ..set }.warning(1)), (None, None));
     }
 }
