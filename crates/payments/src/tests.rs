@@ -453,6 +453,13 @@ fn the_vectors_are_current() {
     let (mut records, mut transactions) = (BTreeMap::<&str, Stored>::new(), Vec::new());
     let mut earlier = None;
     let release = Payment { action: Action::Release { of: parse("capture") }, ..pay("alice fees 0.50") };
+    let alice = AccountUpdate {
+        frozen: Some(model::Freeze::Debits),
+        overdraft_limit: Some(parse("500.00")),
+        metadata: BTreeMap::from([("address", ""), ("tier", "gold")].map(|(key, it)| (key.to_owned(), it.to_owned()))),
+        ..AccountUpdate::new(parse("EUR"), parse("alice"))
+    };
+    let forced = |text: &str| Payment::of(legs(text).into_iter().map(|leg| Leg { force: true, ..leg }));
     for (name, what, payment) in [
         ("plain", "EUR (978, scale 2): alice pays bob 20.00", pay("alice bob 20.00")),
         ("everything", "every part of a request; JPY is 392, scale 0", everything()),
@@ -471,11 +478,18 @@ fn the_vectors_are_current() {
         ("part", "a reversal of 5.00 of plain", reverse("plain", "5.00")),
         ("rest", "then one of the rest", reverse("plain", "")),
         ("excess", "or one of 15.01", reverse("plain", "15.01")),
+        (
+            "update",
+            "alice: frozen debits, limit 500.00, address deleted, tier gold; carol and alice are forced to pay bob 1.00",
+            Payment { update: vec![alice], ..forced("carol bob 1.00, alice bob 1.00") },
+        ),
+        ("seizure", "the transfers of sweep, forced and with guards", forced("bob fees 1.00, bob bank sweep")),
     ] {
         let plan = plan(name, &payment, payment.action.of().map(|of| &records[of.as_str()]));
         let transaction = sent(&plan, |facts| {
             facts.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
-            earlier.iter().for_each(|part| see(facts, part));
+            facts.guards_sweeps = name == "seizure";
+            earlier.iter().filter(|_| payment.action.of().is_some()).for_each(|part| see(facts, part));
         });
         transactions.push(json!({ "name": name, "what": what, "hex": to_hex(&transaction) }));
         records.insert(name, stored(&transaction));
