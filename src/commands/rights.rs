@@ -82,7 +82,7 @@ fn name(grant: &Grant) -> &str {
 fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
     let role = operation.missing_role(grant).unwrap_or_else(|| operation.role());
     let verb = match role {
-        UserRole::Manager => "create, close or open accounts",
+        UserRole::Manager => "create, update, close or open accounts",
         UserRole::Poster if matches!(operation.subjects()[0], Some(Subject::Key(_))) => "write",
         UserRole::Poster => "post",
         UserRole::Forcer => "force transfers",
