@@ -634,7 +634,7 @@ pub(crate) struct Statement {
     opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.
     closing: Amount,
-    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. Never true by effective dates.
+    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it must be closed.
     complete: bool,
     /// The entries, in the order of posting or its reverse.
     data: Vec<Entry>,
