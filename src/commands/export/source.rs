@@ -14,7 +14,7 @@ use drachma_protocol::stream::{ChangeCursor, CursorError, Opening, Window};
 use drachma_protocol::time::{Date, Dated, Timestamp};
 
 use super::tally::{Event, Tally};
-use crate::commands::backup::shown;
+use crate::commands::backup::{shown, warn_of_late};
 use crate::commands::{Context, rights};
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -218,7 +218,7 @@ impl<'a> Source<'a> {
         }
         if let Place::Backup(backup) = &place {
             // Only the checks after the moment prove that nothing before it is missing.
-            shown(backup.activity(), "verified", backup.verify()).await?;
+            warn_of_late(shown(backup.activity(), "verified", backup.verify()).await?.late);
         }
         let end = match (end, at) {
             (End::Cursor(cursor), Some(date)) => End::Effective(date, cursor),

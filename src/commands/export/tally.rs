@@ -13,7 +13,7 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
 use drachma_protocol::model::{
     Account, AccountName, Change, ChangeFilter, Changed, Chart, Fence, Flags, Label, LedgerDefinition, LineKey,
-    LineSums, PendingState, PendingTransfer, Transfer, Transition, Turnover, TxnName, Updated, UserName,
+    LineSums, PendingState, PendingTransfer, Posting, Transfer, Transition, Turnover, TxnName, Updated, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::stream::Replay;
@@ -60,7 +60,8 @@ pub(super) struct Tally {
     /// Here and in `holds`, the flag says whether the report has the row.
     definitions: BTreeMap<u32, (LedgerDefinition, bool)>,
     holds: BTreeMap<TxnId, (PendingTransfer, Naming, bool)>,
-    /// The last closing of each ledger. It follows the transfers of its period, so it counts whatever its own date is.
+    /// The last closing of each ledger, unless a posting has joined its period since (hazard R13). It follows the transfers of its
+    /// period, so it counts whatever its own date is.
     closings: BTreeMap<u32, Date>,
 }
 
@@ -91,7 +92,7 @@ impl Tally {
             Naming { txn: first.txn, name, reference: record.and_then(books::reference), author: first.by.clone() };
         for row in rows {
             let counts = self.end.has(row);
-            self.closings.extend(row.what.updated().and_then(Fence::of).map(|it| (it.ledger, it.before)));
+            self.follow_closings(row);
             match &row.what {
                 Changed::Posted(posting) if counts => {
                     let it = &posting.transfer;
@@ -136,6 +137,15 @@ impl Tally {
             }
         }
         Ok(())
+    }
+
+    fn follow_closings(&mut self, row: &Change) {
+        self.closings.extend(row.what.updated().and_then(Fence::of).map(|it| (it.ledger, it.before)));
+        if let Changed::Posted(Posting { transfer, .. }) = &row.what
+            && self.closings.get(&transfer.ledger).is_some_and(|closed| transfer.effective_date(row.at.date) < *closed)
+        {
+            self.closings.remove(&transfer.ledger);
+        }
     }
 
     /// Adds the holds that are still open to their accounts.
@@ -296,7 +306,7 @@ pub(crate) async fn report(
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::TransferId;
-    use drachma_protocol::model::{NewAccount, Posting, PostingKind, Sides};
+    use drachma_protocol::model::{NewAccount, PostingKind, Sides, Terms, Update};
     use drachma_protocol::time::Moment;
 
     use super::*;
@@ -322,5 +332,26 @@ mod tests {
             tally.trial_balance(1).total(),
             CodeTotals { code: 0, accounts: 2, debits: 5.into(), credits: 5.into() }
         );
+    }
+
+    #[test]
+    fn r13_a_closing_that_a_posting_has_passed_makes_nothing_final_until_the_next_one() {
+        let closed = |before| {
+            let update = Update { closed_before: Some(Date(before)), ..Update::of(AccountId::of_ledger(1), 1) };
+            Changed::Transition(Box::new(Transition::Updated(update.applied_to(Terms::default()))))
+        };
+        let paid = |ledger, date| {
+            let transfer = Transfer { ledger, effective_at: Date(date), ..Transfer::default() };
+            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+        };
+        // No row is before this date, so the postings need no accounts.
+        let mut tally = Tally::new(Layout::hash(1), End::Date(Date(1)));
+        let closings = [closed(50), paid(1, 50), paid(1, 0), paid(2, 49), paid(1, 49), closed(60)].map(|what| {
+            let at = Moment { date: Date(100), timestamp: Timestamp(1) };
+            let row = Change { at, txn: TxnId { id: TransferId(1), first: AccountId(1) }, by: None, what };
+            tally.add(&[row], &mut |_, _| Ok(())).unwrap();
+            tally.closings.get(&1).map(|date| date.0)
+        });
+        assert_eq!(closings, [Some(50), Some(50), Some(50), Some(50), None, Some(60)]);
     }
 }
