@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use drachma_client::books::{
-    AccountType, By, Chart, Code, Date, Dated, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest, Sum,
+    AccountType, By, Chart, Code, Date, Dated, Error, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest,
+    Sum,
 };
 use drachma_formats::escape::defuse;
 use drachma_formats::json::Table;
@@ -191,13 +192,13 @@ async fn of_cluster(
     timeout: Option<Duration>,
 ) -> Result<Option<Report>, Failure> {
     // A group that is down should not take the whole wait to show.
-    context.client.cut(None, Some(context.timeout)).await.map_err(drachma_client::books::Error::from)?;
+    context.client.cut(None, Some(context.timeout)).await.map_err(Error::from)?;
     let found = match context.books.report(ledger, asked, timeout.or(Some(REPORT_TIMEOUT))).await {
         Err(error) if error.code() == Some(Code::TooManyLines) => {
             output::remark("The report has more than 10,000 lines, so it is computed from the whole change stream");
             return Ok(None);
         }
-        Err(drachma_client::books::Error::Unknown(_)) => {
+        Err(Error::Unknown(_)) => {
             return Err(Failure::unavailable("the report has not finished in time").hint(
                 "`drachma status` shows whether a group is down. Every move of a shard or an account restarts a report, so wait \
                  until the moves have ended, or use --backup",
@@ -257,11 +258,16 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
 pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, globals: &Globals) -> Result<(), Failure> {
     let ClosePeriodArgs { name, before, no_totals, yes } = args;
     let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
-    let closed = context.books.closed_before(&ledger, timeout).await?.unwrap_or_default();
-    if *before > closed.0 && !yes {
+    if !yes && Some(Date(*before)) > context.books.closed_before(&ledger, timeout).await? {
         up::confirm(&format!("this closes {name} before {} for good", date::show(*before)))?;
     }
-    let made = context.books.close_period(&ledger, Date(*before), timeout).await?;
+    let made = context.books.close_period(&ledger, Date(*before), timeout).await.map_err(|error| match error {
+        Error::Unknown(_) => Failure::unavailable("the closing has not finished in time").hint(
+            "repeat it; until then, some groups may reject late transfers, and reports may not be final. It needs every group, and \
+             waits for transactions in doubt: see `drachma status`",
+        ),
+        error => error.into(),
+    })?;
     let kept = match no_totals {
         true => Ok(false),
         false => context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await,

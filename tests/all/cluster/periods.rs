@@ -85,3 +85,13 @@ fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_rec
     rig.client = rig.connect(0, Some(PATIENCE));
     assert_final(&rig, &report, "recovered");
 }
+
+#[test]
+fn a_closing_that_lacks_a_group_says_what_to_do_and_can_be_repeated() {
+    let mut rig = Rig::start("periods_unfinished", &configuration(3, &[&[1], &[2, 3]]));
+    rig.says(0, "ledger define EUR --number 978 --scale 2");
+    rig.cluster.kill(NodeId(3)).unwrap();
+    rig.expect(3, &format!("{CLOSE} --yes"), "may reject late transfers");
+    rig.start_node(NodeId(3));
+    rig.expect(0, &format!("{CLOSE} --yes --output json"), "\"result\":\"closed\"");
+}

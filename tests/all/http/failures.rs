@@ -91,6 +91,8 @@ fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &R
     let (hasty, body) = (api.with("Prefer", "wait=1"), one("alice", "bank", "10.00"));
     hasty.pay("during", &body).fails(503, "unavailable").has(json!({"id": "during"}));
     hasty.cancel("other").fails(503, "unavailable");
+    let october = json!({"before": "2020-11-01T00:00:00Z"});
+    hasty.post("/v1/ledgers/EUR/close-period", october).fails(503, "unavailable").says("may reject late transfers");
     // Never a partial list, and never "not found".
     hasty.get("/v1/ledgers/EUR/accounts").fails(503, "unavailable");
     hasty.transaction("before").fails(503, "unavailable");

@@ -21,6 +21,8 @@ use crate::problem::{Problem, kinds};
 const LONGEST_WAIT: u64 = 900;
 const LATE: &str = "The report did not finish in time. A large one needs `Prefer: wait=900`, and every move of a shard or an \
     account restarts it.";
+const UNFINISHED: &str = "The closing did not finish in time. Repeat it; until then, some groups may reject late transfers, and \
+    reports may not be complete. It needs every group, and waits for transactions in doubt.";
 
 /// An estimate of a report with 10,000 lines, before it is rendered.
 const REPORT_MEMORY: usize = 12 << 20;
@@ -171,8 +173,11 @@ pub(crate) async fn close_period(With(mut call, Named { ledger }): With<Named>) 
     let ledger = LedgerRef::from(ledger.0);
     call.allow_wait(LONGEST_WAIT);
     let closing = call.books().await?.close_period(&ledger, before.0, Some(call.time_left()));
-    let closed = call.shared.stopping.run_until_cancelled(closing).await;
-    closed.ok_or_else(|| kinds::UNAVAILABLE.because("this node is stopping"))??;
+    match call.shared.stopping.run_until_cancelled(closing).await {
+        Some(Ok(_)) => {}
+        None | Some(Err(Error::Unknown(_))) => return Err(kinds::UNAVAILABLE.with_detail(UNFINISHED.to_owned())),
+        Some(Err(error)) => return Err(error.into()),
+    }
     // The period is closed whatever becomes of its totals, and an error would say otherwise.
     let totals_kept = keep_totals != Some(false)
         && in_turn(&mut call, |books, left| async move { books.keep_totals(&ledger, left).await })
