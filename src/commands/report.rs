@@ -162,8 +162,15 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
     let lines =
         found.lines.iter().map(|it| (vec![label(&it.label), Cell::maybe(it.kind.map(AccountType::name))], &it.figures));
     let lines = table(&["label", "type"], lines.collect());
+    // Only the totals in JSON have a column for it.
+    let say_final = || {
+        if found.complete && asked.dates == Dated::Effective {
+            output::remark("The period is closed, so these figures are final");
+        }
+    };
     if let Some(format) = args.format {
         format.print(lines)?;
+        say_final();
         return Ok(Exit::Done);
     }
     let format = context.map_or(globals.output, |context| context.format);
@@ -178,8 +185,8 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
         totals.rows.iter_mut().for_each(|row| row.push(Cell::Bool(found.complete)));
     }
     output::page(format, totals, None)?;
-    if format == Format::Table && found.complete && asked.dates == Dated::Effective {
-        output::remark("The period is closed, so these figures are final");
+    if format == Format::Table {
+        say_final();
     }
     Ok(Exit::Done)
 }

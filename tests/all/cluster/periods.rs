@@ -53,6 +53,9 @@ fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_rec
     rig.expect(0, "ledger closing EUR", "2020-11-01");
     let report = rig.says(0, REPORT);
     assert!(report.contains("\"complete\":true") && report.contains("5.00"), "{report}");
+    for format in ["", " --as csv"] {
+        rig.expect(0, &REPORT.replace(" --output json", format), "figures are final");
+    }
     assert_final(&rig, &report, "late");
 
     rig.says(0, "group add g3 n1 --empty");
