@@ -555,10 +555,12 @@ fn r16_a_recovery_completes_updates_and_funds_no_account_that_may_be_overdrawn()
     assert_eq!(after.books.account(AccountId(13)).unwrap().terms.frozen, Freeze::All);
 }
 
-#[test]
-fn r12_a_closing_after_the_first_loss_is_dropped_with_its_totals() {
-    let (mut g1, mut g2) = pair();
-    let totals = |ledger, date| KeptTotals::key(Fence { ledger, before: Date(date) }, &[]);
+fn totals(ledger: u32, date: u64) -> Key {
+    KeptTotals::key(Fence { ledger, before: Date(date) }, &[])
+}
+
+/// Defines a ledger whose definition and kept totals are in g2, and returns its number.
+fn define_ledger(g2: &mut World) -> u32 {
     let defined = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 0 };
     let map = genesis(G2, Limits::default()).map;
     let is_in_g2 = |it: &LedgerDefinition| {
@@ -568,6 +570,36 @@ fn r12_a_closing_after_the_first_loss_is_dropped_with_its_totals() {
     let definition = (2..10_000).map(defined).find(is_in_g2).expect("one in 27 is");
     let ledger = definition.number;
     g2.committed(&Transaction::define(TransferId(1), definition));
+    ledger
+}
+
+#[test]
+fn r12_no_change_is_adopted_into_a_period_that_stays_closed() {
+    for (date, expected) in [(49, "dropped"), (50, "adopted")] {
+        let (mut g1, mut g2) = pair();
+        let fence = Fence { ledger: define_ledger(&mut g2), before: Date(50) };
+        g1.create(
+            &[101, 102].map(|id| NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(id), fence.ledger) }),
+        );
+        g2.time = 100;
+        g2.fence(fence);
+        g2.committed(&fence.record(TransferId(2)));
+        g1.time = 200;
+        g1.run([]);
+        let chosen = g1.log.len();
+        let import = Transfer { ledger: fence.ledger, effective_at: Date(date), ..move_money(3, 101, 102, 5) };
+        g1.time = 300;
+        assert_eq!(g1.transfer(import), Some(COMMITTED));
+        let after = merge([disks(&g1, 1, (chosen, chosen + 1), None), healthy(&g2)]);
+        assert_eq!((after.kinds(), after.books.late), (vec![expected], None));
+        assert_eq!(after.books.closed_before(fence.ledger), fence.before);
+    }
+}
+
+#[test]
+fn r12_a_closing_after_the_first_loss_is_dropped_with_its_totals() {
+    let (mut g1, mut g2) = pair();
+    let ledger = define_ledger(&mut g2);
     // The survivor of g1 has seen the time between the two closings.
     for (now, date) in [(100, 50), (300, 250)] {
         let fence = Fence { ledger, before: Date(date) };

@@ -266,12 +266,17 @@ fn reply(origin: Origin, result: Result<CutAnswer, Why>, cx: &mut Context<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{GroupId, NodeId};
+    use crate::format::FORMAT;
+    use crate::ids::{Ballot, GroupId, NodeId, ReplicaId};
+    use crate::message::Message;
     use crate::message::address::Address;
+    use crate::message::command::{Capacity, Content, Entry, LeaderStart};
     use crate::message::cut::{CheckQuestion, CutCall, SumsQuestion};
     use crate::paxos::replica::common::Common;
     use crate::paxos::testing::{genesis, lone_config};
     use crate::role::Effects;
+    use crate::time::LogTime;
+    use crate::wire::codec::to_vec;
 
     /// Asks for sums at a cut, once for each user, and takes a turn in which none ends. Returns whether it has proposed anything.
     fn ask(users: &[&str], cut: u64) -> (Cuts, bool) {
@@ -327,6 +332,36 @@ mod tests {
         };
         let fence = CutQuestion::Fence(Fence { ledger: 2, before: Date(1) });
         assert_eq!(Vec::from_iter(questions.into_iter().chain([fence]).map(is_denied)), [false, true, true, true]);
+    }
+
+    #[test]
+    fn a_fence_is_proposed_once_and_confirmed_when_it_is_applied() {
+        let apply = |ledger: &mut Ledger, content: Content| {
+            let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(100), content });
+            ledger.begin(ledger.applied(), entry);
+            while !ledger.apply(512, &mut Vec::new()) {}
+        };
+        let (mut cuts, mut ledger, mut common) =
+            (Cuts::default(), Ledger::new(1, &genesis()), Common::new(lone_config()));
+        let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
+        apply(&mut ledger, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+        let call =
+            CutCall { question: CutQuestion::Fence(Fence { ledger: 1, before: Date(50) }), deadline: Span(1_000) };
+        let ticket = CutTicket { origin: Origin::default(), call, today: Date(100), by: Grant::UNRESTRICTED };
+        cuts.push(Box::new(ticket), &mut common.with(&mut effects));
+        let mut turn = |ledger: &mut Ledger| {
+            cuts.serve(ledger, Timestamp(0), &mut common.with(&mut effects));
+            effects.pop()
+        };
+        let Some(Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. }) = turn(&mut ledger)
+        else {
+            panic!("nothing is proposed")
+        };
+        assert!(turn(&mut ledger).is_none());
+        apply(&mut ledger, Content::Commands(commands));
+        assert!(matches!(turn(&mut ledger), Some(Effect::Reply { response: Response::Cut(CutAnswer::Now(_)), .. })));
+        assert_eq!(ledger.timeline().fence(1), Date(50));
     }
 
     #[test]
