@@ -505,7 +505,7 @@ fn one<'de, D: Deserializer<'de>>(account: D) -> Result<Vec<Word>, D::Error> {
 #[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rule {
-    /// No debit takes the balance below zero, except with an overdraft limit or by force
+    /// No debit takes the balance below zero, unless it is forced or within an overdraft limit
     #[default]
     #[value(aliases = ["no_overdraft", "debits-must-not-exceed-credits"])]
     #[serde(alias = "no_overdraft", alias = "debits-must-not-exceed-credits")]

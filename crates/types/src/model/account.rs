@@ -105,7 +105,7 @@ pub struct NewAccount {
 wire_struct!(NewAccount { id, ledger, code, flags, user_data_128, user_data_64, user_data_32 });
 
 impl NewAccount {
-    /// An account whose balance never falls below zero, with code 1, as on the command line. (`NewAccount::default()` has no
+    /// An account without overdraft, with code 1, as on the command line. (`NewAccount::default()` has no
     /// rule.) Add flags with [`NewAccount::with`]: assigning `flags` replaces the rule, too.
     pub fn new(id: AccountId, ledger: u32) -> NewAccount {
         NewAccount { id, ledger, code: 1, flags: Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, ..NewAccount::default() }
