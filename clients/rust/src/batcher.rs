@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::connection::LateResults;
+use crate::copies::Copies;
 use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop, command, status};
 use crate::route::{Routed, Seen};
@@ -126,10 +127,13 @@ struct Waiting<T: Batchable> {
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
 }
 
+/// An answer. A denial comes with the command's other attempts, and is only final if these have no effect.
+type Told<A> = (A, Option<Arc<Copies>>);
+
 /// The reply to a caller.
 struct BatchedAnswer<A> {
     /// `None` if there is no outcome yet.
-    answer: Option<A>,
+    answer: Option<Told<A>>,
     /// How often the request was sent.
     attempts: u32,
 }
@@ -234,9 +238,9 @@ impl<T: Batchable> Turn<T> {
             AttemptResult::Answer(response) => response.late().into_iter().collect(),
             _ => BTreeSet::new(),
         };
-        // After an attempt without an answer, each caller decides by itself what a denial means.
-        let is_certain = retries.has_one_attempt();
-        let answer = |done| answer_of::<T>(done, attempts, is_certain);
+        // Only the callers that are denied wait for these.
+        let copies = Arc::new(retries.take_copies());
+        let answer = |done| answer_of::<T>(done, attempts, &copies);
         let mut has_moved = matches!(heard, AttemptResult::Refused(Why::Moved));
         let answers = match heard {
             AttemptResult::Answer(response) => {
@@ -250,7 +254,7 @@ impl<T: Batchable> Turn<T> {
             // Of several requests, each must find out separately whether it is the malformed one.
             AttemptResult::Refused(Why::Malformed) if waiting.len() == 1 => {
                 tracing::error!(%group, ?kind, "a node rejected a command as malformed");
-                Some(vec![Some(T::over(Status::Unknown, attempts))])
+                Some(vec![Some((T::over(Status::Unknown, attempts), None))])
             }
             _ => None,
         };
@@ -267,7 +271,7 @@ impl<T: Batchable> Turn<T> {
             }
         }
         if let Some(results) = retries.take_late() {
-            tokio::spawn(pass_on::<T>(results, patient, attempts, is_certain));
+            tokio::spawn(pass_on::<T>(results, patient, attempts, Arc::clone(&copies)));
         }
         if has_moved {
             within(last, inner.router.refresh(&routed, retries.last())).await;
@@ -278,11 +282,11 @@ impl<T: Batchable> Turn<T> {
     }
 }
 
-/// The answer with this result, if it is final. A denial only `is_certain` to mean that nothing happened if it answers the only attempt.
-fn answer_of<T: Batchable>(done: TransactionDone, attempts: u32, is_certain: bool) -> Option<T::Answer> {
+/// The answer with this result, if it is an outcome or a denial.
+fn answer_of<T: Batchable>(done: TransactionDone, attempts: u32, copies: &Arc<Copies>) -> Option<Told<T::Answer>> {
     match done.result {
-        TransferResult::Denied => is_certain.then(|| T::over(Status::Denied, attempts)),
-        _ => T::answer(done, attempts),
+        TransferResult::Denied => Some((T::over(Status::Denied, attempts), Some(Arc::clone(copies)))),
+        _ => T::answer(done, attempts).map(|answer| (answer, None)),
     }
 }
 
@@ -291,11 +295,11 @@ async fn pass_on<T: Batchable>(
     mut results: LateResults,
     mut callers: BTreeMap<u32, oneshot::Sender<BatchedAnswer<T::Answer>>>,
     attempts: u32,
-    is_certain: bool,
+    copies: Arc<Copies>,
 ) {
     while let Some(TransactionItem { index, done }) = results.next().await {
         if let Some(caller) = callers.remove(&index) {
-            let _ = caller.send(BatchedAnswer { answer: answer_of::<T>(done, attempts, is_certain), attempts });
+            let _ = caller.send(BatchedAnswer { answer: answer_of::<T>(done, attempts, &copies), attempts });
         }
     }
     for caller in callers.into_values() {
@@ -335,7 +339,11 @@ pub(crate) async fn together<T: Batchable>(
         None => {}
     }
     match within(deadline, told).await {
-        Some(Ok(BatchedAnswer { answer, attempts })) => (answer, attempts),
+        Some(Ok(BatchedAnswer { answer: Some((denial, Some(copies))), attempts })) => {
+            let is_final = Box::pin(within(deadline, copies.have_no_effect())).await == Some(true);
+            (is_final.then_some(denial), attempts)
+        }
+        Some(Ok(BatchedAnswer { answer, attempts })) => (answer.map(|(answer, _)| answer), attempts),
         Some(Err(_)) => (None, 1), // The task that executed its command ended.
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));

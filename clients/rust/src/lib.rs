@@ -99,6 +99,7 @@ mod chain;
 mod changes;
 mod conflict;
 mod connection;
+mod copies;
 mod cut;
 mod dial;
 mod entries;

@@ -38,6 +38,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::connection::{Answer, LateResults, SendError};
+use crate::copies::Copies;
 use crate::link::Link;
 use crate::outage::Waiter;
 use crate::route::Routed;
@@ -285,10 +286,14 @@ impl<'a> RetryLoop<'a> {
         self.attempts
     }
 
-    /// Whether every attempt but one was turned away. Otherwise a denial says nothing about the others, which may have had other
-    /// rights (hazard H26).
-    pub(crate) fn has_one_attempt(&self) -> bool {
-        self.attempts.saturating_sub(self.refusals) <= 1
+    /// Ends the request after a response. Unless its other attempts are turned away, a denial says nothing about them, because they
+    /// may have had other rights (hazard H26).
+    pub(crate) fn take_copies(&mut self) -> Copies {
+        let sent = |it: Try| if let Stage::Sent(answer) = it.stage { Some(answer) } else { None };
+        let open: Vec<Answer> = self.outstanding.drain(..).filter_map(sent).collect();
+        let are_all = self.attempts.saturating_sub(self.refusals) as usize <= open.len() + 1;
+        let patient = Instant::now() + self.patience;
+        Copies::new(are_all.then_some(open), self.deadline.map_or(patient, |deadline| deadline.min(patient)))
     }
 
     /// Notes that the last response says that its attempt has no effect.
@@ -537,7 +542,9 @@ impl<'a> RetryLoop<'a> {
         tracing::trace!(group = %self.group, node = %ended.node, why = ?refused.why, "refused");
         self.last = Some(ended.node);
         self.router.heard(ended.node);
-        self.refusals = self.refusals.saturating_add(u32::from(refused.why != Why::Deposed));
+        // `Malformed` ends the request like a denial, so it is the one response that `take_copies` allows for.
+        let is_counted = !matches!(refused.why, Why::Deposed | Why::Malformed);
+        self.refusals = self.refusals.saturating_add(u32::from(is_counted));
         let wish = Some(Duration::from_micros(refused.after.0));
         match refused.why {
             Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode | Why::Lagging => {

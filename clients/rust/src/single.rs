@@ -59,12 +59,9 @@ pub(crate) async fn ask<T>(
                 }
                 AttemptResult::Refused(_) => retries.again(false),
                 AttemptResult::Over => {
-                    is_in_doubt |= !retries.has_one_attempt();
-                    return Asked {
-                        result: Some(Err(retries.status())),
-                        attempts: attempts + retries.attempts(),
-                        is_in_doubt,
-                    };
+                    let (status, copies) = (retries.status(), retries.take_copies());
+                    is_in_doubt |= status != Status::Denied || !Box::pin(copies.have_no_effect()).await;
+                    return Asked { result: Some(Err(status)), attempts: attempts + retries.attempts(), is_in_doubt };
                 }
             }
         };

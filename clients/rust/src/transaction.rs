@@ -172,20 +172,18 @@ async fn alone(
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
         let ended = settle(&mut retries, group, &call, transaction.level()).await;
         attempts += retries.attempts();
-        is_first &= if ended.is_some() { retries.has_one_attempt() } else { retries.has_no_attempt() };
-        match ended {
-            Some(denied) if denied.status == Status::Denied && !is_first && is_of_books(transaction) => {
-                return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
-            }
-            Some(early) if early.is_too_early && !is_first => {
-                return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
-            }
-            Some(transacted) => {
-                let replies = transacted.replies.or_else(|| plain(transaction, transacted.status));
-                return TransactionAnswer { attempts, replies, ..transacted };
-            }
-            None => follower.follow(inner, &route.routed, retries.last(), deadline).await,
+        let Some(ended) = ended else {
+            is_first &= retries.has_no_attempt();
+            follower.follow(inner, &route.routed, retries.last(), deadline).await;
+            continue;
+        };
+        let copies = retries.take_copies();
+        let claims_no_effect = ended.is_too_early || (ended.status == Status::Denied && is_of_books(transaction));
+        if claims_no_effect && !(is_first && copies.have_no_effect().await) {
+            return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
         }
+        let replies = ended.replies.or_else(|| plain(transaction, ended.status));
+        return TransactionAnswer { attempts, replies, ..ended };
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests ids that belong to another transfer or transaction.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
 
 use drachma_client::books::{Books, Code};
 use drachma_client::{
@@ -9,7 +10,7 @@ use drachma_client::{
 use drachma_types::message::client::{Call, OutcomeDone, Response, TransactionDone, TransfersDone, Why};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::level::{WriteDone, WriteResult};
-use drachma_types::model::{TransferResult, TxnName};
+use drachma_types::model::{Condition, HeldIs, TransferResult, TxnName};
 
 use crate::fake::{Fake, Question, Reply, item, refused, transfer};
 
@@ -123,5 +124,45 @@ async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid
         let fake = start().await;
         let error = Books::new(fake.client().await).cancel(&name, None).await.unwrap_err();
         assert_eq!(error.code() == Some(Code::Denied), expected == Status::Denied, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
+    let after = |millis: u64, reply: Reply| match reply {
+        Reply::Answer(response) => Reply::Later(Duration::from_millis(millis), response),
+        other => other,
+    };
+    for (why, expected) in [(Why::NotLeader, Status::Denied), (Why::Deposed, Status::Unknown)] {
+        // The large one gets a command of its own.
+        for count in [1, 400] {
+            let asked = AtomicU32::new(0);
+            let deny_slowly = move |question: Question| {
+                let denial = question.transacted(&TransferResult::Denied.into());
+                match asked.fetch_add(1, Ordering::Relaxed) {
+                    0 => after(350, denial),
+                    1 => after(400, refused(why, None)),
+                    _ => denial,
+                }
+            };
+            let fake = Fake::start(&[&[1, 2]], &[], deny_slowly).await;
+            let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
+            assert_eq!(fake.client().await.transact(&closing, None).await.status, expected, "{count} operations");
+        }
+    }
+}
+
+#[tokio::test]
+async fn h26_a_transaction_is_only_too_early_if_no_attempt_was_lost() {
+    for loses_one in [false, true] {
+        let is_lost = AtomicBool::new(loses_one);
+        let refuse = move |_: Question| match is_lost.swap(false, Ordering::Relaxed) {
+            true => Reply::HangUp,
+            false => refused(Why::Malformed, None),
+        };
+        let fake = Fake::start(&[&[1]], &[], refuse).await;
+        let of_level_2 = vec![Condition::PendingDebitsAtMost(HeldIs { account: AccountId(1), amount: 0 })];
+        let transaction = Transaction::new(TransferId(1), of_level_2, vec![Operation::Close(AccountId(1))]);
+        assert_eq!(fake.client().await.transact(&transaction, None).await.is_too_early, !loses_one);
     }
 }

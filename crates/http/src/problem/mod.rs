@@ -235,7 +235,7 @@ impl From<Error> for Problem {
             }
             Error::Refused(refusal) => Problem::refused(refusal),
             Error::Unknown(Status::Unavailable) => kinds::UNAVAILABLE.because("a group has no quorum"),
-            Error::Unknown(_) => kinds::UNAVAILABLE.because("the cluster did not answer in time"),
+            Error::Unknown(_) => kinds::UNAVAILABLE.because("the cluster gave no final answer"),
         }
     }
 }

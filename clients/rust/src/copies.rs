@@ -1,0 +1,37 @@
+//! Finds out whether a denial means that a request had no effect (hazard H26).
+//!
+//! If the leader is slow, the other nodes get [copies](crate::request) of a request. They usually turn them away, but that
+//! may arrive after the leader's denial.
+
+use drachma_types::message::client::{Response, Why};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use crate::connection::Answer;
+
+/// The attempts of a request other than the one that was answered last.
+pub(crate) struct Copies {
+    /// Those without a response; `None` once one of them may have had an effect.
+    open: Mutex<Option<Vec<Answer>>>,
+    until: Instant,
+}
+
+impl Copies {
+    pub(crate) fn new(open: Option<Vec<Answer>>, until: Instant) -> Copies {
+        Copies { open: Mutex::new(open), until }
+    }
+
+    /// Whether all of them are turned away in time. Several callers may ask, and may stop waiting.
+    pub(crate) async fn have_no_effect(&self) -> bool {
+        let mut open = self.open.lock().await;
+        while let Some(answers) = &mut *open {
+            let Some(answer) = answers.last_mut() else { return true };
+            let response = timeout_at(self.until, answer).await;
+            answers.pop();
+            if !matches!(response, Ok(Some(Response::Refused(refused))) if refused.why != Why::Deposed) {
+                *open = None;
+            }
+        }
+        false
+    }
+}
