@@ -50,7 +50,7 @@ pub fn check(globals: &Globals) -> Outcome {
         let (budget, least) = (budget >> 20, MemorySettings::RECOMMENDED >> 20);
         format!("`memory` is {budget} MiB; below {least} MiB, `drachma health` reports memory_low")
     });
-    let users = users.chain(small);
+    let users = users.chain(small).chain(settings.unused_http(true));
     // A budget that is set holds for the nodes' machines, whatever this one has.
     let memory = if memory.budget.is_some() { memory } else { memory.on_this_machine(1) };
     let users = users.chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
@@ -62,12 +62,15 @@ pub fn check(globals: &Globals) -> Outcome {
     }
     let map = settings.shard_map();
     let mode = if matches!(map.layout, Layout::Range(_)) { "range" } else { "hash" };
+    let http = settings.nodes().iter().filter_map(|node| settings.http_address(node.id));
     let facts = [
         ("configuration", Cell::text(settings.origin())),
         ("name", Cell::text(settings.name())),
         ("cluster", settings.known_id().map_or(Cell::None, Cell::text)),
         ("data_dir", Cell::text(settings.data_dir().display())),
         ("tls", Cell::text(settings.tls_mode().word())),
+        ("http", Cell::list(http)),
+        ("http_threads", settings.http_threads().map_or(Cell::None, Cell::number)),
         ("nodes", Cell::number(settings.nodes().len())),
         ("groups", Cell::number(settings.groups().len())),
         ("placement", Cell::text(mode)),

@@ -108,7 +108,8 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     if super::version::is_debug_build() {
         tracing::info!("this is a debug build; for production, use a package or `cargo build --release`");
     }
-    for warning in written.warnings().iter().chain(settings.warnings()).collect::<BTreeSet<_>>() {
+    let unused = settings.unused_http(config.http.is_some());
+    for warning in written.warnings().iter().chain(settings.warnings()).chain(&unused).collect::<BTreeSet<_>>() {
         tracing::warn!("{}: {warning}", settings.origin());
     }
     wait_for_name(&config.listen, globals.timeout)?;

@@ -82,6 +82,9 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     if !matches!(old, OldData::Kept) {
         cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
     }
+    if let Some(warning) = cluster.settings().unused_http(true) {
+        output::remark(format!("warning: {warning}"));
+    }
     if cluster.settings().tls_mode() != TlsMode::Off
         && let Err(why) = cluster.enable_http()
     {

@@ -156,6 +156,21 @@ fn the_configuration_is_checked_and_described() {
 }
 
 #[test]
+fn config_check_shows_the_http_settings_and_warns_if_they_have_no_effect() {
+    let scratch = Scratch::new("check-http");
+    let check = |tables: &str| {
+        let text = format!("[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n{tables}\nthreads = 3\n");
+        std::fs::write(scratch.0.join("cluster.toml"), text).unwrap();
+        let output = drachma(&scratch.0, "config check --output json");
+        let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(value["http_threads"].as_u64(), Some(3));
+        (value["http"].to_string(), String::from_utf8(output.stderr).unwrap().contains("[http] has no effect"))
+    };
+    assert_eq!(check("[http]"), ("null".to_owned(), true));
+    assert_eq!(check("[tls]\n[http]\naddress = '127.0.0.1:7100'"), (r#"["127.0.0.1:7100"]"#.to_owned(), false));
+}
+
+#[test]
 fn version_and_completions_need_nothing() {
     let scratch = Scratch::new("version");
     let version = drachma(&scratch.0, "version --output json");

@@ -109,6 +109,25 @@ impl Settings {
         self.http.certificate.is_some()
     }
 
+    /// The number of threads for HTTP, if it is configured.
+    pub fn http_threads(&self) -> Option<usize> {
+        self.http.threads
+    }
+
+    /// A warning if `[http]` has settings that have no effect. `gets_address` is whether a node has one, or may still get one.
+    pub fn unused_http(&self, gets_address: bool) -> Option<String> {
+        let Http { certificate, is_tls_off, threads, .. } = &self.http;
+        let is_set = certificate.is_some() || *is_tls_off || threads.is_some();
+        let advice = if self.tls_mode() == TlsMode::Off {
+            "the HTTP API needs the users of access.toml; add [tls] with `mode = \"required\"`"
+        } else if gets_address {
+            return None;
+        } else {
+            "this node has no address for HTTP; set `address` there, or pass --http"
+        };
+        is_set.then(|| format!("[http] has no effect, because {advice}"))
+    }
+
     /// The node that has its main port or its metrics at an address.
     pub fn user_of(&self, address: &str) -> Option<NodeId> {
         let is_same = |other: &str| {
@@ -166,6 +185,17 @@ mod tests {
         let machines = [(1, 4096), (3, 4096), (8, 4096), (64, 4096), (8, 512), (8, 64)];
         assert_eq!(machines.map(|machine| threads("", machine)), [1, 1, 4, 8, 2, 1]);
         assert_eq!(threads("threads = 3", (2, 64)), 3);
+    }
+
+    #[test]
+    fn settings_without_an_effect_get_a_warning() {
+        let warning = |table: &str, gets_address| with(table).unwrap().unused_http(gets_address).unwrap_or_default();
+        for setting in ["threads = 2", "tls = 'off'", "certificate = 'web.pem'"] {
+            assert!(warning(&format!("[http]\n{setting}"), true).contains("add [tls]"));
+            assert!(warning(&format!("[tls]\n[http]\n{setting}"), false).contains("set `address`"));
+            assert_eq!(warning(&format!("[tls]\n[http]\n{setting}"), true), "");
+        }
+        assert_eq!(warning("[http]", false), "");
     }
 
     #[test]
