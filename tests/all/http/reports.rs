@@ -78,6 +78,9 @@ fn a_report_has_the_signs_of_its_chart(rig: &Rig, api: &Api) {
     report("dates=effective&by=code&match=customer:*&balances=false")
         .has(json!({"lines": [{"code": 2, "change": "780.00", "opening": null, "closing": null}]}));
     let csv = api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&dates=effective&format=csv")).is(200);
+    assert_eq!(csv.header("drachma-complete"), "false");
+    let by_posting = api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&by=name&format=csv")).is(200);
+    assert_eq!(by_posting.header("drachma-complete"), "true");
     csv.says("label,type,opening,debits,credits,change,closing\r\n\"Cash\",").says("\"'=Deposits\",liability,100.00,");
 
     let line = "report --ledger EUR --since 2020-10-01 --until 2020-11-01";

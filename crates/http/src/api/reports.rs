@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use axum::http::{HeaderName, HeaderValue};
 use drachma_client::books::{Books, By, Dated, Error, LedgerRef, ReportRequest};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -16,6 +17,8 @@ use crate::call::{Answer, Call, With};
 use crate::json::reports::{Chart, ClosePeriodRequest, ClosedPeriod, Closing, Report};
 use crate::json::text::{DateTime, Depth, Flag, LedgerId, Pattern};
 use crate::problem::{Problem, kinds};
+
+const COMPLETE: HeaderName = HeaderName::from_static("drachma-complete");
 
 /// The longest `Prefer: wait` for a report or a closing, in seconds.
 const LONGEST_WAIT: u64 = 900;
@@ -104,7 +107,11 @@ pub(crate) struct Asked {
 /// changes are the income statement. It has at most 10,000 lines. A user gets one at a time, and `Prefer: wait` may be up to 900.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/report", tag = "reports", params(Asked),
-    responses((status = 200, description = "The report.", content((Report = "application/json"), (String = "text/csv")))),
+    responses((
+        status = 200, description = "The report.",
+        content((Report = "application/json"), (String = "text/csv")),
+        headers(("Drachma-Complete" = String, description = "With CSV: `true` or `false`, like `complete` in JSON.")),
+    )),
 ))]
 pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
     let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, recompute, format } = asked;
@@ -129,7 +136,10 @@ pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
     call.allow_wait(LONGEST_WAIT);
     let report = in_turn(&mut call, |books, left| async move { books.report(&ledger.0, &request, left).await }).await?;
     if Format::is_csv(format, &call) {
-        return csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines));
+        let mut response = csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines))?;
+        let complete = if report.complete { "true" } else { "false" };
+        response.headers_mut().insert(COMPLETE, HeaderValue::from_static(complete));
+        return Ok(response);
     }
     call.ok(&Report::from(report))
 }
