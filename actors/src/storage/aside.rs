@@ -6,7 +6,8 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::snapshot::twins::Side;
@@ -17,6 +18,8 @@ use super::files::{self, Layout};
 use super::{StorageError, private};
 
 const CONFIRMED: &str = "confirmed";
+/// If a confirmed directory stays unchanged for this long, its deletion has failed.
+const OVERDUE: Duration = Duration::from_secs(60);
 
 /// Links the files of a replica whose records end before `end`. Returns their directory, which is durable.
 pub(super) fn link(
@@ -56,17 +59,45 @@ pub(super) fn end(layout: &Layout) -> Option<Position> {
     Some(Position { segment: segment.parse().ok()?, offset: offset.parse().ok()? })
 }
 
-/// Whether a replica stays until an operator deletes it, or that cannot be ruled out.
+/// Whether a replica stays, on purpose or because its deletion has failed; or whether that cannot be ruled out.
 pub(super) fn has_kept(layout: &Layout) -> bool {
-    let is_confirmed = |path: &PathBuf| path.extension().is_some_and(|it| it == CONFIRMED);
-    !files::entries(&layout.aside()).is_ok_and(|all| all.iter().all(is_confirmed))
+    !files::entries(&layout.aside()).is_ok_and(|all| all.iter().all(|path| is_about_to_go(path)))
+}
+
+fn is_confirmed(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == CONFIRMED)
+}
+
+/// Counting these, too, would raise an alert for a few seconds whenever a replica leaves.
+fn is_about_to_go(path: &Path) -> bool {
+    match fs::metadata(path).and_then(|it| it.modified()) {
+        Ok(changed) => is_confirmed(path) && changed.elapsed().unwrap_or_else(|ahead| ahead.duration()) < OVERDUE,
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
 }
 
 /// Deletes the replicas whose removal is confirmed.
 pub(super) fn delete_confirmed(layout: &Layout) -> Result<(), StorageError> {
-    let mut all = files::entries(&layout.aside())?.into_iter();
-    all.try_for_each(|path| match path.extension().is_some_and(|it| it == CONFIRMED) {
-        true => files::remove_directory(&path),
-        false => Ok(()),
-    })
+    let all = files::entries(&layout.aside())?;
+    all.iter().filter(|path| is_confirmed(path)).try_for_each(|path| files::remove_directory(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn a_confirmed_replica_counts_as_kept_once_its_deletion_is_overdue() {
+        let scratch = tempfile::tempdir().unwrap();
+        let layout = Layout::new(scratch.path());
+        let replica = layout.aside().join("g1-1.confirmed");
+        fs::create_dir_all(&replica).unwrap();
+        assert!(!has_kept(&layout));
+        fs::File::open(&replica).unwrap().set_modified(SystemTime::now() - 2 * OVERDUE).unwrap();
+        assert!(has_kept(&layout));
+        delete_confirmed(&layout).unwrap();
+        assert!(!has_kept(&layout));
+    }
 }
