@@ -5,7 +5,7 @@ use drachma_client::books::{Found, Of, Period, Read};
 use serde::Deserialize;
 
 use super::{csv, made};
-use crate::call::{Answer, Call, Nothing, With};
+use crate::call::{Answer, Call, Nothing, With, memory_of_records};
 use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
 use crate::json::responses::{
     Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement, UpdatePage,
@@ -233,7 +233,7 @@ pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer
         newest: order.map(|order| order == Order::Desc),
     };
     let paging = paging(cursor, limit);
-    call.reserve_records(paging.limit)?;
+    call.reserve(memory_of_statement(paging.limit, paging.cursor.is_none()))?;
     let statement = call.books().await?.statement(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
     if !Format::is_csv(format, &call) {
         return call.ok(&Statement::from(statement));
@@ -243,6 +243,11 @@ pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer
         response.headers_mut().insert(NEXT, HeaderValue::try_from(next.to_string()).expect("a cursor is ASCII"));
     }
     Ok(response)
+}
+
+/// The first page also reads as many updates as entries.
+fn memory_of_statement(limit: u32, is_first_page: bool) -> usize {
+    memory_of_records(limit) * if is_first_page { 2 } else { 1 }
 }
 
 #[derive(Deserialize)]
@@ -304,4 +309,15 @@ pub(crate) async fn read(With(mut call, Nothing {}): With<Nothing>) -> Answer {
         }
     }
     call.ok(&response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_page_of_a_statement_reserves_memory_for_its_updates() {
+        let list = memory_of_records(100);
+        assert_eq!([true, false].map(|is_first_page| memory_of_statement(100, is_first_page)), [2 * list, list]);
+    }
 }
