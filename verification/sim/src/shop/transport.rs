@@ -276,9 +276,12 @@ impl Exchange {
         // Another copy may have taken effect with other rights (hazard H26).
         let is_in_doubt = self.copies.len() > 1 && matches!(self.wanted, Wanted::Transact(..) | Wanted::Cancel(..));
         let denied = Got::Failed(if is_in_doubt { Status::Unknown } else { Status::Denied });
+        // A batch leaves out a transaction without a name that has simply committed.
+        let is_raw = matches!(&self.wanted, Wanted::Transact(_, transaction) if transaction.name().is_none());
+        let unlisted = is_raw.then(|| TransactionDone::from(TransferResult::Done(Outcome::Committed)));
         let done = match response {
             Response::Transaction(done) => Some(done),
-            Response::Transactions(done) => done.items.first().map(|item| &item.done),
+            Response::Transactions(done) => done.items.first().map(|item| &item.done).or(unlisted.as_ref()),
             Response::Late(item) => Some(&item.done),
             _ => None,
         };
@@ -287,7 +290,7 @@ impl Exchange {
             (_, Response::Refused(refused), _) if refused.why != Why::Malformed => None,
             (Wanted::Transact(txn, transaction), _, Some(done)) => match done.result {
                 TransferResult::Done(outcome) => {
-                    if transaction.name().is_none() {
+                    if is_raw {
                         settle_raw(*txn, outcome, history);
                     }
                     // A cancel answers every content.
