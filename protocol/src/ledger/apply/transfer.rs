@@ -93,18 +93,8 @@ impl LedgerState {
         deadline: LogTime,
     ) -> Submitted {
         let (txn, by) = (TxnId::from(transfer), author.number);
-        if txn.id == TransferId(0) {
-            return Submitted::now(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)));
-        }
-        if accounts[0] == Lookup::Remote {
-            return Submitted::now(TransferResult::Moved);
-        }
-        if let Err(barred) = Access::whole(self, &author.grant).transfer(transfer, accounts) {
-            planted!(Bug::DenialIsFinal => super::planted::record_denial(self, txn, by), else {});
-            return Submitted::now(barred.into());
-        }
-        if planted!(Bug::FenceBeforeOutcome => self.admission.fences.check(transfer).is_err(), else false) {
-            return Submitted::now(TransferResult::Done(Outcome::Rejected(Reason::PeriodClosed)));
+        if let Some(result) = refusal(self, transfer, accounts, author) {
+            return Submitted::now(result);
         }
         if let Some((outcome, replayed)) = self.history.known_transfer(transfer).answer() {
             return Submitted::Known { result: TransferResult::Done(outcome), replayed };
@@ -389,4 +379,20 @@ pub(crate) fn check_content(state: &LedgerState, transfer: &Transfer) -> Result<
     }
     let AccountId(debit) = transfer.debit;
     if debit == transfer.credit.0 { Err(OperationError::Never(Reason::SameAccount.into())) } else { Ok(()) }
+}
+
+/// The result of a transfer that is turned away before its id is looked up.
+fn refusal(state: &mut LedgerState, transfer: &Transfer, accounts: [Lookup; 2], by: &Author) -> Option<TransferResult> {
+    if transfer.id == TransferId(0) {
+        return Some(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)));
+    }
+    if accounts[0] == Lookup::Remote {
+        return Some(TransferResult::Moved);
+    }
+    if let Err(barred) = Access::whole(state, &by.grant).transfer(transfer, accounts) {
+        planted!(Bug::DenialIsFinal => super::planted::record_denial(state, transfer.into(), by.number), else {});
+        return Some(barred.into());
+    }
+    planted!(Bug::FenceBeforeOutcome => state.admission.fences.check(transfer).is_err(), else false)
+        .then_some(TransferResult::Done(Outcome::Rejected(Reason::PeriodClosed)))
 }
