@@ -82,7 +82,7 @@ fn every_hazard_of_backups_has_the_tests_that_are_listed() {
 
 #[test]
 fn every_hazard_of_lists_reports_and_events_has_the_tests_that_are_listed() {
-    assert_eq!(check("Lists, reports and events\n"), 16);
+    assert_eq!(check("Lists, reports and events\n"), 17);
 }
 
 #[test]

@@ -94,6 +94,19 @@ impl Api {
         self.ask("GET", path, "")
     }
 
+    /// Reads a stream from its start, until it ends or fails. Returns the text of all pages, and the last reply.
+    pub(crate) fn stream(&self, path: &str, query: &str) -> (String, Reply) {
+        let (mut text, mut from) = (String::new(), "start".to_owned());
+        loop {
+            let page = self.get(&format!("{path}?from={from}&{query}"));
+            text += &page.text;
+            if page.json["has_more"] != true {
+                return (text, page);
+            }
+            from = page.json["cursor"].as_str().unwrap().to_owned();
+        }
+    }
+
     pub(crate) fn put(&self, path: &str, body: Value) -> Reply {
         self.ask("PUT", path, body.to_string())
     }

@@ -73,7 +73,7 @@ fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
     let metadata =
         |value: &str| json!({"update": [{"ledger": "EUR", "name": "bank", "metadata": {"document": value}}]});
     api.pay("address:1", &json!({"writes": [{"key": key, "put": VALUE}]})).is(201);
-    assert!(api.get("/v1/changes?from=start&keys=").is(200).text.contains(&BASE64_STANDARD.encode(VALUE)));
+    assert!(api.stream("/v1/changes", "keys=").0.contains(&BASE64_STANDARD.encode(VALUE)));
     // Enough for a snapshot on every replica of the key's group.
     for round in 0..80 {
         api.pay(&format!("ballast:{round}"), &json!({"writes": [{"key": "customer/0", "put": "x".repeat(30_000)}]}))
@@ -107,9 +107,10 @@ fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
     }
     rig.expect(0, "status", "are erased on all nodes.");
 
-    api.get("/v1/changes?from=start&keys=").fails(410, "keys_trimmed");
+    api.stream("/v1/changes", "keys=").1.fails(410, "keys_trimmed");
     for stream in ["changes", "events"] {
-        let page = api.get(&format!("/v1/{stream}?from=start&limit=1000")).is(200).text;
+        let (page, last) = api.stream(&format!("/v1/{stream}"), "limit=1000");
+        last.is(200);
         let has = |marker: &str| page.contains(marker) || page.contains(&BASE64_STANDARD.encode(marker));
         assert!(page.contains("document:2") && !MARKERS.into_iter().any(has), "{page}");
     }

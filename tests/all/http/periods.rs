@@ -76,5 +76,5 @@ fn announces_each_closing_once(api: &Api) {
     assert_obeys(target, &events);
     let data = ["2020-10-01T00:00:00.000000Z", CLOSED_BEFORE].map(|before| json!({"data": closed(before)}));
     events.has(json!({"data": data})).says("finance");
-    api.get("/v1/changes").is(200).says("\"type\":\"period_closed\"");
+    assert_eq!(api.stream("/v1/changes", "limit=1000").0.matches("\"type\":\"period_closed\"").count(), 2);
 }

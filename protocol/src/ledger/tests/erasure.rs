@@ -13,9 +13,10 @@ const CAPACITY: Capacity =
 
 /// A group that keeps old values for ten seconds, at second 100.
 fn group(id: GroupId) -> World {
-    let mut world = World::new(id);
-    world.time = 100 * SECOND;
-    world.lead_with(2, CAPACITY);
+    let mut world =
+        World { ledger: Ledger::new(7, &genesis(id, Limits::default())), time: 100 * SECOND, log: Vec::new() };
+    let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
+    world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: CAPACITY }));
     world
 }
 

@@ -445,9 +445,9 @@ fn r16_r19_a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
 
     let mut authors = |by: &Grant| {
         let named = rows(&mut cluster, ChangeFilter::LEDGER, by, usize::MAX).into_iter().filter(|row| row.by.is_some());
-        Vec::from_iter(named.map(|row| row.what.updated().map(|it| it.account)))
+        Vec::from_iter(named.map(|row| row.txn.id))
     };
-    assert_eq!(authors(&manager), [Some(AccountId(1))]);
+    assert_eq!(authors(&manager), [TransferId(1); 2], "its update and its outcome");
     assert_eq!(authors(&names::user(&[UserRole::Poster], Some(1), None)), []);
 }
 
