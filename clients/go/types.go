@@ -4,11 +4,11 @@ package drachma
 
 import "time"
 
-// An account. With `at`, it has only the `balance` of that date, and none of the other amounts.
+// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the terms.
 type Account struct {
 	// The date that was asked for.
 	At time.Time `json:"at,omitzero"`
-	// The balance less `held`: what it can pay. With the rule `no_credit_balance`, the balance plus `incoming`.
+	// The balance less `held`. With the rule `no_credit_balance`, the balance plus `incoming`.
 	Available string `json:"available,omitzero"`
 	// Credits less debits.
 	Balance string `json:"balance"`
@@ -20,6 +20,7 @@ type Account struct {
 	Credits string `json:"credits,omitzero"`
 	// The sum of its posted debits.
 	Debits string `json:"debits,omitzero"`
+	Frozen Freeze `json:"frozen,omitzero"`
 	// Reserved by holds from this account.
 	Held string `json:"held,omitzero"`
 	// Whether it stores its past balances.
@@ -28,14 +29,23 @@ type Account struct {
 	Incoming string `json:"incoming,omitzero"`
 	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
 	Ledger string `json:"ledger"`
+	// With `include=metadata`: your own data, as it is now.
+	Metadata map[string]string `json:"metadata,omitzero"`
+	// `true` if the account has more than 1,024 pairs. `metadata` has the first by key.
+	MetadataTruncated bool `json:"metadata_truncated,omitzero"`
 	// The name of an account within its ledger. `42` is a name; the account with the number 42 is `~42`.
 	Name string `json:"name"`
 	// Its number, as the command line and the wire protocol know it.
 	Number string `json:"number"`
-	Rule   Rule   `json:"rule"`
+	// With the rule `no_overdraft`: how far `available` may fall below zero.
+	OverdraftLimit string `json:"overdraft_limit,omitzero"`
+	Rule           Rule   `json:"rule"`
+	// With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may
+	// be negative.
+	Spendable string `json:"spendable,omitzero"`
 }
 
-// A change to an account.
+// Closes or reopens an account.
 type AccountChange struct {
 	// Whether it refuses transfers. Closing needs a balance of zero and no holds.
 	Closed bool `json:"closed"`
@@ -76,6 +86,21 @@ const (
 	AccountTypeIncome    AccountType = "income"
 	AccountTypeExpense   AccountType = "expense"
 )
+
+// A change to an account, with at least one of `frozen`, `overdraft_limit` and `metadata`. What is left out stays
+// as it is.
+type AccountUpdate struct {
+	Frozen Freeze `json:"frozen,omitzero"`
+	// The name of a ledger. It is not all digits.
+	Ledger string `json:"ledger"`
+	// Pairs to set; an empty value deletes one. They can be erased. All updates together have at most 128 entries and
+	// 4 KiB.
+	Metadata map[string]string `json:"metadata,omitzero"`
+	// The name of an account within its ledger. `42` is a name; the account with the number 42 is `~42`.
+	Name string `json:"name"`
+	// How far `available` may fall below zero. It may be less than the present debt. Needs the rule `no_overdraft`.
+	OverdraftLimit string `json:"overdraft_limit,omitzero"`
+}
 
 // The writes that the responding nodes have answered.
 type Activity struct {
@@ -121,6 +146,9 @@ type AmountsRequest struct {
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
+	// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role
+	// `manager`.
+	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
 	Writes []Write `json:"writes,omitzero"`
 }
@@ -145,6 +173,9 @@ type BatchItem struct {
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
+	// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role
+	// `manager`.
+	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
 	Writes []Write `json:"writes,omitzero"`
 }
@@ -202,12 +233,14 @@ type Cancellation struct {
 // One change. Its `type` decides which members it has. Accounts, amounts and user data are decimal numbers in
 // strings.
 type Change struct {
-	// The number of the account that was created, closed or opened.
+	// The number of the account that was created, updated, forced to pay, closed or opened.
 	Account string `json:"account,omitzero"`
 	// The name of a new account, if it has one.
 	AccountName string `json:"account_name,omitzero"`
 	// In the ledger's smallest unit. Of a hold: the amount that it reserved.
 	Amount string `json:"amount,omitzero"`
+	// Of `period_closed`: the first moment that stays open.
+	ClosedBefore time.Time `json:"closed_before,omitzero"`
 	// Your own type of transfer or account.
 	Code int `json:"code,omitzero"`
 	// The number of the account that is paid.
@@ -220,7 +253,8 @@ type Change struct {
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
 	// `history`.
-	Flags []string `json:"flags,omitzero"`
+	Flags  []string `json:"flags,omitzero"`
+	Frozen Freeze   `json:"frozen,omitzero"`
 	// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`.
 	ID string `json:"id,omitzero"`
 	// The key, in base64.
@@ -229,8 +263,13 @@ type Change struct {
 	Ledger int64 `json:"ledger,omitzero"`
 	// Of `ledger_defined`: its name.
 	LedgerName string `json:"ledger_name,omitzero"`
+	// Of `account_updated`: the limit afterwards, in the ledger's smallest unit.
+	OverdraftLimit string `json:"overdraft_limit,omitzero"`
 	// Of `hold_posted`: the part of `amount` that was posted.
-	Posted string `json:"posted,omitzero"`
+	Posted         string `json:"posted,omitzero"`
+	PreviousFrozen Freeze `json:"previous_frozen,omitzero"`
+	// Of `account_updated`: the limit before.
+	PreviousOverdraftLimit string `json:"previous_overdraft_limit,omitzero"`
 	// Why it was rejected.
 	Reason string `json:"reason,omitzero"`
 	// Of `ledger_defined`: the number of digits after the point.
@@ -258,9 +297,9 @@ type ChangePage struct {
 
 // The selected changes of one transaction. They took effect together.
 type ChangeTransaction struct {
-	// The user who sent it. Only users who may read everything get it.
+	// The user who sent it. Only users who may read everything get it; of an update, the ledger's managers do, too.
 	By string `json:"by"`
-	// New accounts, holds, closed and reopened accounts, transfers, keys and rejections, in this order.
+	// New accounts, holds, closed and reopened accounts, transfers, updates, keys and rejections, in this order.
 	Changes []Change `json:"changes"`
 	// The place after this transaction. Store it together with your results, and each change takes effect exactly
 	// once.
@@ -285,6 +324,9 @@ const (
 	ChangeTypeAccountCreated ChangeType = "account_created"
 	ChangeTypeAccountClosed  ChangeType = "account_closed"
 	ChangeTypeAccountOpened  ChangeType = "account_opened"
+	ChangeTypeAccountUpdated ChangeType = "account_updated"
+	ChangeTypeAccountForced  ChangeType = "account_forced"
+	ChangeTypePeriodClosed   ChangeType = "period_closed"
 	ChangeTypeTransferPosted ChangeType = "transfer_posted"
 	ChangeTypeHoldBegun      ChangeType = "hold_begun"
 	ChangeTypeHoldPosted     ChangeType = "hold_posted"
@@ -310,6 +352,29 @@ type ChartLine struct {
 	// Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments.
 	Match string      `json:"match,omitzero"`
 	Type  AccountType `json:"type"`
+}
+
+// Closes a ledger's periods.
+type ClosePeriodRequest struct {
+	// The first moment that stays open. It must have passed.
+	Before time.Time `json:"before"`
+	// With `false`, the totals of the chart are not computed and kept.
+	KeepTotals *bool `json:"keep_totals,omitzero"`
+}
+
+// The result of closing a period.
+type ClosedPeriod struct {
+	// Transfers with an earlier effective date are rejected.
+	ClosedBefore time.Time `json:"closed_before"`
+	// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it
+	// with a longer one.
+	TotalsKept bool `json:"totals_kept"`
+}
+
+// How far a ledger is closed.
+type Closing struct {
+	// Transfers with an earlier effective date are rejected. It is left out if no period is closed.
+	ClosedBefore time.Time `json:"closed_before,omitzero"`
 }
 
 // A change of groups, members or shards, as `drachma events` lists it.
@@ -533,6 +598,8 @@ type Entry struct {
 	Code int `json:"code"`
 	// The date for which it counts, if the request gave one.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// `true` if it was forced.
+	Forced bool `json:"forced,omitzero"`
 	// The metadata of its transaction.
 	Metadata map[string]string `json:"metadata,omitzero"`
 	// The other account.
@@ -563,13 +630,20 @@ type EventData struct {
 	// The account that caused the rejection.
 	Account string `json:"account,omitzero"`
 	// Of a new account: your own account type.
-	AccountCode int `json:"account_code,omitzero"`
+	AccountCode int    `json:"account_code,omitzero"`
+	After       *Terms `json:"after,omitzero"`
 	// When it was decided.
-	At time.Time `json:"at,omitzero"`
+	At     time.Time `json:"at,omitzero"`
+	Before *Terms    `json:"before,omitzero"`
+	// Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
+	// get it.
+	By string `json:"by,omitzero"`
 	// The hold that it captures.
 	Captures string `json:"captures,omitzero"`
-	// Of an account: whether it refuses transfers.
+	// Of an account that was created, closed or reopened: whether it refuses transfers.
 	Closed bool `json:"closed,omitzero"`
+	// Of `period.closed`: the first moment that stays open.
+	ClosedBefore time.Time `json:"closed_before,omitzero"`
 	// Why it was rejected.
 	Code string `json:"code,omitzero"`
 	// The accounts in its `create`.
@@ -581,10 +655,12 @@ type EventData struct {
 	Hold  *HoldTerms `json:"hold,omitzero"`
 	// The name of the transaction. Of `hold.expired`: the name of the hold.
 	ID string `json:"id,omitzero"`
-	// Of an account: its ledger.
+	// Of an account or a closed period: its ledger.
 	Ledger string `json:"ledger,omitzero"`
 	// Your own data.
 	Metadata map[string]string `json:"metadata,omitzero"`
+	// Of an update: `true` if it has set or deleted metadata. The pairs are not recorded.
+	MetadataChanged bool `json:"metadata_changed,omitzero"`
 	// Of an account: its name.
 	Name    string  `json:"name,omitzero"`
 	Outcome Outcome `json:"outcome,omitzero"`
@@ -602,6 +678,8 @@ type EventData struct {
 	// The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is
 	// released.
 	Transfers []Transfer `json:"transfers,omitzero"`
+	// The accounts in its `update`.
+	Updated []UpdatedAccount `json:"updated,omitzero"`
 }
 
 // A part of the stream of events.
@@ -625,6 +703,7 @@ const (
 	EventTypeHoldExpired          EventType = "hold.expired"
 	EventTypeAccountCreated       EventType = "account.created"
 	EventTypeAccountUpdated       EventType = "account.updated"
+	EventTypePeriodClosed         EventType = "period.closed"
 )
 
 // The amounts of a total.
@@ -640,6 +719,18 @@ type Figures struct {
 	// The balance at the start of the period; absent with `balances=false`.
 	Opening string `json:"opening,omitzero"`
 }
+
+// Which transfers an account rejects with `frozen`. Releases and expiry always pass.
+//   - `no`: none.
+//   - `debits`: new debits and holds. Captures pass.
+//   - `all`: also credits and captures.
+type Freeze string
+
+const (
+	FreezeNo     Freeze = "no"
+	FreezeDebits Freeze = "debits"
+	FreezeAll    Freeze = "all"
+)
 
 // The state of this server.
 type Health struct {
@@ -807,6 +898,9 @@ type NewTransfer struct {
 	Amount string `json:"amount,omitzero"`
 	// Your own transfer type; 1 by default.
 	Code *int `json:"code,omitzero"`
+	// `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its
+	// transfers from an account, or none, and no hold.
+	Force bool `json:"force,omitzero"`
 	// The account to debit.
 	From string `json:"from"`
 	// The name of a ledger. It is not all digits.
@@ -900,7 +994,8 @@ type ReadsResponse struct {
 
 // The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
 type Report struct {
-	// Whether no transfer can join the period. Never by effective dates. A new chart still regroups it.
+	// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still
+	// regroups it.
 	Complete bool `json:"complete"`
 	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
 	Ledger string `json:"ledger"`
@@ -943,7 +1038,8 @@ type ReportTotals struct {
 }
 
 // The limit on an account's balance.
-//   - `no_overdraft`, the default: never below zero.
+//   - `no_overdraft`, the default: no debit takes it below zero, or below its `overdraft_limit`, unless the debit is
+//     forced.
 //   - `no_credit_balance`: never above zero.
 //   - `always_zero`: both, so money can only pass through within one transaction.
 //   - `none`: any balance, as for the account through which money enters the ledger.
@@ -982,8 +1078,8 @@ type ScanRead struct {
 type Statement struct {
 	// The balance at its end. Unless the statement is complete, later pages may show another one.
 	Closing string `json:"closing"`
-	// Whether the period has ended and nothing in it is in doubt, so that it never changes. Never true by effective
-	// dates.
+	// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
+	// must be closed.
 	Complete bool `json:"complete"`
 	// The entries, in the order of posting or its reverse.
 	Data []Entry `json:"data"`
@@ -991,6 +1087,32 @@ type Statement struct {
 	Next string `json:"next"`
 	// The balance at the start of the period.
 	Opening string `json:"opening"`
+	// In the first page: the account's updates in the period.
+	Updates []TermsChange `json:"updates,omitzero"`
+	// If the period may have more updates: the `cursor` with which the list of updates continues.
+	UpdatesNext string `json:"updates_next,omitzero"`
+}
+
+// The freeze and the overdraft limit of an account.
+type Terms struct {
+	Frozen Freeze `json:"frozen"`
+	// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but
+	// not `50` or `0.001`. Responses have exactly the ledger's scale.
+	OverdraftLimit string `json:"overdraft_limit"`
+}
+
+// A committed update of an account.
+type TermsChange struct {
+	After Terms `json:"after"`
+	// When it took effect.
+	At     time.Time `json:"at"`
+	Before Terms     `json:"before"`
+	// The user who sent it. Only the ledger's managers, and users who may read everything, get it.
+	By string `json:"by,omitzero"`
+	// `true` if it has set or deleted metadata. The pairs are not recorded.
+	MetadataChanged bool `json:"metadata_changed,omitzero"`
+	// Its transaction, if that has a name that the user may see.
+	Transaction string `json:"transaction,omitzero"`
 }
 
 // The record of a transaction. Members marked *current* are only in `GET /v1/transactions/{id}`; all others never
@@ -1033,6 +1155,8 @@ type Transaction struct {
 	Reverses string `json:"reverses,omitzero"`
 	// The transfers that it captures, releases or reverses, then its own.
 	Transfers []Transfer `json:"transfers"`
+	// The accounts in its `update`.
+	Updated []UpdatedAccount `json:"updated,omitzero"`
 }
 
 // A page of a list. It may be short or empty before the end.
@@ -1063,6 +1187,9 @@ type TransactionRequest struct {
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
+	// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role
+	// `manager`.
+	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
 	Writes []Write `json:"writes,omitzero"`
 }
@@ -1077,6 +1204,8 @@ type Transfer struct {
 	// Your own transfer type.
 	Code   int    `json:"code"`
 	Effect Effect `json:"effect"`
+	// `true` if the transaction forces the debits of `from`.
+	Forced bool `json:"forced,omitzero"`
 	// The debit account. In a reversal, it is the account that pays back.
 	From string `json:"from"`
 	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
@@ -1103,6 +1232,26 @@ type TrialBalance struct {
 	Ledger string `json:"ledger"`
 }
 
+// A page of a list. It may be short or empty before the end.
+type UpdatePage struct {
+	// The rows.
+	Data []TermsChange `json:"data"`
+	// The `cursor` for the next page. Only null ends the list.
+	Next string `json:"next"`
+}
+
+// An account that a transaction has updated, with the terms that it has set. Metadata is not recorded.
+type UpdatedAccount struct {
+	Frozen Freeze `json:"frozen,omitzero"`
+	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
+	Ledger string `json:"ledger"`
+	// The name of an account within its ledger. `42` is a name; the account with the number 42 is `~42`.
+	Name string `json:"name"`
+	// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but
+	// not `50` or `0.001`. Responses have exactly the ledger's scale.
+	OverdraftLimit string `json:"overdraft_limit,omitzero"`
+}
+
 // The user of a token, and its rights. A missing list means all.
 type Whoami struct {
 	// The cluster's id.
@@ -1117,7 +1266,8 @@ type Whoami struct {
 	Names []string `json:"names,omitzero"`
 	// Whether this server refuses all changes, as `drachma console` does.
 	ReadOnly bool `json:"read_only"`
-	// `reader`, `poster`, `importer`, `manager`, `operator` or `admin`, without those that another one includes.
+	// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator` or `admin`, without those that another one
+	// includes.
 	Roles []string `json:"roles"`
 	// Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are
 	// checked.

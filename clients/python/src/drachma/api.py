@@ -17,13 +17,18 @@ class Account(TypedDict):
     code: int
     credits: NotRequired[str]
     debits: NotRequired[str]
+    frozen: NotRequired[Freeze]
     held: NotRequired[str]
     history: bool
     incoming: NotRequired[str]
     ledger: str
+    metadata: NotRequired[dict[str, str]]
+    metadata_truncated: NotRequired[bool]
     name: str
     number: str
+    overdraft_limit: NotRequired[str]
     rule: Rule
+    spendable: NotRequired[str]
 
 
 class AccountChange(TypedDict):
@@ -49,6 +54,14 @@ class AccountRequest(TypedDict):
 AccountType = Literal["asset", "liability", "equity", "income", "expense"]
 
 
+class AccountUpdate(TypedDict):
+    frozen: NotRequired[Freeze]
+    ledger: str
+    metadata: NotRequired[dict[str, str]]
+    name: str
+    overdraft_limit: NotRequired[str]
+
+
 class AmountsRequest(TypedDict):
     amounts: NotRequired[list[str]]
     conditions: NotRequired[list[Condition]]
@@ -59,6 +72,7 @@ class AmountsRequest(TypedDict):
     metadata: NotRequired[dict[str, str]]
     reference: NotRequired[str]
     transfers: NotRequired[list[NewTransfer]]
+    update: NotRequired[list[AccountUpdate]]
     writes: NotRequired[list[Write]]
 
 
@@ -71,6 +85,7 @@ class BatchItem(TypedDict):
     metadata: NotRequired[dict[str, str]]
     reference: NotRequired[str]
     transfers: NotRequired[list[NewTransfer]]
+    update: NotRequired[list[AccountUpdate]]
     writes: NotRequired[list[Write]]
 
 
@@ -106,17 +121,22 @@ class Change(TypedDict):
     account: NotRequired[str]
     account_name: NotRequired[str]
     amount: NotRequired[str]
+    closed_before: NotRequired[str]
     code: NotRequired[int]
     credit: NotRequired[str]
     debit: NotRequired[str]
     effective_at: NotRequired[str]
     expires_at: NotRequired[str]
     flags: NotRequired[list[str]]
+    frozen: NotRequired[Freeze]
     id: NotRequired[str]
     key: NotRequired[str]
     ledger: NotRequired[int]
     ledger_name: NotRequired[str]
+    overdraft_limit: NotRequired[str]
     posted: NotRequired[str]
+    previous_frozen: NotRequired[Freeze]
+    previous_overdraft_limit: NotRequired[str]
     reason: NotRequired[str]
     scale: NotRequired[int]
     type: ChangeType
@@ -142,7 +162,7 @@ class ChangeTransaction(TypedDict):
     timestamp: str
 
 
-ChangeType = Literal["ledger_defined", "account_created", "account_closed", "account_opened", "transfer_posted", "hold_begun", "hold_posted", "hold_voided", "hold_expired", "key_set", "key_deleted", "rejected"]
+ChangeType = Literal["ledger_defined", "account_created", "account_closed", "account_opened", "account_updated", "account_forced", "period_closed", "transfer_posted", "hold_begun", "hold_posted", "hold_voided", "hold_expired", "key_set", "key_deleted", "rejected"]
 
 
 class Chart(TypedDict):
@@ -154,6 +174,20 @@ class ChartLine(TypedDict):
     label: str
     match: NotRequired[str]
     type: AccountType
+
+
+class ClosePeriodRequest(TypedDict):
+    before: str
+    keep_totals: NotRequired[bool]
+
+
+class ClosedPeriod(TypedDict):
+    closed_before: str
+    totals_kept: bool
+
+
+class Closing(TypedDict):
+    closed_before: NotRequired[str]
 
 
 class CodeSums(TypedDict):
@@ -192,6 +226,7 @@ class Entry(TypedDict):
     balance: str
     code: int
     effective_at: NotRequired[str]
+    forced: NotRequired[bool]
     metadata: NotRequired[dict[str, str]]
     other: str
     reference: NotRequired[str]
@@ -209,9 +244,13 @@ class Event(TypedDict):
 class EventData(TypedDict):
     account: NotRequired[str]
     account_code: NotRequired[int]
+    after: NotRequired[Terms]
     at: NotRequired[str]
+    before: NotRequired[Terms]
+    by: NotRequired[str]
     captures: NotRequired[str]
     closed: NotRequired[bool]
+    closed_before: NotRequired[str]
     code: NotRequired[str]
     created: NotRequired[list[CreatedAccount]]
     effective_at: NotRequired[str]
@@ -220,6 +259,7 @@ class EventData(TypedDict):
     id: NotRequired[str]
     ledger: NotRequired[str]
     metadata: NotRequired[dict[str, str]]
+    metadata_changed: NotRequired[bool]
     name: NotRequired[str]
     outcome: NotRequired[Outcome]
     pointer: NotRequired[str]
@@ -229,6 +269,7 @@ class EventData(TypedDict):
     reverses: NotRequired[str]
     rule: NotRequired[Rule]
     transfers: NotRequired[list[Transfer]]
+    updated: NotRequired[list[UpdatedAccount]]
 
 
 class EventPage(TypedDict):
@@ -238,7 +279,7 @@ class EventPage(TypedDict):
     has_more: bool
 
 
-EventType = Literal["transaction.committed", "transaction.rejected", "hold.expired", "account.created", "account.updated"]
+EventType = Literal["transaction.committed", "transaction.rejected", "hold.expired", "account.created", "account.updated", "period.closed"]
 
 
 class Figures(TypedDict):
@@ -247,6 +288,9 @@ class Figures(TypedDict):
     credits: str
     debits: str
     opening: NotRequired[str]
+
+
+Freeze = Literal["no", "debits", "all"]
 
 
 class Health(TypedDict):
@@ -326,6 +370,7 @@ class NewHold(TypedDict):
 NewTransfer = TypedDict("NewTransfer", {
     "amount": "NotRequired[str]",
     "code": "NotRequired[int]",
+    "force": "NotRequired[bool]",
     "from": "str",
     "ledger": "str",
     "sweep": "NotRequired[bool]",
@@ -422,6 +467,22 @@ class Statement(TypedDict):
     data: list[Entry]
     next: str | None
     opening: str
+    updates: NotRequired[list[TermsChange]]
+    updates_next: NotRequired[str]
+
+
+class Terms(TypedDict):
+    frozen: Freeze
+    overdraft_limit: str
+
+
+class TermsChange(TypedDict):
+    after: Terms
+    at: str
+    before: Terms
+    by: NotRequired[str]
+    metadata_changed: NotRequired[bool]
+    transaction: NotRequired[str]
 
 
 class Transaction(TypedDict):
@@ -444,6 +505,7 @@ class Transaction(TypedDict):
     reversals: NotRequired[list[str]]
     reverses: NotRequired[str]
     transfers: list[Transfer]
+    updated: NotRequired[list[UpdatedAccount]]
 
 
 class TransactionPage(TypedDict):
@@ -460,6 +522,7 @@ class TransactionRequest(TypedDict):
     metadata: NotRequired[dict[str, str]]
     reference: NotRequired[str]
     transfers: NotRequired[list[NewTransfer]]
+    update: NotRequired[list[AccountUpdate]]
     writes: NotRequired[list[Write]]
 
 
@@ -468,6 +531,7 @@ Transfer = TypedDict("Transfer", {
     "captured": "NotRequired[str]",
     "code": "int",
     "effect": "Effect",
+    "forced": "NotRequired[bool]",
     "from": "str",
     "ledger": "str",
     "reversed": "NotRequired[str]",
@@ -482,6 +546,18 @@ class TrialBalance(TypedDict):
     credits: str
     debits: str
     ledger: str
+
+
+class UpdatePage(TypedDict):
+    data: list[TermsChange]
+    next: str | None
+
+
+class UpdatedAccount(TypedDict):
+    frozen: NotRequired[Freeze]
+    ledger: str
+    name: str
+    overdraft_limit: NotRequired[str]
 
 
 class Whoami(TypedDict):
