@@ -253,7 +253,7 @@ impl Attempt {
                 let (transaction, note) = *sent;
                 return match decision.and_then(|decision| decided(&transaction, note, decision)) {
                     Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
-                    None => undecided(status, &transaction).map(Next::Wait),
+                    None => undecided(status, &call.payment).map(Next::Wait),
                 };
             }
             (Phase::Rival(refusal), Ok(Answer::Record(reply))) => match reply {
@@ -330,21 +330,25 @@ fn decided(transaction: &Transaction, note: Note, decision: Decision) -> Option<
     Some(Stored { note: Some(note).filter(|_| !record.note.is_empty()), record })
 }
 
+/// A group does not say which right is missing, so this begins with the special roles that the payment needs.
+fn denied(payment: &Payment) -> Error {
+    let roles = [
+        (!payment.update.is_empty(), "an update needs the role manager; or "),
+        (payment.transfers.iter().any(|leg| leg.force), "a forced transfer needs the role forcer; or "),
+        (payment.effective_at.is_some(), "an effective date needs the role importer; or "),
+    ];
+    let roles: String = roles.into_iter().filter(|(is_needed, _)| *is_needed).map(|(_, text)| text).collect();
+    // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
+    let others = "the user lacks a role, a ledger, a key or the right to this name or its home; or an amount exceeds its \
+                  max_amount; or a paying account does not exist";
+    Error::refused(Code::Denied, format!("{roles}{others}"))
+}
+
 /// What follows a transaction that has got no decision.
-fn undecided(status: Status, sent: &Transaction) -> Result<Phase, Error> {
+fn undecided(status: Status, payment: &Payment) -> Result<Phase, Error> {
     match status {
         Status::IdConflict(_) => Ok(Phase::Rival(None)),
-        Status::Denied if sent.updates().next().is_some() => Err(Error::refused(
-            Code::Denied,
-            "an update needs the role manager, and a forced transfer the role forcer; or the user lacks a ledger, a key or the \
-             right to this name; or an amount exceeds its max_amount; or a paying account does not exist",
-        )),
-        // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
-        Status::Denied => Err(Error::refused(
-            Code::Denied,
-            "the user lacks a role, a ledger, a key or the right to this name or its home; or an amount exceeds its \
-             max_amount; or a paying account does not exist",
-        )),
+        Status::Denied => Err(denied(payment)),
         Status::Rejected(Reason::TooLarge) => {
             Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))
         }

@@ -175,6 +175,8 @@ fn forcing_needs_its_own_role(rig: &Rig, api: &Api) {
     officer.pay("x:1", &frozen("x:dana", "all")).is(201);
     let late = json!({"transfers": [forced("x:dana", "bank", "87.50")]});
     officer.pay("x:2", &late).fails(403, "denied").says("forcer");
+    let dated = json!({"transfers": late["transfers"], "effective_at": "2020-10-30T00:00:00Z"});
+    clearing.pay("x:2", &dated).fails(403, "denied").says("importer");
     let mixed = json!({"transfers": [forced("x:dana", "bank", "1.00"), leg("x:dana", "x:eve", "1.00")]});
     clearing.pay("x:2", &mixed).fails(400, "invalid_request").has(json!({"pointer": "#/transfers/1/force"}));
     let first = clearing.pay("x:2", &late).is(201).has(json!({"transfers": [{"forced": true}], "updated": null}));
