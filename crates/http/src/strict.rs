@@ -35,8 +35,10 @@ pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let is_amount = ["/amount", "/at_least", "/at_most", "/overdraft_limit"].iter().any(|end| pointer.ends_with(end))
         && !pointer.contains("/metadata/")
         || pointer.starts_with("/amounts/");
-    let kind = if is_amount { &kinds::INVALID_AMOUNT } else { &kinds::INVALID_REQUEST };
     let text = error.to_string();
+    // No other way to write the amount would help a member that is unknown.
+    let is_unknown = text.starts_with("unknown field");
+    let kind = if is_amount && !is_unknown { &kinds::INVALID_AMOUNT } else { &kinds::INVALID_REQUEST };
     Err(kind.because(text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text)).at(&pointer))
 }
 

@@ -49,6 +49,7 @@ fn a_body_has_only_one_reading() {
         ("[]", "invalid_request #"),
         ("null", "invalid_request #"),
         (r#"{"transfer":[]}"#, "invalid_request #/transfer"),
+        (r#"{"overdraft_limit":"5.00"}"#, "invalid_request #/overdraft_limit"),
         (r#"{"hold":null}"#, "invalid_request #/hold"),
         (r#"{"hold":[5]}"#, "invalid_request #/hold"),
         (r#"{"hold":{"seconds":0}}"#, "invalid_request #/hold/seconds"),
