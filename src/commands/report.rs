@@ -164,8 +164,12 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
     let lines = table(&["label", "type"], lines.collect());
     // Only the totals in JSON have a column for it.
     let say_final = || {
-        if found.complete && asked.dates == Dated::Effective {
-            output::remark("The period is closed, so these figures are final");
+        if asked.dates == Dated::Effective {
+            output::remark(if found.complete {
+                "The period is closed, so these figures are final"
+            } else {
+                "These figures are not final; `drachma ledger closing LEDGER` shows how far the ledger is closed"
+            });
         }
     };
     if let Some(format) = args.format {

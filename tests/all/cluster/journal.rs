@@ -172,9 +172,10 @@ fn shape(groups: usize) -> String {
 fn check_commands(rig: &Rig, journal: &[Entry]) {
     for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
         let line = format!("report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
-        // Progress may follow, on standard error.
+        // Progress and the remark on the open period may follow, on standard error.
         let (live, saved) = (rig.says(0, &line), rig.says(0, &format!("{line} --backup saved")));
-        assert!(saved.starts_with(&live), "{live}{saved}");
+        let figures = live.split_once("These figures are not final").map_or(live.as_str(), |(figures, _)| figures);
+        assert!(saved.starts_with(figures), "{live}{saved}");
     }
     let label = "Frais\u{a0}bancaires";
     let chart = json!({"lines": [{"label": label, "type": "expense", "match": "*"}]});

@@ -47,6 +47,7 @@ fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_rec
     rig.expect(2, CLOSE, "--yes");
     rig.expect(2, "ledger close-period EUR --before 2999-01-01 --yes", "has not ended");
     rig.expect(0, REPORT, "\"complete\":false");
+    rig.expect(0, &REPORT.replace(" --output json", ""), "figures are not final");
     rig.expect(0, &format!("{CLOSE} --yes --output json"), "\"totals_kept\":true");
     rig.expect(0, CLOSE, "already closed");
     rig.expect(1, "ledger close-period EUR --before 2020-10-01", "later date");
