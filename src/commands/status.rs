@@ -72,12 +72,16 @@ async fn show_replicas(context: &Context) -> Outcome {
             rows.push(replica_row(group.id, replica, replicas::absence(&groups, replica.node), remarks));
         }
     }
-    output::print(context.format, &REPLICAS, &rows)?;
-    overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
-    if context.format == Format::Table {
-        let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
-        erasure(&all).into_iter().for_each(output::remark);
+    let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
+    let (erased, mut headers) = (erasure(&all), REPLICAS.to_vec());
+    // Like the cursor of a page, this is in the last row, so that every line stays a replica.
+    if let (Format::Json, Some((date, except)), Some(last)) = (context.format, &erased, rows.last_mut()) {
+        headers.extend(["erased_before", "erased_except"]);
+        last.extend([Cell::Moment(*date), Cell::List(except.iter().map(NodeId::to_string).collect())]);
     }
+    output::print(context.format, &headers, &rows)?;
+    overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
+    erased.filter(|_| context.format == Format::Table).map(erasure_line).into_iter().for_each(output::remark);
     if context.settings.is_restored()
         && let Err(unfinished) = context.require_restored().await
     {
@@ -103,12 +107,17 @@ async fn show_replicas(context: &Context) -> Outcome {
 }
 
 /// How far the cluster has erased, and which nodes that does not cover. `None` if no node erases.
-fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<String> {
+fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<(u64, Vec<NodeId>)> {
     let before = |status: &Option<&NodeStatus>| Some((*status)?.erasure.as_ref()?.before.0).filter(|date| *date > 0);
-    let date = drachma_formats::date::show(nodes.iter().filter_map(|(_, status)| before(status)).min()?);
+    let date = nodes.iter().filter_map(|(_, status)| before(status)).min()?;
     let others = Vec::from_iter(nodes.iter().filter(|(_, status)| before(status).is_none()).map(|(node, _)| *node));
+    Some((date, others))
+}
+
+fn erasure_line((date, others): (u64, Vec<NodeId>)) -> String {
+    let date = drachma_formats::date::show(date);
     let except = if others.is_empty() { String::new() } else { format!(" except {}", output::list(others)) };
-    Some(format!("Values of keys that were replaced before {date} are erased on all nodes{except}."))
+    format!("Values of keys that were replaced before {date} are erased on all nodes{except}.")
 }
 
 /// Prints an error for each data group that does not serve.
@@ -305,7 +314,7 @@ mod tests {
             ..node_status(NodeId(1), Vec::new())
         };
         let (early, late, unknown) = (status(60), status(120), status(0));
-        let line = |others| erasure(&[(NodeId(1), Some(&late)), (NodeId(2), others)]).unwrap();
+        let line = |others| erasure(&[(NodeId(1), Some(&late)), (NodeId(2), others)]).map(erasure_line).unwrap();
         assert!(line(Some(&early)).contains("T00:01:00") && line(Some(&early)).ends_with("on all nodes."));
         for other in [None, Some(&unknown)] {
             assert!(line(other).contains("T00:02:00") && line(other).ends_with("on all nodes except n2."));

@@ -2,7 +2,7 @@
 
 import { dataGroups, stateOf } from './cluster.js';
 import { h, patch, svg } from './dom.js';
-import { bytes, compact, count, duration, plural, sum } from './format.js';
+import { bytes, compact, count, date, duration, plural, sum } from './format.js';
 import { badge, meter } from './ui.js';
 
 /** With more shards, cells are too small for their numbers. */
@@ -21,7 +21,8 @@ function replicaChip(report, group, replica) {
 }
 
 function nodeChip(node, tone, text, lag) {
-  const title = [node.address, node.zone && `zone ${node.zone}`, node.uptime_seconds && `up for ${duration(node.uptime_seconds * 1000)}`];
+  const title = [node.address, node.zone && `zone ${node.zone}`, node.uptime_seconds && `up for ${duration(node.uptime_seconds * 1000)}`,
+    node.erased_before && `has erased values replaced before ${date(node.erased_before)} UTC`];
   return h('li.node', { class: tone, title: title.filter(Boolean).join(', ') },
     h('strong', node.id), ' ', lag && h('span.lag', lag), ' ', h('span.role', text));
 }

@@ -106,6 +106,8 @@ fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
         assert_eq!(found(&directory(node)), []);
     }
     rig.expect(0, "status", "are erased on all nodes.");
+    rig.expect(0, "status --output json", r#""erased_before":"2"#);
+    assert!(api.get("/v1/cluster").is(200).json["nodes"][0]["erased_before"].is_string());
 
     api.stream("/v1/changes", "keys=").1.fails(410, "keys_trimmed");
     for stream in ["changes", "events"] {
@@ -128,6 +130,7 @@ fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
     fs::create_dir_all(&aside).unwrap();
     until("the stall is reported", is_stalled);
     rig.expect(0, "status", "are erased on all nodes except n1.");
+    rig.expect(0, "status --output json", r#""erased_except":["n1"]"#);
     fs::remove_dir(&aside).unwrap();
     until("the stall has ended", || !is_stalled());
 }

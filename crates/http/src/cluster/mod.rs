@@ -110,6 +110,7 @@ fn node_of(
     statuses: &BTreeMap<NodeId, NodeStatus>,
     groups: &[Group],
 ) -> ClusterNode {
+    let erasure = statuses.get(&id).and_then(|status| status.erasure.as_ref());
     ClusterNode {
         id: id.to_string(),
         address: address.to_owned(),
@@ -120,6 +121,7 @@ fn node_of(
             Absence::Unreachable => "unreachable",
         },
         uptime_seconds: statuses.get(&id).map(|status| status.uptime / 1_000_000),
+        erased_before: erasure.filter(|it| it.before > Date(0)).map(|it| date::show(it.before.0)),
     }
 }
 

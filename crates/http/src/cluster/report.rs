@@ -48,6 +48,10 @@ pub(crate) struct ClusterNode {
     /// The time since its process started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uptime_seconds: Option<u64>,
+    /// Its files have no value of a key that was replaced before this date. Absent if it reports no such date.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(format = DateTime))]
+    pub erased_before: Option<String>,
 }
 
 /// A group of replicas.
