@@ -39,6 +39,7 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
     for stranger in [&till, &tenant] {
         stranger.post(CLOSE, before("11-01")).fails(403, "denied");
     }
+    till.post(CLOSE, before("11-01")).says("needs the role manager");
     api.post(CLOSE, json!({"before": "2999-01-01T00:00:00Z"}))
         .fails(400, "invalid_request")
         .has(json!({"pointer": "#/before"}));

@@ -7,10 +7,18 @@ use drachma_payments::{Closer, PeriodAnswer, PeriodMachine, PeriodQuestion, Tota
 use drachma_types::ids::AccountId;
 use drachma_types::model::{Operation, Reply};
 
-use super::{Books, Date, Error, Ledger, LedgerRef, Made, Until};
+use super::{Books, Code, Date, Error, Ledger, LedgerRef, Made, Until};
 use crate::all_groups::learn_all;
 use crate::backoff::Backoff;
 use crate::{Status, cut, new_id, report, single};
+
+/// A group does not say which right is missing.
+fn needs_manager(error: Error) -> Error {
+    match error.code() {
+        Some(Code::Denied) => Error::refused(Code::Denied, "the user needs the role manager in this ledger"),
+        _ => error,
+    }
+}
 
 impl Books {
     /// Closes a defined ledger's periods before a date, for good. Transfers with an earlier effective date are then rejected with
@@ -20,8 +28,8 @@ impl Books {
     /// Repeating it is harmless. After [`Error::Unknown`], do repeat it: some groups may reject such transfers already.
     ///
     /// # Errors
-    /// [`Code::Invalid`](super::Code::Invalid) for a date in the future, and until an upgrade from 0.2.0 is finished;
-    /// [`Code::AlreadyClosed`](super::Code::AlreadyClosed) for a date before the last closing.
+    /// [`Code::Invalid`] for a date in the future, and until an upgrade from 0.2.0 is finished;
+    /// [`Code::AlreadyClosed`] for a date before the last closing.
     pub async fn close_period(
         &self,
         ledger: &LedgerRef,
@@ -31,7 +39,8 @@ impl Books {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let shards = self.client.inner.router.map().0.map.owners.len();
-        let is_new = self.drive(Closer::new(shards, ledger.number, before, report::today(), new_id()), until).await?;
+        let closer = Closer::new(shards, ledger.number, before, report::today(), new_id());
+        let is_new = self.drive(closer, until).await.map_err(needs_manager)?;
         Ok(Made { value: before, is_new })
     }
 
@@ -44,7 +53,7 @@ impl Books {
     pub async fn keep_totals(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<bool, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
-        self.drive(TotalsKeeper::new(ledger.number, new_id()), until).await
+        self.drive(TotalsKeeper::new(ledger.number, new_id()), until).await.map_err(needs_manager)
     }
 
     /// The date before which a ledger's periods are closed, if any are.
