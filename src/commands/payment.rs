@@ -26,6 +26,7 @@ pub(super) async fn pay(context: &Context, at: &LevelArgs, name: &TxnName, payme
         Status::Committed => {}
         Status::Rejected(reason) => {
             receipt.into_iter().for_each(|receipt| explain_digits(reason, receipt));
+            advice(reason).into_iter().for_each(output::remark);
             output::remark("No money moved. The name keeps this outcome, so another attempt needs a new name");
         }
         Status::IdConflict(_) => {
@@ -52,6 +53,16 @@ fn row(name: &TxnName, verdict: Verdict, receipt: Option<&Receipt>) -> named::Ou
         amounts: Optional(receipt.map(amounts).filter(|amounts| !amounts.is_empty())),
         blame: receipt.map_or_else(Blame::default, rows::blame),
     }
+}
+
+/// What to do about a rejection by an account's terms or by a closing.
+fn advice(reason: Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::NoFloor => "Only an account that was created with the rule no-overdraft can have an overdraft limit",
+        Reason::Frozen => "`drachma account updates` shows the freeze; a manager ends it with `drachma account update`",
+        Reason::PeriodClosed => "A closed period cannot be opened again; use an effective date after the closing",
+        _ => return None,
+    })
 }
 
 /// A missing account whose name is all digits was probably meant as a number.

@@ -269,6 +269,8 @@ fn the_commands_do_the_same(rig: &Rig, api: &Api) {
     let shown = rig.says(0, "account show k:dana --ledger EUR --metadata --output json");
     assert_has(&serde_json::from_str(shown.lines().next().unwrap()).unwrap(), &same);
     rig.expect(1, "transfer k:dana bank 1.00 --ledger EUR", "frozen");
+    rig.expect(1, "transfer k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
+    rig.expect(1, "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4", "the rule no-overdraft");
     rig.expect(2, "transfer k:dana bank 1.00 --ledger EUR --force --hold", "--force");
 
     let file = "name = 'k:2'\nledger = 'EUR'\n[[operations]]\nupdate = { account = 'k:dana', frozen = 'no', metadata = { tier = '' } }";
