@@ -31,7 +31,9 @@ pub(super) async fn pay(context: &Context, at: &LevelArgs, name: &TxnName, payme
         }
         Status::IdConflict(_) => {
             output::remark(format!("{name} is the name of another transaction. This one did not take effect."));
-            output::remark(format!("Before you pay under a new name, see what it did: drachma lookup --name {name}"));
+            output::remark(format!(
+                "Before you try again under a new name, see what it did: drachma lookup --name {name}"
+            ));
         }
         _ => {
             rights::explain(context, status, &[]).await;

@@ -264,6 +264,7 @@ fn the_commands_do_the_same(rig: &Rig, api: &Api) {
     rig.expect(2, line, "--name");
     rig.expect(2, "account update k:dana --ledger EUR --name k:1", "--frozen");
     rig.says(0, &format!("{line} --name k:1"));
+    rig.expect(6, "account update k:dana --ledger EUR --frozen all --name k:1", "Before you try again");
     let same = json!({"frozen": "debits", "overdraft_limit": "5.00", "metadata": {"tier": "gold"}});
     assert_eq!(api.pay("k:1", &update("k:dana", same.clone())).is(201).header("idempotent-replayed"), "true");
     let shown = rig.says(0, "account show k:dana --ledger EUR --metadata --output json");
