@@ -14,7 +14,7 @@ use drachma_protocol::message::level::{WriteCall, WriteResult};
 use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use drachma_protocol::model::{
     CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, Pend, Reason, RecordReply, Reply as Shown,
-    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UserName,
+    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdatedAt, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::from_slice;
@@ -126,6 +126,10 @@ pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
 }
 
 impl Grants {
+    fn names_its_author(&self, row: &UpdatedAt) -> bool {
+        row.by.clone().is_some_and(|user| self.asked.contains(&(row.transaction, user)))
+    }
+
     fn may_use(&self, rights: &Rights, role: UserRole, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Account(account) if account.is_name_home() => false,
@@ -342,6 +346,9 @@ impl Checker for Grants {
                     return Err(format!("{group} posted {txn} for {by:?}, who did not ask for it with the right to"));
                 }
             }
+            if let Some(row) = replica.stored.iter().flat_map(|it| &it.updates).find(|it| !self.names_its_author(it)) {
+                return Err(format!("{group} lists {row:?}, whose user did not ask for it with the right to"));
+            }
         }
         let allowed: BTreeSet<TxnId> = self.asked.iter().map(|(txn, _)| *txn).collect();
         for creation in &end.history.creations {
@@ -353,5 +360,24 @@ impl Checker for Grants {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::model::Terms;
+    use drachma_protocol::time::Date;
+
+    use super::*;
+
+    #[test]
+    fn an_update_without_a_user_or_with_another_one_is_found() {
+        let (transaction, updated) = (TxnId::default(), Update::of(AccountId(1), 1).applied_to(Terms::default()));
+        let grants = Grants { asked: BTreeSet::from([(transaction, Rights::all(1).user)]), ..Grants::default() };
+        let passes = |client: Option<u32>| {
+            let by = client.map(|client| Rights::all(client).user);
+            grants.names_its_author(&UpdatedAt { updated, at: Date(1), transaction, by })
+        };
+        assert!(passes(Some(1)) && !passes(Some(2)) && !passes(None));
     }
 }

@@ -1,6 +1,6 @@
 //! Property 17: the history is complete, wherever shards and accounts have moved. Its transitions replay to the accounts and the open
-//! pending transfers. Each name has a record, which agrees with its outcome and its postings. And the lists of accounts and open
-//! holds, statements, and balances at dates say what the state and the postings do.
+//! pending transfers. Each name has a record, which agrees with its outcome and its postings. And the lists of accounts, open
+//! holds and updates, statements, and balances at dates say what the state and the history do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::model::{
     Account, BalancesAt, Entry, Flags, Grant, Label, List, ListOf, ListedRows, Operation, Outcome, PendingState,
-    PendingTransfer, Posted, Record, Reply, Sides, Terms, Transition,
+    PendingTransfer, Posted, Record, Reply, Sides, Terms, Transition, Updated, UpdatedAt,
 };
 use drachma_protocol::time::{Date, Dated};
 
@@ -36,6 +36,8 @@ pub struct Stored {
     pub listed: Vec<(Account, Option<Label>)>,
     /// The lists of the open holds of all accounts that have any.
     pub open: Vec<(AccountId, PendingTransfer)>,
+    /// The lists of the updates of accounts, by account. The definitions of ledgers are left out.
+    pub updates: Vec<UpdatedAt>,
     /// Some statements.
     pub statements: Vec<Statement>,
 }
@@ -104,6 +106,9 @@ impl Stored {
         for account in accounts.iter().filter(|it| it.debits_pending > 0 || it.credits_pending > 0) {
             stored.open.extend(rows!(ledger, Pending, list(ListOf::Open(account.id), 2)).map(|row| (account.id, row)));
         }
+        for account in stored.updated().map(|it| it.account).collect::<BTreeSet<_>>() {
+            stored.updates.extend(rows!(ledger, Updates, list(ListOf::Updates(account), 2)));
+        }
         let mut postings: BTreeMap<AccountId, Vec<&Posted>> = BTreeMap::new();
         posted.iter().for_each(|row| sides_of(row).for_each(|(own, _)| postings.entry(own).or_default().push(row)));
         // Half of them store their balances. Those whose dates go back come first.
@@ -126,6 +131,14 @@ impl Stored {
         }
         Some(stored)
     }
+
+    /// The updates among the transitions, without closings.
+    fn updated(&self) -> impl Iterator<Item = Updated> {
+        self.transitions.iter().filter_map(|transition| match transition {
+            Transition::Updated(it) if !it.account.is_definition() => Some(*it),
+            _ => None,
+        })
+    }
 }
 
 impl Checker for Rows {
@@ -138,6 +151,7 @@ impl Checker for Rows {
             let Some(stored) = &replica.stored else { continue };
             accounts(end, replica, stored, &self.nameless)
                 .and_then(|()| holds(replica, stored))
+                .and_then(|()| updates(stored))
                 .and_then(|()| stored.statements.iter().try_for_each(|it| statement(it, &replica.posted)))
                 .map_err(|text| format!("{group} on {}: {text}", replica.node))?;
         }
@@ -195,6 +209,14 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
     let mut listed = stored.listed.clone();
     [&mut listed, &mut expected].into_iter().for_each(|all| all.sort_by_key(|(account, _)| account.id));
     if listed == expected { Ok(()) } else { Err(format!("the lists have the accounts {listed:?}, not {expected:?}")) }
+}
+
+/// Checks that the list of an account has its updates in order, except those that only force.
+fn updates(stored: &Stored) -> Verdict {
+    let mut expected = Vec::from_iter(stored.updated().filter(|it| !it.forced || it.metadata || it.before != it.after));
+    expected.sort_by_key(|it| it.account);
+    let listed = Vec::from_iter(stored.updates.iter().map(|row| row.updated));
+    if listed == expected { Ok(()) } else { Err(format!("the lists have the updates {listed:?}, not {expected:?}")) }
 }
 
 /// Each side of a pending transfer with its account, and what all rows of that side agree on.
@@ -297,12 +319,26 @@ fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, poste
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::Transfer;
+    use drachma_protocol::model::{Transfer, Update};
 
     use super::*;
 
     fn transfer() -> Transfer {
         Transfer { id: TransferId(7), debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() }
+    }
+
+    #[test]
+    fn a_list_of_updates_with_a_gap_a_forcing_or_another_order_is_found() {
+        let plain = Update::of(AccountId(1), 1);
+        let all = [plain, Update { forced: true, ..plain }, Update { metadata: true, ..plain }]
+            .map(|it| it.applied_to(Terms::default()));
+        let passes = |listed: &[usize]| {
+            let row =
+                |at: &usize| UpdatedAt { updated: all[*at], at: Date(1), transaction: TxnId::default(), by: None };
+            let transitions = all.map(Transition::Updated).to_vec();
+            updates(&Stored { transitions, updates: listed.iter().map(row).collect(), ..Stored::default() }).is_ok()
+        };
+        assert!(passes(&[0, 2]) && !passes(&[0]) && !passes(&[0, 1, 2]) && !passes(&[2, 0]));
     }
 
     #[test]
