@@ -447,6 +447,8 @@ type ClusterMove struct {
 type ClusterNode struct {
 	// Its address for other nodes and native clients.
 	Address string `json:"address"`
+	// Its files have no value of a key that was replaced before this date. Absent if it reports no such date.
+	ErasedBefore time.Time `json:"erased_before,omitzero"`
 	// Such as `n1`.
 	ID string `json:"id"`
 	// `up`, `down`, or `unreachable` if it does not respond although other nodes hear it.

@@ -451,6 +451,8 @@ export interface ClusterMove {
 export interface ClusterNode {
   /** Its address for other nodes and native clients. */
   address: string;
+  /** Its files have no value of a key that was replaced before this date. Absent if it reports no such date. */
+  erased_before?: string;
   /** Such as `n1`. */
   id: string;
   /** `up`, `down`, or `unreachable` if it does not respond although other nodes hear it. */
