@@ -18,7 +18,7 @@ use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
 use crate::message::txn::VoteKind;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
-use crate::model::{Action, Grant};
+use crate::model::{Action, Grant, Rejection};
 use crate::placement::Participants;
 use crate::placement::cluster::GroupFact;
 use crate::placement::guests::Hosts;
@@ -80,7 +80,9 @@ impl Shared {
     /// This group's own vote, as all groups can read it. Its reason becomes the outcome in each of them.
     pub(super) fn readable(&self, vote: VoteKind) -> VoteKind {
         match vote {
-            VoteKind::No(it) if !self.leaders.all_have(it.reason.level()) => VoteKind::No(it.reason.at(FIRST).into()),
+            VoteKind::No(it) if !self.leaders.all_have(it.reason.level()) => {
+                VoteKind::No(Rejection { reason: it.reason.at(FIRST), ..it })
+            }
             vote => vote,
         }
     }
