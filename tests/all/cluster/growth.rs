@@ -146,7 +146,10 @@ fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
     copy.kill().unwrap();
     copy.wait().unwrap();
     rig.cluster.kill(n3).unwrap();
-    rig.start_node(n3);
+    rig.cluster.start(n3).unwrap();
+    rig.runtime.block_on(rig.cluster.wait_ready(n3, PATIENCE)).unwrap();
+    // A leader that heard the copy before it was refused has dismissed n3 as an old disk. Otherwise this changes nothing.
+    rig.until("n3 votes", || rig.cli(&["member", "replace-disk", "n3", "--timeout", "30s"]).status.success());
     rig.cluster.kill(NodeId(1)).unwrap();
     load.wait_committed(100);
     rig.cluster.start(NodeId(1)).unwrap();
