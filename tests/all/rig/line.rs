@@ -9,12 +9,13 @@ use drachma_protocol::ids::{Epoch, GroupId};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
+use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_protocol::model::Transfer;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Encode, to_vec};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
 
-use super::{PATIENCE, tls};
+use super::{PATIENCE, counter, tls};
 
 /// A command with an arbitrary body.
 pub(crate) fn raw_command(kind: CommandKind, count: u32, body: Vec<u8>) -> ClientCommand {
@@ -110,6 +111,15 @@ impl Line {
     pub(crate) fn refused(&mut self, group: u16, call: Call) -> Why {
         match self.answer(group, call) {
             Response::Refused(refused) => refused.why,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The value of a counter of the node.
+    #[track_caller]
+    pub(crate) fn count(&mut self, name: &str) -> u64 {
+        match self.answer(0, Call::Operator(OperatorCall::NodeStatus(NoArguments {}))) {
+            Response::Operator(answer) => counter(answer, name),
             other => panic!("{other:?}"),
         }
     }

@@ -278,10 +278,7 @@ impl Rig {
 
     /// The value of a node's counter.
     pub(crate) fn count(&self, node: NodeId, name: &str) -> u64 {
-        let OperatorAnswer::NodeStatus(status) = self.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
-            panic!("another answer");
-        };
-        status.counters.iter().find(|counter| counter.name == name).expect("a counter").value
+        counter(self.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})), name)
     }
 
     pub(crate) fn leader(&mut self, group: u16) -> NodeId {
@@ -401,6 +398,12 @@ impl Rig {
 pub(crate) fn transfer(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
     let (id, debit, credit) = (TransferId(id), AccountId(debit), AccountId(credit));
     Transfer { id, debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
+}
+
+/// The value of a counter in a node's status.
+fn counter(answer: OperatorAnswer, name: &str) -> u64 {
+    let OperatorAnswer::NodeStatus(status) = answer else { panic!("{answer:?}") };
+    status.counters.iter().find(|counter| counter.name == name).expect("a counter").value
 }
 
 async fn bring_up(local: &mut LocalCluster) {

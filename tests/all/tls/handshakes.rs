@@ -128,6 +128,8 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
 #[test]
 fn damaged_records_end_the_connection_and_are_never_executed() {
     let mut rig = Rig::start("records", &one_node());
+    // Not `Rig::count`, during which the rig's clients run, and may ask for the map.
+    let mut observer = rig.caller(N1);
     for at in 0..rig.caller(N1).sealed(&ping(1)).len() {
         for is_cut in [false, true] {
             let mut line = rig.caller(N1);
@@ -138,9 +140,9 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
                 0..3 => continue,
                 _ => record[at] ^= 1 << (at % 8),
             }
-            let before = rig.count(N1, "requests");
+            let before = observer.count("requests");
             send_last(&line, &record);
-            assert_eq!(rig.count(N1, "requests"), before + 1, "byte {at}: only the request for this counter");
+            assert_eq!(observer.count("requests"), before + 1, "byte {at}: only the request for this counter");
         }
     }
     let mut line = rig.caller(N1);
