@@ -14,7 +14,7 @@ use drachma_tls::{AccessText, Denial, Directory, FileError, LIST};
 use tokio::time::sleep;
 
 use super::block_on;
-use super::cert::warn_of_shared_names;
+use super::grants::warn_of_shared_names;
 use super::users::{self, PAUSE, Users, advised, split_header};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;

@@ -44,7 +44,7 @@ pub fn check(globals: &Globals) -> Outcome {
     let directory = tls::directory(&settings, &data_dir(globals, &settings));
     let users = super::users::last_seen(&directory);
     let users =
-        users.iter().flat_map(|it| [super::cert::shared_names(it), super::cert::unbounded_posters(it)]).flatten();
+        users.iter().flat_map(|it| [super::grants::shared_names(it), super::grants::unbounded_posters(it)]).flatten();
     let memory = settings.memory();
     let small = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
         let (budget, least) = (budget >> 20, MemorySettings::RECOMMENDED >> 20);

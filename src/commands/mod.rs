@@ -18,6 +18,7 @@ pub mod db;
 pub mod disk;
 pub mod events;
 pub mod export;
+mod grants;
 pub mod group;
 pub mod health;
 pub mod in_doubt;

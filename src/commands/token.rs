@@ -7,7 +7,7 @@ use drachma_protocol::model::UserName;
 use drachma_tls::{AccessText, Denial, Directory, LIST, Token, TokenHash};
 
 use super::block_on;
-use super::cert::{RightsArgs, warn_of_shared_names};
+use super::grants::{RightsArgs, warn_of_shared_names};
 use super::users::{self, Users};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
