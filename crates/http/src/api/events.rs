@@ -4,15 +4,13 @@ use drachma_client::books::EventBatch;
 use drachma_client::{Change, ChangeCursor, ChangeFilter};
 use serde::Deserialize;
 
-use super::changes::{AccountFilter, End, Items, MEMORY_PER_BYTE, Query, read};
+use super::stream::{AccountFilter, End, Items, LIMIT, MEMORY_PER_BYTE, Query, read};
 use crate::call::{Answer, With, memory_of_records};
 use crate::json::events::{Event, EventPage};
 use crate::json::responses::Account;
 use crate::json::text::{AccountName, CodeFilter, EventLimit, EventTypes, LedgerId, Pattern};
 use crate::tail::STALL;
 
-/// The default of `limit`.
-const LIMIT: usize = 1000;
 /// An estimate of the rows of a named payment.
 const BYTES_PER_EVENT: usize = 1024;
 

@@ -10,6 +10,7 @@ pub(crate) mod ledgers;
 pub(crate) mod reports;
 pub(crate) mod search;
 pub(crate) mod service;
+mod stream;
 pub(crate) mod transactions;
 
 use std::sync::Arc;

@@ -1,0 +1,279 @@
+//! Reads a page of the change stream, for changes and for events. Each request runs a reader of its own, so a node keeps nothing for a
+//! consumer between two. Only idle long polls share one, their token's [`Tail`](crate::tail::Tail).
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use drachma_client::books::{AccountRef, Books, LedgerRef};
+use drachma_client::{
+    AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Timestamp, Window,
+};
+use drachma_types::message::changes::PAGE_BYTES;
+use tokio::time::Instant;
+
+use crate::call::Call;
+use crate::json::text::{CodeFilter, LedgerId};
+use crate::problem::{Problem, kinds};
+use crate::tail::{Place, STALL, Wake};
+
+/// The default of `limit`.
+pub(super) const LIMIT: usize = 1000;
+/// The bounds of a window, in bytes.
+const SMALLEST_WINDOW: usize = 64 << 10;
+const LARGEST_WINDOW: usize = 4 << 20;
+/// An estimate of a request's memory for each byte of its window: as rows, rendered, and as JSON.
+pub(super) const MEMORY_PER_BYTE: usize = 6;
+/// A long poll that had caught up this recently when its time ends has still caught up.
+const CURRENT_FOR: Duration = Duration::from_secs(2);
+/// A response ends after this many windows, or after a long one, so that no request costs the whole history.
+const WINDOWS: usize = 64;
+
+/// A request for changes or events.
+pub(super) struct Query {
+    pub(super) from: Option<String>,
+    /// A page ends with the transaction that brings it to this many items.
+    pub(super) limit: usize,
+    /// An estimate of the memory of their rows.
+    pub(super) bytes: usize,
+    pub(super) ledger: Option<LedgerId>,
+    pub(super) account: Option<AccountFilter>,
+    pub(super) code: Option<CodeFilter>,
+    pub(super) keys: Option<String>,
+}
+
+/// The parameter `account`.
+pub(super) enum AccountFilter {
+    /// A name if the ledger is given by its name, and otherwise a number.
+    Text(String),
+    /// An account of the ledger.
+    Named(AccountRef),
+}
+
+/// Collects the items of a page.
+pub(super) trait Items: Send {
+    /// Where to read for the items after a cursor.
+    fn start(&self, from: ChangeCursor) -> ChangeCursor {
+        from
+    }
+
+    /// If the items apply the filter themselves: the wider one by which to read. They then also get all commits.
+    fn take_filter(&mut self, _filter: &ChangeFilter) -> Option<ChangeFilter> {
+        None
+    }
+
+    /// Adds those of the transaction that follows a cursor. It may have none.
+    fn add(&mut self, before: ChangeCursor, rows: &[Change]);
+
+    fn count(&self) -> usize;
+}
+
+/// Where a page ends.
+pub(super) struct End {
+    pub(super) cursor: ChangeCursor,
+    pub(super) has_more: bool,
+    /// The memory of the rows behind its items.
+    pub(super) bytes: usize,
+}
+
+/// Reads the items of one page.
+pub(super) async fn read(call: &mut Call, query: &Query, items: &mut dyn Items) -> Result<End, Problem> {
+    let (stopping, mut reached) = (call.shared.stopping.clone(), None);
+    match stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await {
+        Some(end) => end,
+        // Only a long poll has a cursor, and it never waits once it has items.
+        None => Ok(empty(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true)),
+    }
+}
+
+/// Reads in the token's turn. A long poll that finds nothing waits without its memory, and reads again. `reached` has its cursor
+/// meanwhile. Readers are boxed, so that they take no room in a poll that waits.
+async fn follow(
+    call: &mut Call,
+    query: &Query,
+    items: &mut dyn Items,
+    reached: &mut Option<ChangeCursor>,
+) -> Result<End, Problem> {
+    let bytes = query.bytes.clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
+    let (books, session) = (call.books().await?.clone(), call.session());
+    let (client, filter) = (books.client(), Box::pin(query.filter(&books, call)).await?);
+    let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
+    let (wider, mut first) = (items.take_filter(&filter), None);
+    let source = wider.as_ref().unwrap_or(&filter);
+    loop {
+        let read = Box::pin(async {
+            let busy = || kinds::UNAVAILABLE.because("the token's earlier requests for changes have not ended");
+            let _turn = session.tail.turn(memory, call.until).await.ok_or_else(busy)?;
+            call.reserve(memory)?;
+            let from = match *reached {
+                Some(cursor) => cursor,
+                None => {
+                    let from = query.start(client, call).await?;
+                    items.start(from)
+                }
+            };
+            let mut changes = client.changes(from, source.clone(), Some(call.time_left())).await?.window_bytes(bytes);
+            if wider.is_some() {
+                changes = changes.with_all_commits();
+            }
+            first.get_or_insert(changes.cursor());
+            if !call.prefers_to_wait() {
+                changes.stop_at(Some(now(client, call).await?));
+            }
+            page(changes, call, items, query.limit, bytes).await
+        });
+        let place = match (read.await, *reached) {
+            (Ok(Read::Page(end)), _) => return Ok(end),
+            (Ok(Read::Idle(place)), _) => place,
+            // It was woken too late to read.
+            (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty(cursor, true)),
+            (Err(problem), _) => return Err(problem),
+        };
+        call.reserve(0)?;
+        *reached = Some(place.cursor);
+        let (Place { cursor, current_at }, why) = session.tail.wait(client, (&filter, source), place, call.until).await;
+        *reached = Some(cursor);
+        match why {
+            Wake::Read => {}
+            _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty(cursor, false)),
+            Wake::Stalled(error) if first == Some(cursor) => return Err(error.into()),
+            Wake::Time if first == Some(cursor) => {
+                return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
+            }
+            // If the obstacle lasts, the next request reports it (hazard B31).
+            Wake::Stalled(_) | Wake::Time => return Ok(empty(cursor, true)),
+        }
+    }
+}
+
+fn empty(cursor: ChangeCursor, has_more: bool) -> End {
+    End { cursor, has_more, bytes: 0 }
+}
+
+/// A timestamp above all that is acknowledged.
+async fn now(client: &Client, call: &Call) -> Result<Timestamp, Problem> {
+    let cut = client.cut(None, Some(call.time_left())).await;
+    cut.map_err(|status| Problem::from(drachma_client::books::Error::Unknown(status)))
+}
+
+/// This node's clock, which timestamps roughly follow.
+fn clock() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+impl Query {
+    async fn start(&self, client: &Client, call: &Call) -> Result<ChangeCursor, Problem> {
+        let from = match self.from.as_deref() {
+            None | Some("start") => ChangeCursor::start(client.cluster()),
+            Some("now") => client.cursor_at(now(client, call).await?, Some(call.time_left())).await?,
+            Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
+        };
+        client.require_past(from, Some(call.time_left())).await?;
+        Ok(from)
+    }
+
+    async fn filter(&self, books: &Books, call: &Call) -> Result<ChangeFilter, Problem> {
+        let (ledger, names) = match self.ledger.as_ref().map(|ledger| &ledger.0) {
+            None => (None, None),
+            Some(LedgerRef::Number(number)) => (Some(*number), None),
+            Some(name) => {
+                let number = books.ledger(name, Some(call.time_left())).await?.number;
+                (Some(number), Some(number))
+            }
+        };
+        let account = |text: &str| match names {
+            Some(ledger) => text.parse::<AccountRef>().map(|it| it.id(ledger)).map_err(|error| error.to_string()),
+            None => (text.strip_prefix('~').unwrap_or(text).parse().map(AccountId))
+                .map_err(|_| "expected an account's number; its name needs the name of its `ledger`".to_owned()),
+        };
+        let account = self.account.as_ref().map(|given| match given {
+            AccountFilter::Text(text) => account(text),
+            AccountFilter::Named(name) => ledger.map(|it| name.id(it)).ok_or_else(|| "it needs `ledger`".to_owned()),
+        });
+        let account = account.transpose();
+        Ok(ChangeFilter {
+            of_ledger: true,
+            ledger,
+            account: account.map_err(|cause| kinds::INVALID_REQUEST.because(cause).in_parameter("account"))?,
+            code: self.code.as_ref().map(|code| code.0),
+            keys: self.keys.clone().map(Into::into),
+        })
+    }
+}
+
+/// What a request's own reader has led to.
+enum Read {
+    Page(End),
+    /// A long poll has reached the present without an item.
+    Idle(Place),
+}
+
+/// Whether a window ends at the present. In a busy cluster, few are current.
+fn is_recent(window: &Window) -> bool {
+    window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
+}
+
+/// Reads until the page has `limit` items or `bytes` of rows, the stream stops, or the time or the work of a request is used
+/// up. A long poll ends with its first items.
+async fn page(
+    mut changes: Changes,
+    call: &Call,
+    items: &mut dyn Items,
+    limit: usize,
+    bytes: usize,
+) -> Result<Read, Problem> {
+    let (from, is_poll) = (changes.cursor(), call.prefers_to_wait());
+    let (mut cursor, mut used, mut windows) = (from, 0, 0);
+    let may_wait = || !call.time_left().is_zero() && !call.shared.is_cut_off.load(Ordering::Relaxed);
+    let has_more = 'windows: loop {
+        let window = match changes.next(Some(call.time_left().min(STALL))).await {
+            Ok(Some(window)) => window,
+            Ok(None) => break false,
+            Err(ChangesError::Waiting(_)) if may_wait() => continue,
+            // The caller gets what was read. If the obstacle lasts, the next request reports it (hazard B31).
+            Err(ChangesError::Waiting(_)) if cursor != from => break true,
+            Err(_) if items.count() > 0 => break true,
+            Err(error) => return Err(error.into()),
+        };
+        for rows in window.transactions() {
+            if items.count() >= limit || used >= bytes {
+                break 'windows true;
+            }
+            let count = items.count();
+            items.add(cursor, rows);
+            if items.count() > count {
+                used += rows.iter().map(Change::bytes).sum::<usize>();
+            }
+            cursor = rows.first().map_or(cursor, |row| ChangeCursor::after(cursor.cluster, row));
+        }
+        cursor = changes.cursor();
+        if is_poll && items.count() > 0 {
+            break !window.is_current;
+        }
+        if is_poll && is_recent(&window) {
+            return Ok(Read::Idle(Place { cursor, current_at: window.is_current.then(Instant::now) }));
+        }
+        windows += 1;
+        if cursor != from && (call.time_left().is_zero() || window.is_long || windows >= WINDOWS) {
+            break true;
+        }
+        // The windows of the opening accounts need no I/O, and a narrow filter may pass over millions of them.
+        tokio::task::yield_now().await;
+    };
+    Ok(Read::Page(End { cursor, has_more, bytes: used }))
+}
+
+impl From<ChangesError> for Problem {
+    fn from(error: ChangesError) -> Problem {
+        let cause = error.to_string();
+        match error {
+            ChangesError::Cursor(CursorError::Diverged(_) | CursorError::Lost) => {
+                kinds::CURSOR_DIVERGED.because(cause).in_parameter("from")
+            }
+            ChangesError::Cursor(_) => kinds::INVALID_REQUEST.because(cause).in_parameter("from"),
+            ChangesError::KeysTrimmed(_) => kinds::KEYS_TRIMMED.problem().in_parameter("keys"),
+            ChangesError::Denied => kinds::DENIED.because(cause),
+            ChangesError::Unreadable { .. } => kinds::UNREADABLE_CHANGE.because(cause),
+            ChangesError::Waiting(_) | ChangesError::Stream(_) => kinds::UNAVAILABLE.because(cause),
+        }
+    }
+}
