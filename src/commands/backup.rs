@@ -14,9 +14,9 @@ use drachma_protocol::stream::LatePostings;
 use drachma_protocol::stream::chain::{FIRST, Flaw};
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
-use tokio::net::TcpListener;
 use tokio::sync::watch::Receiver;
 
+use super::metrics::{metrics_page, serve_metrics};
 use super::{Context, ask, block_on};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
@@ -97,10 +97,8 @@ pub fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
 async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
     let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
     if let Some(address) = args.metrics {
-        let listener = TcpListener::bind(address).await;
-        let listener = listener.map_err(|error| Failure::usage(format!("cannot listen on {address}: {error}")))?;
         let (activity, began) = (backup.activity(), SystemTime::now());
-        tokio::spawn(drachma_actors::web::serve_metrics(listener, move || metrics(&activity.borrow(), began)));
+        serve_metrics(address, move || metrics(&activity.borrow(), began)).await?;
     }
     let (activity, mut stop) = (backup.activity(), StopSignals::new()?);
     let is_done =
@@ -138,15 +136,6 @@ fn metrics(activity: &Activity, began: SystemTime) -> String {
         ("bytes_total", "counter", "Bytes that this process has stored", activity.bytes as f64),
     ];
     metrics_page("backup", &rows)
-}
-
-/// A command's page for Prometheus. Each row has a metric's name, type, description and value.
-pub(super) fn metrics_page(command: &str, rows: &[(&str, &str, &str, f64)]) -> String {
-    let lines = rows.iter().map(|(name, kind, help, value)| {
-        let name = format!("drachma_{command}_{name}");
-        format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{name} {value}\n")
-    });
-    lines.collect()
 }
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.

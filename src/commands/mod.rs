@@ -31,6 +31,7 @@ pub mod lists;
 pub mod log;
 pub mod lookup;
 pub mod member;
+mod metrics;
 pub mod node;
 pub mod nodes;
 mod outlook;

@@ -16,12 +16,12 @@ use drachma_client::books::{Event, EventId, EventKind, Events};
 use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, UserRole};
 use drachma_formats::units;
 use reqwest::Url;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use self::cursor_file::CursorFile;
 use self::receiver::{Receiver, Refusal};
 use super::changes::{Place, Selection, Waits, place};
+use super::metrics::{metrics_page, serve_metrics};
 use super::{Context, ask, rights};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
@@ -94,9 +94,7 @@ pub fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     ask(globals, async move |context| {
         let ((activity, shown), began) = (watch::channel(Activity::default()), SystemTime::now());
         if let Some(address) = args.metrics {
-            let listener = TcpListener::bind(address).await;
-            let listener = listener.map_err(|error| Failure::usage(format!("cannot listen on {address}: {error}")))?;
-            tokio::spawn(drachma_actors::web::serve_metrics(listener, move || metrics(&shown.borrow(), began)));
+            serve_metrics(address, move || metrics(&shown.borrow(), began)).await?;
         }
         let (mut stop, mut sender) = (StopSignals::new()?, Sender { args, receiver, file, activity });
         let outcome = tokio::select! {
@@ -240,7 +238,7 @@ fn pause(attempts: u32, retry_after: Option<Duration>) -> Duration {
 /// The page for Prometheus.
 fn metrics(activity: &Activity, began: SystemTime) -> String {
     let lag = activity.delivered_until.unwrap_or(began).elapsed().unwrap_or_default().as_secs_f64();
-    super::backup::metrics_page(
+    metrics_page(
         "webhook",
         &[
             ("lag_seconds", "gauge", "The receiver has every event that happened this long ago", lag),
