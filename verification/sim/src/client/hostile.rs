@@ -2,7 +2,6 @@
 //! [`hostile`](crate::checkers::hostile) judges their outcomes, and `cut` what the readers make of their rows.
 
 use drachma_protocol::ids::TxnId;
-use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{Operation, Outcome};
 use drachma_protocol::time::Date;
 use drachma_workload::hostile::{Hostile, Request};
@@ -34,9 +33,7 @@ fn send(client: &mut Client, now: u64, history: &mut History, draw: impl FnOnce(
         match request {
             Request::Honest(transaction) | Request::Transaction(transaction) => {
                 note(transaction.txn(&client.shape.map), transaction.operations.clone());
-                let across = client.map.participants(&transaction).are_several();
-                let kind = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
-                together::send(client, now, kind, transaction);
+                together::send_by_map(client, now, transaction);
             }
             Request::Transfer(transfer) => {
                 note(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);

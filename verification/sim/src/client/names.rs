@@ -154,9 +154,7 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
     };
     for transaction in transactions {
         assert_eq!(transaction.fault(), None, "clients draw valid transactions");
-        let across = client.map.participants(&transaction).are_several();
-        let kind = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
-        together::send(client, now, kind, transaction);
+        together::send_by_map(client, now, transaction);
     }
 }
 

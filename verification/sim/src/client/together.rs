@@ -42,6 +42,13 @@ pub(super) fn send(client: &mut Client, now: u64, kind: CommandKind, transaction
     client.together.entry((client.group_of(txn.first), across)).or_default().push((txn, transaction));
 }
 
+/// As [`send`], through a coordinator if the client's map puts the transaction in several groups.
+pub(super) fn send_by_map(client: &mut Client, now: u64, transaction: Transaction) {
+    let across = client.map.participants(&transaction).are_several();
+    let kind = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
+    send(client, now, kind, transaction);
+}
+
 /// Adds the replies that a coordinator leaves out of the results of such a command, because all are `Done`.
 pub(super) fn with_replies(across: bool, transaction: &Transaction, mut done: TransactionDone) -> TransactionDone {
     if across && done.result == TransferResult::Done(Outcome::Committed) {

@@ -34,7 +34,7 @@ pub(super) const CLIENT: u32 = 6;
 pub(super) const TENANT: u32 = 7;
 /// The id of its backup.
 const BACKUP: u128 = 1;
-const DEADLINE: Span = Span::from_millis(500);
+pub(super) const DEADLINE: Span = Span::from_millis(500);
 /// How long it tries to get the answers of one step, in microseconds.
 const PATIENCE: u64 = 1_500_000;
 /// The mean time between two turns after the healing, in microseconds.
@@ -120,8 +120,17 @@ impl Life {
     }
 }
 
-fn of_leader(question: CutQuestion) -> Call {
+pub(super) fn of_leader(question: CutQuestion) -> Call {
     Call::Cut(CutCall { question, deadline: DEADLINE })
+}
+
+/// The calls for the questions of a reader of the stream.
+pub(super) fn stream_calls(questions: Vec<(GroupId, Question)>) -> Vec<(GroupId, Call)> {
+    let call = |question| match question {
+        Question::Replica(call) => Call::Changes(call),
+        Question::Leader(question) => of_leader(question),
+    };
+    questions.into_iter().map(|(group, question)| (group, call(question))).collect()
 }
 
 fn draw_filter(rng: &mut Rng, accounts: u64) -> ChangeFilter {
@@ -314,14 +323,7 @@ fn try_newer_level(world: &mut World<'_>, reader: &Reader, answers: &[Option<Res
 
 fn take_step(world: &mut World<'_>, rng: &mut Rng, life: &mut Life, step: Step) {
     match step {
-        Step::Ask(questions) => {
-            let call = |question| match question {
-                Question::Replica(call) => Call::Changes(call),
-                Question::Leader(question) => of_leader(question),
-            };
-            let calls = questions.into_iter().map(|(group, question)| (group, call(question))).collect();
-            life.begin_step(world.now, Purpose::Stream, calls);
-        }
+        Step::Ask(questions) => life.begin_step(world.now, Purpose::Stream, stream_calls(questions)),
         Step::Deliver(window) => on_window(world, rng, life, window),
         Step::Wait => {}
         Step::Remap => life.groups.clear(),

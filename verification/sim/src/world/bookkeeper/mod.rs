@@ -15,15 +15,15 @@ use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, Request, Response, Why};
-use drachma_protocol::message::cut::{CutCall, CutQuestion};
 use drachma_protocol::model::{ChangeFilter, UserRole};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::report::{self, ReportError, Reporter, SortedRequest, SumsRequest};
 use drachma_protocol::stream::{self, ChangeCursor, Reader, Window};
-use drachma_protocol::time::{Date, Span, Timestamp};
+use drachma_protocol::time::{Date, Timestamp};
 
 use super::World;
 use super::events::Event;
+use super::follower::{DEADLINE, of_leader, stream_calls};
 use crate::checkers::Class;
 use crate::clock::EPOCH;
 use crate::coverage::{Kind, READINGS};
@@ -37,7 +37,6 @@ const OWNER: u32 = 10;
 const TENANT: u32 = 11;
 const STRANGER: u32 = 12;
 const CLUSTER: ClusterId = ClusterId(1);
-const DEADLINE: Span = Span::from_millis(500);
 /// How long it waits for the answers of one step, and before the healing for a whole job, in microseconds.
 const STEP_PATIENCE: u64 = 1_500_000;
 const JOB_PATIENCE: u64 = 5_000_000;
@@ -128,18 +127,6 @@ fn rights(user: u32) -> Rights {
     }
 }
 
-fn of_leader(question: CutQuestion) -> Call {
-    Call::Cut(CutCall { question, deadline: DEADLINE })
-}
-
-fn of_stream(questions: Vec<(GroupId, stream::Question)>) -> Next {
-    let call = |question| match question {
-        stream::Question::Replica(call) => Call::Changes(call),
-        stream::Question::Leader(question) => of_leader(question),
-    };
-    Next::Ask(questions.into_iter().map(|(group, question)| (group, call(question))).collect())
-}
-
 fn of_report(questions: Vec<(GroupId, report::Question)>) -> Next {
     let call = |question| match question {
         report::Question::Replica(call) => Call::Report(call),
@@ -170,7 +157,7 @@ fn events(window: &Window, user: u32) -> Reading {
 impl List {
     fn take(&mut self, world: &World<'_>, rng: &mut Rng, step: ListStep) -> Result<Next, String> {
         let listing = match step {
-            ListStep::Ask(questions) => return Ok(of_stream(questions)),
+            ListStep::Ask(questions) => return Ok(Next::Ask(stream_calls(questions))),
             ListStep::Remap => return Ok(Next::Begin),
             ListStep::Done(listing) => listing,
         };
@@ -253,7 +240,7 @@ impl Job {
                     None => reader.begin(&groups),
                 };
                 return Ok(match step {
-                    stream::Step::Ask(questions) => of_stream(questions),
+                    stream::Step::Ask(questions) => Next::Ask(stream_calls(questions)),
                     stream::Step::Deliver(window) => Next::Done(events(&window, self.user)),
                     stream::Step::Wait => Next::Done(events(&reader.idle(), self.user)),
                     stream::Step::Remap => Next::Begin,
