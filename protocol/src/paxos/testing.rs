@@ -1,6 +1,7 @@
 //! A test cluster: one group's real roles, with scripted messages, disks and clocks.
 
 mod disk;
+mod entries;
 mod script;
 mod show;
 
@@ -29,6 +30,7 @@ use crate::role::{Effect, Effects, Input, Role, Trace};
 use crate::time::{Date, LogTime, Span, Time};
 use crate::wal::record::{Record, Recovered};
 use crate::wire::codec::{from_slice, to_vec};
+pub(super) use entries::{client_entry, ledger_after};
 pub(super) use script::commands;
 
 const GROUP: GroupId = GroupId(1);

@@ -442,25 +442,17 @@ pub(super) fn run_tasks(next: impl FnMut() -> Option<StorageTask>, effects: &mut
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::FORMAT;
     use crate::ids::NodeId;
     use crate::message::address::Address;
-    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry};
-    use crate::model::Grant;
-    use crate::paxos::testing::{lone_config, lone_replica};
+    use crate::message::command::CommandKind;
+    use crate::paxos::testing::{client_entry, lone_config, lone_replica};
     use crate::role::{Input, Role};
-    use crate::time::{Date, Span, Time};
+    use crate::time::Time;
     use crate::wal::record::Recovered;
-    use crate::wire::codec::to_vec;
 
     #[test]
     fn a_large_entry_is_decoded_before_it_is_chosen_unless_the_replica_is_quarantined() {
-        let entry = |bytes: usize| {
-            let (kind, deadline, body) = (CommandKind::TransactionsAtOnce, Span(1), vec![0; bytes].into());
-            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
-            let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
-            Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }))
-        };
+        let entry = |bytes: usize| Bytes::from(client_entry(CommandKind::TransactionsAtOnce, 1, vec![0; bytes]));
         for (quarantine, tasks) in [(None, 1), (Some(Slot(1)), 0)] {
             let tail = vec![entry(1), entry(lone_config().parts * DECODED_FROM)];
             let mut replica = lone_replica(Recovered { tail, ..Recovered::default() });

@@ -100,14 +100,13 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Epoch, GroupId, NodeId, Origin, Slot, TransferId};
+    use crate::ids::{GroupId, NodeId, Origin, TransferId};
     use crate::message::address::{Address, RoleKind};
-    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+    use crate::message::command::CommandKind;
     use crate::model::{AccountName, Grant, Label, NewAccount, Operation, Transaction};
     use crate::paxos::replica::common::Common;
-    use crate::paxos::testing::{genesis, lone_config};
+    use crate::paxos::testing::{client_entry, genesis, ledger_after, lone_config};
     use crate::role::{Effect, Effects};
-    use crate::time::{Date, LogTime};
     use crate::wire::codec::to_vec;
 
     /// A replica with one named account in ledger 1, and no room for names while memory is low.
@@ -119,14 +118,9 @@ mod tests {
             let name = names.find(|name| genesis().map.owner_of(name.account(1)) == Some(GroupId(1))).unwrap();
             let operations = vec![Operation::Create(NewAccount::new(name.account(1), 1))];
             let labels = vec![Label::Account { ledger: 1, name }];
-            let body =
-                to_vec(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), operations) }).into();
-            let (kind, deadline) = (CommandKind::Transaction, Span(1));
-            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
-            let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
-            let (mut ledger, mut common) = (Ledger::new(1, &genesis()), Common::new(lone_config()));
-            ledger.begin(Slot(0), to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
-            while !ledger.apply(512, &mut Vec::new()) {}
+            let body = to_vec(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), operations) });
+            let ledger = ledger_after(client_entry(CommandKind::Transaction, 1, body));
+            let mut common = Common::new(lone_config());
             common.config.parts = 0;
             Served(Reports::default(), ledger, common)
         }

@@ -104,15 +104,15 @@ impl Streams {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{AccountId, Epoch, GroupId, NodeId, Slot, TransferId};
+    use crate::ids::{AccountId, GroupId, NodeId, TransferId};
     use crate::message::address::{Address, RoleKind};
     use crate::message::changes::RowsQuestion;
-    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+    use crate::message::command::CommandKind;
     use crate::model::{ChangeFilter, Transfer, UserRole};
     use crate::paxos::replica::common::Common;
-    use crate::paxos::testing::{genesis, lone_config};
+    use crate::paxos::testing::{client_entry, ledger_after, lone_config};
     use crate::role::Effects;
-    use crate::time::{Date, LogTime, Span, Timestamp};
+    use crate::time::Timestamp;
     use crate::wire::codec::to_vec;
 
     /// A ledger with 200 rows of ledger 1.
@@ -120,14 +120,7 @@ mod tests {
         let (debit, credit, kind) = (AccountId(1), AccountId(2), CommandKind::Transfers);
         let there = |id| Transfer { id: TransferId(id), debit, credit, amount: 1, ledger: 1, ..Transfer::default() };
         let both = |id| [there(id), Transfer { debit: credit, credit: debit, ..there(id) }];
-        let body = to_vec(&Vec::from_iter((1..=100).flat_map(both))).into();
-        let command =
-            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 200, body };
-        let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
-        let mut ledger = Ledger::new(1, &genesis());
-        ledger.begin(Slot(0), to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
-        while !ledger.apply(512, &mut Vec::new()) {}
-        ledger
+        ledger_after(client_entry(kind, 200, to_vec(&Vec::from_iter((1..=100).flat_map(both)))))
     }
 
     #[test]

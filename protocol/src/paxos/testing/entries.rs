@@ -1,0 +1,26 @@
+//! Entries with one command of a client, for tests that need no group.
+
+use super::genesis;
+use crate::format::FORMAT;
+use crate::ids::{Epoch, Slot};
+use crate::ledger::Ledger;
+use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry};
+use crate::model::Grant;
+use crate::time::{Date, LogTime, Span};
+use crate::wire::codec::to_vec;
+
+/// An encoded entry with a command of `count` items.
+pub(in crate::paxos) fn client_entry(kind: CommandKind, count: u32, body: Vec<u8>) -> Vec<u8> {
+    let (deadline, body) = (Span(1), body.into());
+    let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count, body };
+    let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+    to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content })
+}
+
+/// A new ledger that has applied this entry.
+pub(in crate::paxos) fn ledger_after(entry: Vec<u8>) -> Ledger {
+    let mut ledger = Ledger::new(1, &genesis());
+    ledger.begin(Slot(0), entry);
+    while !ledger.apply(512, &mut Vec::new()) {}
+    ledger
+}
