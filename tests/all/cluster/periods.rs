@@ -1,13 +1,11 @@
 //! A closed period keeps its figures through moves, a restore and a recovery.
 
-use drachma::local::{LocalCluster, LocalOptions};
 use drachma_client::books::{Books, Date, Error, Leg, Payment};
-use drachma_config::Settings;
 use drachma_formats::date;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{Outcome, Reason};
 
-use crate::rig::{BINARY, PATIENCE, Rig, configuration};
+use crate::rig::{PATIENCE, Rig, configuration};
 
 const CLOSE: &str = "ledger close-period EUR --before 2020-11-01";
 const REPORT: &str = "report --ledger EUR --effective --until 2020-11-01 --output json";
@@ -79,14 +77,8 @@ fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_rec
     rig.settled();
     rig.cluster.stop(&[NodeId(1)]).unwrap();
     rig.says(0, "recover --data data/n1 --into new --yes");
-    let settings = Settings::load(Some(&rig.scratch.0.join("new/cluster.toml"))).unwrap();
-    let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
-    let cluster = LocalCluster::create(settings.clone(), settings.data_dir().to_owned(), options).unwrap();
-    // The old one reserves the ports, which the new one has, too.
-    let _old = std::mem::replace(&mut rig.cluster, cluster);
-    rig.cluster.join().unwrap();
-    rig.start_all();
-    rig.client = rig.connect(0, Some(PATIENCE));
+    let new = rig.scratch.0.join("new");
+    let _old = rig.start_recovered(&new);
     assert_final(&rig, &report, "recovered");
 }
 

@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use drachma::local::{LocalCluster, LocalOptions, data};
+use drachma::local::data;
 use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client, CursorError, Status};
-use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 
 use super::quarantine::poison;
-use crate::rig::{BINARY, PATIENCE, Rig, configuration, content, transfer, until};
+use crate::rig::{PATIENCE, Rig, configuration, content, transfer, until};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -78,14 +77,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is founded");
     assert!(content(&new) == done, "nothing is overwritten");
 
-    let settings = Settings::load(Some(&new.join("cluster.toml"))).unwrap();
-    let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
-    let cluster = LocalCluster::create(settings.clone(), settings.data_dir().to_owned(), options).unwrap();
-    // The old one reserves the ports, which the new one has, too.
-    let old = std::mem::replace(&mut rig.cluster, cluster);
-    rig.cluster.join().unwrap();
-    rig.start_all();
-    rig.client = rig.connect(0, Some(PATIENCE));
+    let old = rig.start_recovered(&new);
     assert!(rig.block_on(Client::connect(old.client_options(Some(Duration::from_millis(500))))).is_err());
     assert_eq!(rig.says(0, "balance 2"), "13\n");
     rig.expect(0, "get greeting", "hello");

@@ -205,6 +205,20 @@ impl Rig {
         self.runtime.block_on(bring_up(&mut self.cluster));
     }
 
+    /// Starts the cluster that `drachma recover` has made in this directory, in place of the stopped one. Keep the returned old
+    /// cluster: it reserves the ports, which the new one has, too.
+    #[must_use]
+    pub(crate) fn start_recovered(&mut self, directory: &Path) -> LocalCluster {
+        let settings = Settings::load(Some(&directory.join("cluster.toml"))).unwrap();
+        let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
+        let cluster = LocalCluster::create(settings.clone(), settings.data_dir().to_owned(), options).unwrap();
+        let old = std::mem::replace(&mut self.cluster, cluster);
+        self.cluster.join().unwrap();
+        self.start_all();
+        self.client = self.connect(0, Some(PATIENCE));
+        old
+    }
+
     /// Starts one node and waits until it has caught up.
     pub(crate) fn start_node(&mut self, node: NodeId) {
         self.cluster.start(node).unwrap();
