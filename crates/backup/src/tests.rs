@@ -228,6 +228,18 @@ async fn b22_intact_objects_with_wrong_books_are_refused() {
     }
 }
 
+fn pair(key: &'static str, value: &'static str) -> (Key, Value) {
+    (Key::new(key).unwrap(), Value::new(value).unwrap())
+}
+
+fn put(at: u64, (key, value): (Key, Value)) -> Change {
+    row(at, at.into(), Changed::Key((key, Some(value))))
+}
+
+fn page(rows: Vec<(Key, Value)>, last: u64) -> Part {
+    Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) })
+}
+
 fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> Part {
     Part::Changes(Stretch {
         until: Timestamp(until),
@@ -240,9 +252,6 @@ fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> Part {
 
 #[tokio::test]
 async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
-    let pair = |key: &'static str, value: &'static str| (Key::new(key).unwrap(), Value::new(value).unwrap());
-    let put = |at, (key, value)| row(at, at.into(), Changed::Key((key, Some(value))));
-    let page = |rows, last| Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) });
     let (good, evil) = (|value| pair("good/1", value), |value| pair("evil/1", value));
     let (_directory, backup) = written(&[
         changes(10, vec![put(4, good("1")), put(5, pair("evil/deleted", "1"))]),
@@ -269,9 +278,6 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
 
 #[tokio::test]
 async fn b24_a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
-    let pair = |key: &'static str, value: &'static str| (Key::new(key).unwrap(), Value::new(value).unwrap());
-    let put = |at, (key, value)| row(at, at.into(), Changed::Key((key, Some(value))));
-    let page = |rows, last| Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) });
     let (_directory, backup) = written(&[
         changes(10, vec![put(5, pair("deleted in the gap", "1"))]),
         gap(20, KeyParts::default(), Vec::new()),
