@@ -23,6 +23,7 @@ use crate::placement::Participants;
 use crate::placement::cluster::GroupFact;
 use crate::placement::guests::Hosts;
 use crate::placement::map::{Ownership, ShardMap};
+use crate::planted::{Bug, planted};
 use crate::rng::Rng;
 use crate::role::{Effect, Effects, Event, Input, ReplyQueue, Role, Summary};
 use crate::time::{Span, Time};
@@ -81,7 +82,8 @@ impl Shared {
     pub(super) fn readable(&self, vote: VoteKind) -> VoteKind {
         match vote {
             VoteKind::No(it) if !self.leaders.all_have(it.reason.level()) => {
-                VoteKind::No(Rejection { reason: it.reason.at(FIRST), ..it })
+                let level = planted!(Bug::MessageOfOwnLevel => it.reason.level(), else FIRST);
+                VoteKind::No(Rejection { reason: it.reason.at(level), ..it })
             }
             vote => vote,
         }

@@ -54,13 +54,12 @@ fn framed(name: String, message: &Message) -> Sample {
     (name, bytes)
 }
 
-fn of_txn(message: TxnMessage) -> Option<Sample> {
+fn of_txn(message: TxnMessage) -> Sample {
     let name = match &message {
-        TxnMessage::LogPosition(position) if position.level() > FORMAT => return None,
         TxnMessage::Move(inner) => format!("Txn/Move/{}", inner.kind()),
         other => format!("Txn/{}", other.kind()),
     };
-    Some(framed(name, &Message::Txn(message)))
+    framed(name, &Message::Txn(message))
 }
 
 /// An entry for each command of this one.
@@ -117,7 +116,7 @@ fn document() -> String {
     let of_paxos = |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &Message::Paxos(message));
     let mut samples = Vec::from(of_maps());
     samples.extend(draw(values::paxos_message()).map(of_paxos));
-    samples.extend(draw(values::txn_message()).filter_map(of_txn));
+    samples.extend(draw(values::txn_message()).map(of_txn));
     samples.extend(draw(values::entry()).flat_map(of_entry));
     let mut kinds: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
     for (name, bytes) in samples {

@@ -6,14 +6,13 @@
 
 use bytes::Bytes;
 
-use crate::format::{FIRST, NEXT};
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardId, Slot, Term, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::message::placer::{PlacerAnswer, PlacerCall};
 use crate::model::{OperationReply, Outcome, Reason, Rejection};
 use crate::placement::guests::GuestList;
-use crate::time::{Date, LogTime, Moment, Timestamp};
+use crate::time::{Date, Moment, Timestamp};
 use crate::wal::lineage::Lineage;
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
@@ -153,17 +152,8 @@ pub struct LogPosition {
     pub date: Date,
     /// Its greatest timestamp. Readers may advance other groups this far, although its clocks are ahead of theirs.
     pub last: Timestamp,
-    /// Test level: its log time, if both groups are at that level.
-    pub time: Option<LogTime>,
 }
-wire_struct!(LogPosition { group, lineage, applied, date, last; time });
-
-impl LogPosition {
-    /// The lowest format level that has this form of the message.
-    pub fn level(&self) -> u8 {
-        if self.time.is_some() { NEXT } else { FIRST }
-    }
-}
+wire_struct!(LogPosition { group, lineage, applied, date, last });
 
 /// Maximum number of shards in an [`AskGuests`].
 pub const ASKED_LISTS_LIMIT: usize = 16;

@@ -14,15 +14,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::format::NEXT;
 use crate::ids::{GroupId, NodeId, Slot};
 use crate::ledger::Ledger;
 use crate::message::address::{Address, RoleKind};
 use crate::message::txn::LogPosition;
 use crate::message::{LocalMessage, TxnMessage};
 use crate::placement::cluster::{GroupFact, GroupStage};
-use crate::planted::{Bug, planted};
-use crate::role::{Effects, Event};
+use crate::role::Effects;
 use crate::time::{Span, Time, Timestamp};
 use crate::wal::lineage::Lineage;
 use crate::wal::record::{Neighbour, Record};
@@ -46,8 +44,6 @@ const WRITE_AGAIN: Span = Span::from_millis(900);
 pub(super) struct Neighbours {
     // The full replicas of the other open groups.
     replicas: BTreeSet<(GroupId, NodeId)>,
-    // The format levels of all groups in the node's cluster map, which may lag, but is never ahead.
-    levels: BTreeMap<GroupId, u8>,
     known: BTreeMap<GroupId, Neighbour>,
     // The groups that went back, as the other roles of this node know them.
     told: Vec<GroupId>,
@@ -79,7 +75,6 @@ impl Neighbours {
     /// Handles the groups in the node's cluster map.
     pub(super) fn on_groups(&mut self, groups: &[GroupFact], cx: &mut Context<'_>) {
         let (own, before) = (cx.common.config.group, std::mem::take(&mut self.replicas));
-        self.levels = groups.iter().filter(|fact| !fact.may_found()).map(|fact| (fact.group, fact.level)).collect();
         let trades = groups.iter().all(|fact| fact.group != own || fact.is_data());
         for fact in groups.iter().filter(|fact| trades && fact.is_data() && fact.group != own) {
             if fact.stage == GroupStage::Closed {
@@ -114,14 +109,10 @@ impl Neighbours {
             applied: ledger.applied(),
             date: ledger.date(),
             last: ledger.timeline().last(),
-            time: None,
         };
         for (group, node) in self.next_receivers(group, ledger.applied()) {
             let to = Address { node, group, role: RoleKind::Replica };
-            let lower = ledger.level().min(self.levels.get(&group).copied().unwrap_or_default());
-            // Test level: one more field, if the lower of the two groups has it.
-            let time = (planted!(Bug::MessageOfOwnLevel => ledger.level(), else lower) >= NEXT).then(|| ledger.time());
-            cx.effects.send_txn(to, TxnMessage::LogPosition(LogPosition { time, ..position.clone() }));
+            cx.effects.send_txn(to, TxnMessage::LogPosition(position.clone()));
         }
     }
 
@@ -147,10 +138,7 @@ impl Neighbours {
         acceptor: &mut Acceptor,
         cx: &mut Context<'_>,
     ) {
-        if position.level() > cx.common.config.known_level {
-            return cx.effects.note(Event::IgnoreNewer, format!("{} sends a position of a newer version", from.node));
-        }
-        let LogPosition { group, ref lineage, applied, date, last, time: _ } = *position;
+        let LogPosition { group, ref lineage, applied, date, last } = *position;
         let is_alarm = from.group == cx.common.config.group;
         let is_trusted = match is_alarm {
             // A witness trades with no group, and gets no report that would end the alarm.
@@ -213,7 +201,7 @@ impl Neighbours {
 fn raise_alarm(Neighbour { group, mark, date, .. }: Neighbour, cx: &mut Context<'_>) {
     let mut lineage = Lineage::default();
     lineage.push(mark.leadership);
-    let position = LogPosition { group, lineage, applied: mark.length, date, last: Timestamp(0), time: None };
+    let position = LogPosition { group, lineage, applied: mark.length, date, last: Timestamp(0) };
     for node in cx.common.membership.nodes().into_iter().filter(|node| *node != cx.common.config.node) {
         let to = Address { node, group: cx.common.config.group, role: RoleKind::Replica };
         cx.effects.send_txn(to, TxnMessage::LogPosition(position.clone()));
@@ -265,14 +253,7 @@ mod tests {
                 date: Date(0),
             });
         }
-        let position = LogPosition {
-            group: G2,
-            lineage,
-            applied: Slot(applied),
-            date: Date(date),
-            last: Timestamp(0),
-            time: None,
-        };
+        let position = LogPosition { group: G2, lineage, applied: Slot(applied), date: Date(date), last: Timestamp(0) };
         let from = Address { node: NodeId(node), group: G2, role: RoleKind::Replica };
         Input::Message { from, message: Message::Txn(TxnMessage::LogPosition(position)) }
     }

@@ -162,12 +162,9 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
     ];
     let ask = (group_id(), vec((shard(), term()), 0..4))
         .prop_map(|(group, shards)| TxnMessage::AskGuests(AskGuests { group, shards }));
-    let position = (group_id(), super::group::lineage(), slot(), date(), option::of(u64s())).prop_map(
-        |(group, lineage, applied, date, time)| {
-            let time = time.map(drachma_protocol::time::LogTime);
-            TxnMessage::LogPosition(LogPosition { group, lineage, applied, date, last: date.into(), time })
-        },
-    );
+    let position = (group_id(), super::group::lineage(), slot(), date()).prop_map(|(group, lineage, applied, date)| {
+        TxnMessage::LogPosition(LogPosition { group, lineage, applied, date, last: date.into() })
+    });
     prop_oneof![of_move.prop_map(TxnMessage::Move), position, ask, guests().prop_map(TxnMessage::Guests)].boxed()
 }
 

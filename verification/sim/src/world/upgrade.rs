@@ -17,6 +17,7 @@ use drachma_protocol::message::command::{Command, Content, Entry};
 use drachma_protocol::message::members::RaiseCall;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::message::txn::{Vote, VoteKind};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
 use drachma_protocol::model::Members;
 use drachma_protocol::rng::Rng;
@@ -213,7 +214,7 @@ fn demand_next(world: &mut World<'_>, group: GroupId, what: impl FnOnce() -> Str
 pub(super) fn on_sent(world: &mut World<'_>, from: Address, to: Address, message: &Message) {
     let level = match message {
         Message::Paxos(PaxosMessage::Accept(accept)) => Entry::level(&accept.entry),
-        Message::Txn(TxnMessage::LogPosition(position)) => Some(position.level()),
+        Message::Txn(TxnMessage::Vote(Vote { vote: VoteKind::No(it), .. })) => Some(it.reason.level()),
         Message::Txn(TxnMessage::Move(MoveMessage::Piece(piece))) => Some(piece.stream.level),
         _ => None,
     };
