@@ -17,6 +17,6 @@ pub const FORMAT: u8 = SECOND;
 /// neither must not lock them out (hazard B27).
 pub const STREAM: u8 = SECOND;
 
-/// The test level, which stands in for the next version. Its code is in every build, because the simulator needs it, but only a
-/// node that is configured to know it ever runs it. Each place is marked `Test level`.
+/// The test level, which stands in for that of the next version, so that tests can make this version the old one. It changes nothing
+/// but the number, and no released node knows it.
 pub const NEXT: u8 = FORMAT + 1;

@@ -380,9 +380,9 @@ impl Ledger {
     }
 }
 
-/// Ends an entry as the test level does, whatever the group's level.
+/// Gives the last entry another result, as a build would that applies it by its own level.
 #[cfg(any(feature = "planted", debug_assertions))]
-pub(crate) fn end_as_next_level(ledger: &mut Ledger) {
+pub(crate) fn end_entry_differently(ledger: &mut Ledger) {
     ledger.state.clock.ages = ledger.state.clock.ages.saturating_add(1);
 }
 

@@ -138,11 +138,7 @@ impl Restore {
                 Changed::Transition(transition) => {
                     for shard in self.shards_of(transition.accounts()) {
                         let Some(transition) = transition.among(self.is_in(shard)) else { continue };
-                        self.push(
-                            shard,
-                            stamp.by,
-                            &ShardRow::Transition(TransitionRow { transition, stamp, stay: 0, slot: None }),
-                        );
+                        self.push(shard, stamp.by, &ShardRow::Transition(TransitionRow { transition, stamp, stay: 0 }));
                     }
                 }
                 Changed::Key(_) => {}

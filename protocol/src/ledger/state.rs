@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::format::{FIRST, NEXT};
+use crate::format::FIRST;
 use crate::ids::{Ballot, Epoch, Slot, TxnId};
 use crate::ledger::admission::Admission;
 use crate::ledger::commit::CommitRecords;
@@ -40,8 +40,6 @@ pub(super) struct Clock {
     pub(super) members: Option<Members>,
     /// A Lamport clock that assigns ages to transactions (hazard L6).
     pub(super) ages: u64,
-    /// Test level: the slot of the entry that has raised the group to it.
-    pub(super) raised: Slot,
 }
 
 impl Clock {
@@ -52,22 +50,13 @@ impl Clock {
 
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(super) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let Clock { applied, time, date, last, leader, lineage, members, ages, raised } = self;
+        let Clock { applied, time, date, last, leader, lineage, members, ages } = self;
         sum.row(b'g', &[applied, time, date, last, ages, &arrivals, leader, lineage, members, &capacity, &epoch]);
-        // Test level: new state counts only from its level on, or the replicas of a mixed group would differ.
-        if self.level() >= NEXT {
-            sum.row(b'N', &[raised]);
-        }
     }
 
     /// The date from which the age of stored replies and of copies counts; 0 at level 1, which records none.
     pub(super) fn retention_date(&self) -> Date {
         if self.level() > FIRST { self.date } else { Date(0) }
-    }
-
-    /// Test level: the slot that a row of the history records.
-    pub(super) fn row_slot(&self) -> Option<Slot> {
-        (self.level() >= NEXT).then_some(self.applied)
     }
 
     /// The moment that [`Clock::fresh`] would return. It never goes back.

@@ -28,21 +28,14 @@ pub fn newer<'a>(entries: impl IntoIterator<Item = &'a Bytes>, known: u8) -> Opt
 pub(crate) fn encode_start((level, time, date): (u8, LogTime, Date), out: &mut Vec<u8>) {
     encode_array_len(out, FIELDS as usize);
     level.encode(out);
-    // Test level: the date comes first.
-    let [one, two]: [&dyn Encode; 2] = if level >= NEXT { [&date, &time] } else { [&time, &date] };
-    one.encode(out);
-    two.encode(out);
+    time.encode(out);
+    date.encode(out);
 }
 
 /// Reads everything before the content: the level, and the leader's log time and date.
 pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<(u8, LogTime, Date), DecodeError> {
     reader.array_of(FIELDS)?;
     let level = u8::decode(reader)?;
-    // Test level: the date comes first.
-    if level >= NEXT {
-        let date = Date::decode(reader)?;
-        return Ok((level, LogTime::decode(reader)?, date));
-    }
     Ok((level, LogTime::decode(reader)?, Date::decode(reader)?))
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::departure::output;
-use crate::format::{NEXT, SECOND};
+use crate::format::SECOND;
 use crate::ids::{GroupId, MoveId, ShardId, Term};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
@@ -190,14 +190,10 @@ impl Importing {
                 let level = state.clock.level();
                 record.into_iter().for_each(|record| records::import(&mut state.history, txn, record, level));
             }
-            // Test level: below it, this field does not exist.
-            ShardRow::Transition(row) if row.slot.is_some() && state.clock.level() < NEXT => {
-                return Err("a malformed row");
-            }
             ShardRow::Transition(row) => {
                 let Some(transition) = row.transition.among(is_in) else { return foreign };
                 let stamp = Stamp { by: user(row.stamp.by), ..row.stamp };
-                transitions::import(&mut state.history, &TransitionRow { transition, stamp, stay, slot: row.slot });
+                transitions::import(&mut state.history, &TransitionRow { transition, stamp, stay });
             }
             ShardRow::Balances(row) if is_in(row.after.account) => {
                 balances::import(&mut state.history, BalanceRow { stay, ..row })

@@ -11,7 +11,7 @@ use super::bundle::{Ending, Preparing};
 use super::decoded::{Decoded, DecodedEntry, Position};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
-use crate::format::{FIRST, NEXT, SECOND};
+use crate::format::{FIRST, SECOND};
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
 use crate::ledger::admission::budget::Budget;
 use crate::ledger::admission::lock_set::WaitPoint;
@@ -254,10 +254,6 @@ impl LedgerState {
         self.admission.check();
         self.admission.budget = Budget::default();
         self.clock.applied = self.clock.applied.next();
-        // Test level: another result of the same entry. Ages grow with the log, too.
-        if self.clock.level() >= NEXT {
-            self.clock.ages = self.clock.ages.saturating_add(1);
-        }
         self.history.forget_pages();
         if cfg!(debug_assertions) {
             self.check();
@@ -342,7 +338,7 @@ impl LedgerState {
         let deadline = self.clock.time + command.deadline;
         match command.kind {
             CommandKind::Register => {
-                let id = session_id(&command.body, self.clock.level()).ok_or(Why::Malformed)?;
+                let id: SessionId = from_slice(&command.body).map_err(|_| Why::Malformed)?;
                 let session = Session { id, registered: place.slot };
                 let room = self.sessions.register(session, by.number, self.clock.time);
                 if room { Ok(Opened::Done(CommandResult::Registered(session))) } else { Err(Why::Overloaded) }
@@ -426,23 +422,12 @@ fn erase_one(state: &mut LedgerState) -> bool {
     until.is_some_and(|until| key_changes::expire_one(&mut state.shards, until) || state.replies.expire_one(until))
 }
 
-/// Decodes the body of `Register`. A body that only a later level takes is malformed until then, on every build.
-fn session_id(body: &[u8], level: u8) -> Option<SessionId> {
-    // Test level: the client may add its name.
-    let named = || from_slice::<(SessionId, String)>(body).ok().filter(|_| level >= NEXT).map(|(id, _)| id);
-    from_slice(body).ok().or_else(named)
-}
-
 /// Applies new members, and the level that comes with them. A level that changes the state converts it here.
 fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<Output>) {
     let (before, level) = (state.clock.level(), members.level);
     state.clock.members = Some(members);
     if level == before {
         return;
-    }
-    // Test level: new state.
-    if level == NEXT {
-        state.clock.raised = state.clock.applied;
     }
     // A seal of the level before no longer describes the shard.
     departure::reopen_all(state, outputs);

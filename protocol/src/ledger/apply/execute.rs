@@ -104,7 +104,7 @@ fn appended_nothing(transaction: &Transaction) -> BTreeSet<&Key> {
 /// Creates an account whose id is [`NotFound`](Lookup::NotFound).
 pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&Label>, stamp: Stamp) {
     state.shards.create(new.into(), state.clock.applied);
-    state.history.add_transition(Transition::Created((new, label.cloned())), stamp, state.clock.row_slot());
+    state.history.add_transition(Transition::Created((new, label.cloned())), stamp);
 }
 
 /// What a transaction posts in a scope, and all its changes to the accounts there that store their balances.

@@ -29,7 +29,7 @@ impl LedgerState {
     pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<Share<'_>>, stamp: Stamp) {
         let places = self.shards.scope(listed).places(pend.transfer.debit, pend.transfer.credit);
         if let Some(begun) = self.shards.begin_pending(pend, places, stamp, self.clock.date) {
-            self.history.add_transition(Transition::Hold(begun), stamp, self.clock.row_slot());
+            self.history.add_transition(Transition::Hold(begun), stamp);
         }
         self.changed(places);
     }
@@ -46,7 +46,7 @@ impl LedgerState {
         let places = self.shards.scope(listed).places(named.txn.first, named.credit);
         let ended = self.shards.end_pending(named.txn, places, end, stamp);
         if planted!(Bug::ExpiryWithoutRow => ended.state != PendingState::Expired, else true) {
-            self.history.add_transition(Transition::Hold(ended), stamp, self.clock.row_slot());
+            self.history.add_transition(Transition::Hold(ended), stamp);
         }
         self.changed(places);
     }
@@ -62,8 +62,7 @@ impl LedgerState {
     /// Closes or reopens an account of this group.
     pub(crate) fn switch_account(&mut self, place: AccountRef, close: bool, stamp: Stamp) {
         if let Some(switch) = self.shards.switch_account(place, close) {
-            let (switched, slot) = (Transition::Switched(switch), self.clock.row_slot());
-            planted!(Bug::ClosingWithoutRow => {}, else self.history.add_transition(switched, stamp, slot));
+            planted!(Bug::ClosingWithoutRow => {}, else self.history.add_transition(Transition::Switched(switch), stamp));
         }
         self.changed((Some(place), None));
     }

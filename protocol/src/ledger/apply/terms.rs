@@ -59,7 +59,7 @@ impl<'a> Aftermath<'a> {
         }
         for (place, update) in self.updates {
             let updated = Transition::Updated(terms::update(&mut state.shards, place, update));
-            state.history.add_transition(updated, stamp, state.clock.row_slot());
+            state.history.add_transition(updated, stamp);
             state.changed((Some(place), None));
         }
     }

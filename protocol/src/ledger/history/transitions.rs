@@ -11,7 +11,7 @@ use super::linked::Log;
 use super::prefetch::Lookup;
 use super::residents::{Origin, Residents};
 use super::{History, shard_for};
-use crate::ids::{AccountId, Slot, TransferId, TxnId};
+use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::users::Stamp;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Label, PendingState, PendingTransfer, Transition};
@@ -25,10 +25,8 @@ pub(crate) struct TransitionRow {
     pub(crate) stamp: Stamp,
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
-    /// Test level: the slot of the entry that has written it. Rows are never rewritten, so those of earlier levels lack it.
-    pub(crate) slot: Option<Slot>,
 }
-wire_struct!(TransitionRow { transition, stamp, stay; slot });
+wire_struct!(TransitionRow { transition, stamp, stay });
 
 fn creation_of(account: AccountId) -> TxnId {
     TxnId { id: TransferId(0), first: account }
@@ -96,8 +94,8 @@ impl TransitionRow {
 
 impl History {
     /// Appends a transition that takes effect here.
-    pub(crate) fn add_transition(&mut self, transition: Transition, stamp: Stamp, slot: Option<Slot>) {
-        push(self, &TransitionRow { transition, stamp, stay: 0, slot });
+    pub(crate) fn add_transition(&mut self, transition: Transition, stamp: Stamp) {
+        push(self, &TransitionRow { transition, stamp, stay: 0 });
     }
 }
 

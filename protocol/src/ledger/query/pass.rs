@@ -381,12 +381,7 @@ impl Dealer<'_> {
             };
             planted!(Bug::HoldsStay => if share.stream.id.is_of_accounts() { continue }, else {});
             if let Some(transition) = row.transition.among(has) {
-                share.add(&ShardRow::Transition(TransitionRow {
-                    transition,
-                    stamp: row.stamp,
-                    stay: row.stay,
-                    slot: row.slot,
-                }));
+                share.add(&ShardRow::Transition(TransitionRow { transition, stamp: row.stamp, stay: row.stay }));
             }
         }
         true

@@ -40,7 +40,6 @@ use super::history::linked::HistorySnapshot;
 use super::replies::RepliesSnapshot;
 use super::section::Rows;
 use super::sessions::SessionsSnapshot;
-use crate::format::NEXT;
 use crate::ids::{Ballot, BundleId, GroupId, ShardId, Slot};
 use crate::ledger::genesis::Limits;
 use crate::ledger::history::residents::Stay;
@@ -123,25 +122,19 @@ struct Head {
     counts: Counts,
 }
 
-/// The number of fields of [`Head`] at a level. The first is that level, and those of the clock are encoded inline.
-fn head_len(level: u8) -> u32 {
-    // Test level: one more at the end.
-    if level >= NEXT { 17 } else { 16 }
-}
+/// The number of fields of [`Head`]. The first is the level, and those of the clock are encoded inline.
+const HEAD_FIELDS: u32 = 16;
 
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { group, limits, capacity, clock, arrivals, map, shards, counts } = self;
-        let Clock { applied, time, date, last, leader, lineage, members, ages, raised } = clock;
+        let Clock { applied, time, date, last, leader, lineage, members, ages } = clock;
         let level = clock.level();
-        encode_array_len(out, head_len(level) as usize);
+        encode_array_len(out, HEAD_FIELDS as usize);
         let first: [&dyn Encode; 4] = [&level, group, limits, capacity];
         let clock: [&dyn Encode; 8] = [applied, time, date, last, leader, lineage, members, ages];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
         first.iter().chain(&clock).chain(&rest).for_each(|field| field.encode(out));
-        if level >= NEXT {
-            raised.encode(out); // Test level.
-        }
     }
 }
 
@@ -153,15 +146,15 @@ impl Head {
         if level > known {
             return Err(SnapshotDecodeError::Level(level));
         }
-        if found != head_len(level) {
-            return Err(SnapshotDecodeError::Row(DecodeError::Length { expected: head_len(level), found }));
+        if found != HEAD_FIELDS {
+            return Err(SnapshotDecodeError::Row(DecodeError::Length { expected: HEAD_FIELDS, found }));
         }
-        let head = Head::decode_fields(reader, level).map_err(SnapshotDecodeError::Row)?;
+        let head = Head::decode_fields(reader).map_err(SnapshotDecodeError::Row)?;
         if head.clock.level() == level { Ok(head) } else { Err(SnapshotDecodeError::Fault("members at another level")) }
     }
 
-    fn decode_fields(reader: &mut Reader<'_>, level: u8) -> Result<Head, DecodeError> {
-        let mut head = Head {
+    fn decode_fields(reader: &mut Reader<'_>) -> Result<Head, DecodeError> {
+        Ok(Head {
             group: Decode::decode(reader)?,
             limits: Decode::decode(reader)?,
             capacity: Decode::decode(reader)?,
@@ -174,17 +167,12 @@ impl Head {
                 lineage: Decode::decode(reader)?,
                 members: Decode::decode(reader)?,
                 ages: Decode::decode(reader)?,
-                raised: Slot(0),
             },
             arrivals: Decode::decode(reader)?,
             map: Decode::decode(reader)?,
             shards: Decode::decode(reader)?,
             counts: Decode::decode(reader)?,
-        };
-        if level >= NEXT {
-            head.clock.raised = Decode::decode(reader)?; // Test level.
-        }
-        Ok(head)
+        })
     }
 }
 

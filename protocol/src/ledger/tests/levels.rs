@@ -1,20 +1,14 @@
-//! Format levels, with the test level as the next one.
+//! The format level of entries and snapshots. Each change of a level is tested with its feature.
 
-use super::{G1, World, genesis, register};
-use crate::format::{FORMAT, NEXT};
-use crate::ids::{AccountId, Incarnation, NodeId, ReplicaId, SessionId};
+use super::{G1, World, genesis};
+use crate::format::{FIRST, NEXT, SECOND};
+use crate::ids::{AccountId, Incarnation, NodeId, ReplicaId};
 use crate::ledger::snapshot::{SnapshotDecodeError, SnapshotDecoder};
 use crate::ledger::{Ledger, Limits};
-use crate::message::client::Why;
-use crate::message::command::{Command, Content, Entry};
-use crate::message::output::{CommandResult, Output};
+use crate::message::command::{Content, Entry};
 use crate::model::{Member, Members, NewAccount};
 use crate::time::{Date, LogTime};
 use crate::wire::codec::{from_slice, to_vec};
-
-fn raise(world: &mut World) {
-    world.entry(Content::Members(Members { level: NEXT, ..Members::default() }));
-}
 
 fn load(world: &mut World, known: u8) -> Result<Ledger, SnapshotDecodeError> {
     let mut decoder = SnapshotDecoder::with_parts(5, &genesis(G1, Limits::default()), 8).knowing(known);
@@ -24,49 +18,34 @@ fn load(world: &mut World, known: u8) -> Result<Ledger, SnapshotDecodeError> {
 }
 
 #[test]
-fn g48_the_level_of_the_group_decides_what_a_body_means() {
-    let is_malformed = |world: &mut World| {
-        let Command::Client(mut named) = register(1) else { panic!("a client registers") };
-        named.command.body = to_vec(&(SessionId(1), "shop")).into();
-        let outputs = world.one(Command::Client(named));
-        let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
-        matches!(output.result, CommandResult::Refused(Why::Malformed))
-    };
-    let mut world = World::new(G1);
-    assert!(is_malformed(&mut world));
-    assert_eq!(world.ledger.view().counter(), 0);
-    raise(&mut world);
-    assert!(!is_malformed(&mut world));
-    assert_eq!(world.ledger.view().counter(), 2, "one for each entry from the raise on");
-}
-
-#[test]
 fn a_snapshot_has_the_level_of_its_group_and_the_rows_of_all_levels() {
     let account = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
-    let mut world = World::new(G1);
+    let mut world = World::at_level(FIRST, G1, Limits::default());
     world.create(&[account(101)]);
-    assert_eq!(load(&mut world, FORMAT).map(|ledger| ledger.level()), Ok(FORMAT));
-    raise(&mut world);
-    let session = world.register(7);
-    world.one(super::create(session, 1, &[account(102)]));
-    assert_eq!(load(&mut world, FORMAT).map(|ledger| ledger.level()), Err(SnapshotDecodeError::Level(NEXT)));
-    let loaded = load(&mut world, NEXT).unwrap();
-    assert_eq!(loaded.view().totals(), world.ledger.view().totals());
-    let has_slot = |position| loaded.history.transitions().at(position).map(|row| row.slot.is_some());
-    assert_eq!([0, 1].map(has_slot), [Some(false), Some(true)]);
+    assert_eq!(load(&mut world, FIRST).map(|ledger| ledger.level()), Ok(FIRST));
+    for level in SECOND..=NEXT {
+        world.entry(Content::Members(Members { level, ..Members::default() }));
+        let session = world.register(u128::from(level) + 7);
+        world.one(super::create(session, 1, &[account(100 + u128::from(level))]));
+        assert_eq!(load(&mut world, level - 1).map(|ledger| ledger.level()), Err(SnapshotDecodeError::Level(level)));
+        let loaded = load(&mut world, level).unwrap();
+        assert_eq!(loaded.view().totals(), world.ledger.view().totals());
+        assert!((0..level).all(|position| loaded.history.transitions().at(position.into()).is_some()));
+    }
 }
 
 #[test]
-fn an_entry_is_written_for_its_level_and_a_raise_has_the_new_one() {
+fn an_entry_begins_with_its_level_and_a_raise_has_the_new_one() {
     let entry = |format, content| Entry { format, time: LogTime(3), date: Date(4), content };
-    let empty = |format| entry(format, Content::Commands(Vec::new()));
-    assert_eq!(to_vec(&empty(FORMAT)), [0x94, FORMAT, 3, 4, 0x92, 2, 0x90]);
-    assert_eq!(to_vec(&empty(NEXT)), [0x94, NEXT, 4, 3, 0x92, 2, 0x90]);
-    assert_eq!(from_slice(&to_vec(&empty(NEXT))), Ok(empty(NEXT)));
-
     let voter = Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(1) };
-    let members = Members { level: NEXT, ..Members::first(vec![voter]) };
-    let is_taken =
-        |format, known| Entry::is_well_formed(&to_vec(&entry(format, Content::Members(members.clone()))), known);
-    assert!(is_taken(NEXT, NEXT) && !is_taken(NEXT, FORMAT) && !is_taken(FORMAT, NEXT));
+    for level in SECOND..=NEXT {
+        let empty = entry(level, Content::Commands(Vec::new()));
+        assert_eq!(to_vec(&empty), [0x94, level, 3, 4, 0x92, 2, 0x90]);
+        assert_eq!(from_slice(&to_vec(&empty)), Ok(empty));
+
+        let members = Members { level, ..Members::first(vec![voter]) };
+        let is_taken =
+            |format, known| Entry::is_well_formed(&to_vec(&entry(format, Content::Members(members.clone()))), known);
+        assert!(is_taken(level, level) && !is_taken(level, level - 1) && !is_taken(level - 1, level));
+    }
 }

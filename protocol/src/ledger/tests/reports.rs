@@ -338,7 +338,7 @@ fn an_account_whose_name_a_recovery_has_lost_counts_as_unnamed() {
         (NewAccount { id, ledger: LEDGER, code: 1, ..NewAccount::default() }, &mut bank.worlds[0].ledger);
     let stamp = Stamp::new(ledger.timeline().next(), UserNumber(0), TxnId { id: TransferId(0), first: id });
     ledger.state.shards.create(new.into(), Slot(0));
-    ledger.state.history.add_transition(Transition::Created((new, None)), stamp, None);
+    ledger.state.history.add_transition(Transition::Created((new, None)), stamp);
     let transfer = Transfer { credit: id, ..bank.transfer(0, 0) };
     assert_eq!(bank.worlds[0].transfer(transfer), Some(COMMITTED));
     let lines = bank.report(&SumsRequest { since: None, ..month(By::Name(1)) }, idle).unwrap().lines;

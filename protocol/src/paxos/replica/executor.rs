@@ -346,7 +346,7 @@ impl Replica {
             if done {
                 planted!(
                     Bug::ApplyFollowsBuild => if self.common.config.known_level > ledger.level() {
-                        crate::ledger::end_as_next_level(ledger);
+                        crate::ledger::end_entry_differently(ledger);
                     },
                     else {}
                 );
