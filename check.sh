@@ -13,6 +13,7 @@
 #
 # DRACHMA_VENV, the absolute path of a Python environment, is used for the Python client's checks, which then never skip.
 # DRACHMA_BINARIES, a directory such as target/dist, has the binaries for the steps `packages` and `kubernetes`.
+# DRACHMA_PREVIOUS, a directory with `drachma` and `drachma-bench` of the previous release, saves building them for `upgrade` and `life`.
 #
 # All steps select the whole workspace: for a single package, cargo would choose other features and rebuild it.
 set -euo pipefail
@@ -32,6 +33,8 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
 drachma=$target/debug/drachma
 from=$((0x$(git rev-parse --short=7 HEAD 2>/dev/null || echo 1)))
+# The release from which the steps `upgrade` and `life` upgrade.
+previous_version=0.2.0 previous_commit=47e43631e6aeb887824618f96955db0551769bce
 # No node starts from a build with planted bugs, so the tests that need nodes are left out.
 planted=(--release --workspace --exclude drachma --exclude drachma-client --exclude drachma-bench
   --features drachma-verification/planted --target-dir "$target/planted" --quiet)
@@ -50,15 +53,23 @@ build_debug() {
   touch "$work/has-debug"
 }
 build_release() { cargo build --release --workspace --quiet; }
-# The release build, and $next_drachma, which also knows the test level.
-next_drachma=$target/next-level/drachma
-build_versions() {
-  [ ! -e "$work/has-versions" ] || return 0
-  cargo build --release --features next-level --quiet
-  install -D "$target/release/drachma" "$next_drachma"
-  # Last, so that the other steps find the ordinary build.
-  build_release
-  touch "$work/has-versions"
+# Sets $previous to a directory with the release binaries of the previous version. They are built from the history once, and kept.
+build_previous() {
+  previous=$(realpath -m "${DRACHMA_PREVIOUS:-$target/$previous_version}")
+  if [ -z "${DRACHMA_PREVIOUS:-}" ] && [ ! -x "$previous/drachma-bench" ]; then
+    local source=$work/previous
+    extract_previous "$source"
+    (cd "$source" && cargo build --release --workspace --locked --quiet --target-dir target)
+    install -D -t "$previous" "$source"/target/release/{drachma,drachma-bench}
+    rm -rf "$source"
+  fi
+  [ "$("$previous/drachma" --version)" = "drachma $previous_version" ] || { echo "$previous has no drachma $previous_version"; return 1; }
+}
+# extract_previous DIRECTORY [PATH...]: copies the previous version's files there.
+extract_previous() {
+  git cat-file -e "$previous_commit" 2>/dev/null || skip "this clone lacks version $previous_version (git fetch --unshallow)"
+  mkdir -p "$1"
+  git archive "$previous_commit" "${@:2}" | tar -x -C "$1"
 }
 
 step_format() { cargo fmt --all --check; }
@@ -76,7 +87,7 @@ step_tests() {
 step_slow-tests() {
   build_debug
   # Most of them compute, so each gets a processor.
-  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip every_fault_of_the_matrix_heals --skip memory::d18
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip releases::upgrade --skip every_fault_of_the_matrix_heals --skip memory::d18
 }
 
 step_docs() {
@@ -274,10 +285,20 @@ step_release() {
   "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1 --http
 }
 
-# Nine nodes under load go to a build with the test level, back, and forth again, and finish the upgrade.
+# Nine nodes of the previous release go to this build, back, and forth again, and finish the upgrade: first at full load, with a limit on
+# each wait; then with all kinds of data and clients, a move and a backup.
 step_upgrade() {
-  build_versions
-  "$target/release/drachma-bench" upgrade "$target/release/drachma" "$next_drachma"
+  local drivers=$work/drivers
+  build_previous
+  build_release
+  build_debug
+  "$previous/drachma-bench" upgrade "$previous/drachma" "$target/release/drachma"
+  extract_previous "$drivers/old" clients
+  mkdir "$drivers/new"
+  git ls-files -z clients | tar -c --null -T - | tar -x -C "$drivers/new"
+  clients/tests/drivers/build.sh "$drivers/old"
+  clients/tests/drivers/build.sh "$drivers/new"
+  DRACHMA_PREVIOUS=$previous DRACHMA_DRIVERS=$drivers cargo test --workspace --quiet --test all releases::upgrade -- --ignored
 }
 
 step_containers() {
@@ -306,8 +327,9 @@ step_compare() {
 step_life() {
   command -v npm >/dev/null || skip "there is no npm (Debian: apt-get install nodejs npm)"
   (cd clients/typescript && npm ci --no-audit --no-fund --silent)
-  build_versions
-  tests/hosts/life.sh "$target/release/drachma" "$next_drachma"
+  build_previous
+  build_release
+  tests/hosts/life.sh "$previous/drachma" "$target/release/drachma"
 }
 
 step_cost() { bench/cost.sh; }

@@ -42,7 +42,7 @@ mod reshard;
 mod restarts;
 mod restore;
 mod rolling;
-mod scrub;
+pub(crate) mod scrub;
 mod shell;
 mod snapshots;
 mod supervised;

@@ -29,7 +29,7 @@ fn directory(rig: &Rig, node: NodeId) -> PathBuf {
 }
 
 /// The entries of a directory whose names begin and end like this, in order.
-fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
+pub(crate) fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
     let names = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let fits = |name: &String| name.starts_with(start) && name.ends_with(end);
     let mut paths: Vec<_> = names.flat_map(|it| it.into_string()).filter(fits).map(|it| directory.join(it)).collect();
@@ -38,13 +38,13 @@ fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
 }
 
 /// The history files that g1's newest snapshot links.
-fn history(rig: &Rig, node: NodeId) -> Vec<PathBuf> {
+pub(crate) fn history(rig: &Rig, node: NodeId) -> Vec<PathBuf> {
     let linked = named(&directory(rig, node).join("snapshots"), "g1-", ".history");
     let slot = |path: &PathBuf| path.file_stem()?.to_str()?.strip_prefix("g1-")?.parse::<u64>().ok();
     linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| named(&directory, "", ".rows"))
 }
 
-fn flip(path: &Path, offset: u64) {
+pub(crate) fn flip(path: &Path, offset: u64) {
     let (file, mut byte) = (fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 4], offset).unwrap();

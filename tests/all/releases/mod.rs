@@ -12,6 +12,7 @@ mod record;
 mod reserved;
 mod states;
 mod step;
+mod upgrade;
 mod vectors;
 
 use std::fs;

@@ -9,7 +9,7 @@ mod skip;
 pub(crate) mod tls;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ use rustix::process::Pid;
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use line::{Heard, Line, batch, client_hello, hello_frame, raw_command, raw_frame, seal};
-pub(crate) use scratch::{Scratch, command, content, drachma, read_log, text};
+pub(crate) use scratch::{Scratch, command, command_as, content, drachma, read_log, text};
 pub(crate) use skip::skip;
 
 /// Timeout for everything that must happen eventually; reaching it fails the test.
@@ -107,14 +107,26 @@ impl Drop for Running {
     }
 }
 
+/// The directory of a `drachma up --detach`, whose nodes are stopped when this is dropped.
+struct Detached(PathBuf);
+
+impl Drop for Detached {
+    fn drop(&mut self) {
+        let _ = command(&self.0, &["down"]).output();
+    }
+}
+
 /// A running cluster on free ports, in its own directory, used from one thread. Dropping it removes everything.
 pub(crate) struct Rig {
     // Dropped in this order: connections, nodes, files.
     pub(crate) client: Client,
     pub(crate) cluster: LocalCluster,
+    _detached: Option<Detached>,
     pub(crate) runtime: Runtime,
     pub(crate) rng: Rng,
     pub(crate) scratch: Scratch,
+    /// The program that runs its commands.
+    pub(crate) program: PathBuf,
     // The first processes, for `assert_unharmed`; recorded only by `start_as`.
     processes: BTreeMap<NodeId, u32>,
 }
@@ -179,6 +191,22 @@ impl Rig {
         Rig::launch(name, scratch, cluster)
     }
 
+    /// The cluster that another program founds with `up --detach`. That program also runs the commands.
+    pub(crate) fn up_as(program: &Path, name: &str, text: &str) -> Rig {
+        let scratch = Scratch::new(name);
+        scratch.file("cluster.toml", text);
+        let detached = Detached(scratch.0.clone());
+        let output = command_as(program, &scratch.0, &["up", "--detach", "--timeout", "60s"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let data = scratch.0.join("data");
+        let settings = Settings::load(Some(&data.join("cluster.toml"))).expect("a valid configuration");
+        let cluster = LocalCluster::attach(settings, data).expect("a cluster");
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
+        let (rng, program) = (Rng::new(seed(name)), program.into());
+        Rig { client, cluster, _detached: Some(detached), runtime, rng, scratch, program, processes: BTreeMap::new() }
+    }
+
     fn launch(name: &str, scratch: Scratch, mut cluster: LocalCluster) -> Rig {
         let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -186,7 +214,16 @@ impl Rig {
         // It needs all its nodes only for its founding.
         until("the placement group is founded", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
         let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
-        Rig { client, cluster, runtime, rng, scratch, processes: BTreeMap::new() }
+        Rig {
+            client,
+            cluster,
+            _detached: None,
+            runtime,
+            rng,
+            scratch,
+            program: BINARY.into(),
+            processes: BTreeMap::new(),
+        }
     }
 
     /// Waits until a condition holds; clients and nodes continue meanwhile.
@@ -360,7 +397,7 @@ impl Rig {
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = command(&self.scratch.0, &["--config"]);
+        let mut command = command_as(&self.program, &self.scratch.0, &["--config"]);
         command.arg(self.cluster.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
         command
     }

@@ -107,7 +107,12 @@ pub(crate) fn read_log(data: &Path, node: NodeId) -> String {
 
 /// The binary with arguments, in a directory, without any variables from the environment.
 pub(crate) fn command(directory: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    command_as(Path::new(BINARY), directory, arguments)
+}
+
+/// The same with another program.
+pub(crate) fn command_as(program: &Path, directory: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
     command.args(arguments).current_dir(directory);
     command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
     command
