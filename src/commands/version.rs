@@ -18,7 +18,7 @@ pub fn is_debug_build() -> bool {
 /// The highest format level that this program knows. Only test builds know the test level.
 pub(crate) fn known_level() -> u8 {
     let is_asked = cfg!(debug_assertions) && std::env::var_os("DRACHMA_NEXT_LEVEL").is_some_and(|value| value == "1");
-    if cfg!(feature = "next-level") || is_asked { NEXT } else { FORMAT }
+    if is_asked { NEXT } else { FORMAT }
 }
 
 /// Prints the versions of the program and of its wire protocol, the format levels that it knows, and its [`BUILD`].

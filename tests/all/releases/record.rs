@@ -320,8 +320,10 @@ fn record() {
     let target = Release::of(VERSION);
     assert!(!VERSION.contains('-'), "{VERSION} is no release; set the version in Cargo.toml first");
     assert!(!target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
-    let has_test_level = cfg!(feature = "next-level") || std::env::var_os("DRACHMA_NEXT_LEVEL").is_some();
-    assert!(!has_test_level, "no release has the test level; record without `next-level` and DRACHMA_NEXT_LEVEL");
+    assert!(
+        std::env::var_os("DRACHMA_NEXT_LEVEL").is_none(),
+        "no release has the test level; unset DRACHMA_NEXT_LEVEL"
+    );
 
     // The folder appears only if it passes the tests.
     let scratch = Scratch::new("draft");
