@@ -333,7 +333,7 @@ fn options_for(bug: Bug) -> Overrides {
             "format=1,upgrade=1000000".parse().expect("it is a valid list")
         }
         // A raised group must be full of holds while another one still has level 1.
-        Bug::MessageOfOwnLevel => "format=1,upgrade=1000000,groups=3,holds=1".parse().expect("it is a valid list"),
+        Bug::MessageOfOwnLevel => "format=1,upgrade=1000000,holds=1".parse().expect("it is a valid list"),
         Bug::MoveAcrossLevels => "format=1,upgrade=1000000,shard-moves=400000".parse().expect("it is a valid list"),
         // The placement group must be replaced, which needs all nodes up.
         Bug::AccessNumbersCompared => "placement=1,format=2,members=10000000,shard-moves=0,policies=0,kinds=none"
