@@ -311,7 +311,7 @@ fn a_closing_date_only_rises_and_never_passes_the_fence() {
 }
 
 #[test]
-fn an_update_is_malformed_at_the_first_level() {
+fn g48_an_update_is_malformed_at_the_first_level() {
     let outputs = old_pair().0.one(command(&of(1, &[limit(1, 5)])));
     let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     assert!(matches!(output.result, CommandResult::Refused(Why::Malformed)), "{outputs:?}");
