@@ -7,7 +7,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
 # In seconds.
 PHASE_TIMEOUT=180
 
-[ $# -eq 2 ] && [ -x "$1" ] && [ -x "$2" ] || { echo "usage: $0 BINARY NEXT_BINARY" >&2; exit 2; }
+[ $# -eq 2 ] && [ -x "$1" ] && [ -x "$2" ] || { echo "usage: $0 OLD_DRACHMA NEW_DRACHMA" >&2; exit 2; }
 client=$checkout/clients/typescript
 [ -e "$client/dist/index.js" ] || skip "the TypeScript client is not built (npm ci --prefix clients/typescript)"
 needs+=(jq node)
@@ -15,11 +15,11 @@ isolate "$@"
 set -E
 trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
 
-next_binary=$(realpath "$2")
+new_binary=$(realpath "$2")
 machines=(app=10.0.2.1)
 for n in {1..7} {11..13}; do machines+=("n$n=10.0.1.$n"); done
 create_hosts "$1" "${machines[@]}"
-install "$next_binary" /run/next
+install "$new_binary" /run/new
 # Node.js may be installed there.
 ssh app "umount /usr/local/bin && mkdir -p /var/shop/node_modules/drachma"
 tar -C "$client" -c package.json dist | ssh app "tar -C /var/shop/node_modules/drachma -x"
@@ -42,6 +42,16 @@ check() {
   jq --exit-status --slurp "length > 0 and ($2)" <<<"$input" >/dev/null || fail "expected that $1, but got: $input"
   echo "ok: $1"
 }
+
+# exits STATUS COMMAND...: fails unless the command ends with that status.
+exits() {
+  local status=0
+  "${@:2}" || status=$?
+  [ $status -eq "$1" ] || fail "expected exit status $1, but got $status"
+}
+
+# repeat COUNT LINE
+repeat() { awk -v count="$1" -v line="$2" 'BEGIN { while (count--) print line }'; }
 
 # The guides repeat a command until it succeeds. This ends such a loop if it never will.
 sleep() {
@@ -125,13 +135,80 @@ presents() {
   [ "$(serial_of /dev/stdin <<<"$seen")" = "$(serial_of "$2")" ]
 }
 
-# download_next_version FILE: the build of `cargo test` only knows the next level if it has the variable.
-download_next_version() {
-  if [ "$(/run/next version)" != "$(command drachma version)" ]; then
-    install /run/next "$1"
-  else
-    [ "$(DRACHMA_NEXT_LEVEL=1 /run/next version)" != "$(command drachma version)" ] || fail "NEXT_BINARY knows no further level"
-    printf '#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec /run/next "$@"\n' >"$1"
-    chmod 755 "$1"
-  fi
+# http_status NODE TOKEN_FILE: 000 if the node does not respond.
+http_status() {
+  curl --silent --max-time 5 --output /dev/null --write-out '%{http_code}' --cacert /run/company.crt \
+    --header "Authorization: Bearer $(cat "$2")" "https://$1:7100/v1/whoami" || true
+}
+
+# refuse TOKEN_FILE NODE...: each node comes to accept shop.token, and accepts that token neither before nor then.
+refuse() {
+  local node
+  for node in "${@:2}"; do
+    until [ "$(http_status "$node" shop.token)" = 200 ]; do
+      [ "$(http_status "$node" "$1")" != 200 ] || fail "$node accepts $1 while it starts"
+      sleep 0.1
+    done
+    [ "$(http_status "$node" "$1")" = 401 ] || fail "$node does not refuse $1"
+  done
+  echo "ok: ${*:2} refuse $1"
+}
+
+# A node's data directory, as this machine sees it.
+data_of() { echo "/proc/$(cat "/run/hosts/$1/pid")/root/var/lib/drachma/$1"; }
+
+# flip FILE OFFSET: in place, because history files have several names.
+flip() {
+  local byte
+  byte=$(od -An -tu1 -j "$2" -N 1 "$1")
+  printf '%b' "\\x$(printf %x $((byte ^ 4)))" | dd of="$1" bs=1 seek="$2" conv=notrunc status=none
+  echo "Flipped a bit in /${1#/proc/*/root/}"
+}
+
+# The files that a repair must replace, as NODE/NAME.
+damaged=()
+
+# damage NODE FILE OFFSET
+damage() {
+  flip "$2" "$3"
+  damaged+=("$1/${2##*/}")
+}
+
+await_repairs() {
+  local file
+  for file in "${damaged[@]}"; do
+    while [ -n "$(find "$(data_of "${file%/*}")" -name "${file#*/}" 2>/dev/null || true)" ]; do sleep 0.2; done
+  done
+  echo "ok: ${#damaged[@]} damaged files are replaced"
+  damaged=()
+}
+
+# damage_log NODE: the first record of the segment that is being written. The next one is allocated ahead, and has only zeros.
+damage_log() {
+  local segment newest=
+  for segment in "$(data_of "$1")"/log/*.log; do
+    if [[ $(od -An -tu1 -j 4096 -N 16 "$segment" 2>/dev/null || true) == *[1-9]* ]]; then newest=$segment; fi
+  done
+  damage "$1" "$newest" 4100
+}
+
+# largest_history NODE: the two largest history files that a snapshot links. One has rows, and the other may have their ids.
+largest_history() { find "$(data_of "$1")/snapshots" -name '*.rows' -size +1M -printf '%s %p\n' | sort -nu | tail -n 2 | cut -d ' ' -f 2; }
+
+have_history() {
+  local node
+  for node in "$@"; do [ "$(largest_history "$node" | wc -l)" -eq 2 ] || return 1; done
+}
+
+# damage_history NODE PERCENT: where in the files.
+damage_history() {
+  local file
+  for file in $(largest_history "$1"); do damage "$1" "$file" $(($(stat -c %s "$file") * $2 / 100)); done
+}
+
+# damage_snapshot_and_map NODE GROUP: their second copies stay intact. The node rewrites the map under the same name.
+damage_snapshot_and_map() {
+  local snapshots=("$(data_of "$1")/snapshots/$2"-*.snapshot)
+  damage "$1" "${snapshots[-1]}" 100
+  flip "$(data_of "$1")/map" 40
 }

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # A cluster's whole life, on separate hosts, while a shop pays over HTTPS and keeps its own books.
 #
-#   tests/hosts/life.sh BINARY NEXT_BINARY
+#   tests/hosts/life.sh OLD_DRACHMA NEW_DRACHMA
 #
-# NEXT_BINARY is built with `--features next-level`. Or pass the build of `cargo test` twice. The script needs root, jq, Node.js and the built
-# TypeScript client; without them it ends with status 77. It leaves nothing behind, except for the logs if it fails.
+# OLD_DRACHMA is version 0.2.0, which founds the cluster. The script needs root, jq, Node.js and the built TypeScript client; without them
+# it ends with status 77. It leaves nothing behind, except for the logs if it fails.
 #
 # Read it as an operator's shell on the admin machine. `follow` runs the commands of a guide's section, straight from the page.
 # `check` tests a claim, and `shop` talks to the application. `phase` has the longest time, in seconds, that any of the shop's
@@ -27,6 +27,60 @@ drachma ledger define EUR --number 978 --scale 2
 open_shop n1 n2 n3
 shop serve 20
 json group list | check "one group has all shards" 'map([.group, .shards]) == [["g1", 64]]'
+
+# docs/guides/upgrade.md#upgrade
+phase "Upgrade" 3
+(umask 077 && openssl rand -hex 32 >backup.key)
+drachma backup /mnt/backups/ledger --key backup.key
+install /run/new drachma
+for host in n1 n2 n3; do
+  scp drachma root@$host:/usr/local/bin/drachma.new
+  ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
+done
+restart='ssh root@{host} systemctl restart drachma'
+json rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
+json upgrade status | check "the nodes know level 2, but the groups keep level 1" 'all(.level == if .node then 2 else 1 end)'
+mv drachma $repository/target/release/drachma
+drachma backup /mnt/backups/ledger --key backup.key
+drachma upgrade finish
+json upgrade status | check "all groups have level 2" 'any(.group == "g1") and all(.level == 2)'
+shop upgrade
+
+# docs/guides/access-list.md#adopt-the-list. The owner becomes an admin, and each poster gets a bound.
+phase "Adopt the users" 3
+sed -i -E -e '/^roles = .*"operator"/s/]$/, "admin"]/' -e '/^roles = .*"(poster|manager)"/a max_amount = "1000000000000"' data/tls/access.toml
+json config check | check "no poster is unbounded" '.[0].warnings == 0'
+for node in n1 n2 n3; do put $node data/tls/access.toml access.toml; done
+drachma access adopt --timeout 10s
+# From now on, only the list can admit a user.
+: >data/tls/access.toml
+for node in n1 n2 n3; do put $node data/tls/access.toml access.toml; done
+json access status | check "all nodes have the list" 'length == 3 and all(.state == "newest")'
+
+# docs/guides/size-memory.md#the-limits-of-a-group. Both settings are far below their defaults, so that this day and that of the damaged
+# disks are short.
+phase "Fill a group" 3
+printf '\n[limits]\nholds = 250\n\n[storage]\nscrub_every = "10s"\n' >>cluster.toml
+for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
+drachma rolling-restart --command "$restart"
+# Another program opens holds, and never ends them.
+repeat 300 'transfer 1 2 1 --pending' >holds.txt
+shop group-is full
+until shop totals | jq -e '.rejected_holds > 0' >/dev/null; do
+  exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "the group is full" 'any(.reason == "holds_limit")'
+  sleep 1
+done
+# Payments, captures and releases continue.
+shop serve 20
+# docs/guides/runbook.md#near_limit
+exits 1 json health | check "health names the limit and the ledger" \
+  'all(.problem == "near_limit" and (.detail | endswith("[limits] holds (most are in ledger 1)")))'
+json transfer list --pending 1 | check "that ledger's holds name their user" 'all(.state == "pending" and .by == "payments")'
+sed -i 's/^holds = .*/holds = 100000/' cluster.toml
+for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
+drachma rolling-restart --command "$restart"
+shop group-is roomy
+json shell --identity data/tls/payments.pem <holds.txt | check "all holds fit" 'map(select(.outcome == "committed")) | length == 300'
 
 # docs/guides/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
 phase "Grow" 3
@@ -73,8 +127,8 @@ json group list | check "n4 has the place of n3" 'any(.group == "g1" and (.voter
 json node list | check "n3 is removed" 'any(.node == "n3" and .state == "removed")'
 # docs/guides/security.md#revocation
 serial=$(json cert show data/tls/n3.pem | jq -s '.[0].serial')
-printf '\n[[node]]\nid = "n3"\nrevoked = [%s]\n' "$serial" >>data/tls/access.toml
-for node in $nodes; do put $node data/tls/access.toml access.toml; done
+drachma cert revoke n3
+[[ $(drachma access export) == *"revoked = [$serial]"* ]] || fail "the list does not revoke the certificate of n3"
 
 # docs/guides/deploy.md#renew-certificates-and-add-users
 phase "Renew certificates" 3
@@ -91,25 +145,53 @@ done
 echo "ok: all nodes present their new certificates"
 drachma cert show
 
-# docs/guides/upgrade.md
-phase "Upgrade" 3
-download_next_version drachma
-for host in $nodes; do
-  scp drachma root@$host:/usr/local/bin/drachma.new
-  ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
-done
-level=$(json upgrade status | jq -s 'map(.level) | max')
-json rolling-restart --command 'ssh root@{host} systemctl restart drachma' |
-  check "all six nodes were restarted" 'length == 6 and all(.state == "restarted")'
-json upgrade status | check "the nodes know the next level, but the groups keep theirs" \
-  "all(.level == if .node then $level + 1 else $level end)"
-mv drachma $repository/target/release/drachma
-drachma upgrade finish
-json upgrade status | check "all groups have the next level" "any(.group == \"g1\") and all(.level == $level + 1)"
+# docs/guides/access-list.md#if-a-node-misses-a-change. The shop's token has leaked, and n7 is down when it is revoked.
+phase "Revoke a token" 3
+leaked=$(json token list | jq -r 'select(.user == "shop").id')
+mv shop.token leaked.token
+drachma token create shop >shop.token
+scp shop.token app:/var/shop/
+shop use $nodes
+ssh root@n7 systemctl stop drachma
+exits 3 drachma token revoke "$leaked"
+ssh root@n7 systemctl start drachma
+refuse leaked.token n7 n1 n2 n4 n5 n6
+until drachma access status; do sleep 1; done
 
-# docs/guides/back-up.md
+# docs/guides/close-a-period.md. The month ends now, so that it has all of the shop's payments so far.
+phase "Close a month" 3
+month_end=$(date -u +%FT%TZ) last_day=$(date -u -d '1 hour ago' +%FT%TZ)
+month=(--ledger EUR --effective --until "$month_end")
+rent=(transfer rent bank 30.00 --ledger EUR --effective-at "$last_day")
+cat >chart.json <<'END'
+{"lines": [
+  {"label": "Cash", "type": "asset", "match": "bank"},
+  {"label": "Deposits", "type": "liability", "match": "customer:*"},
+  {"label": "Owed to sellers", "type": "liability", "match": "seller:*"},
+  {"label": "Fees", "type": "income", "match": "fees"},
+  {"label": "Rent", "type": "expense", "match": "rent"}
+]}
+END
+drachma ledger chart EUR --set chart.json
+drachma "${rent[@]}" --name rent-1
+shop note rent bank 3000 "$last_day"
+json report "${month[@]}" --depth 1 | check "the figures are not final yet" 'last.complete == false'
+json ledger close-period EUR --before "$month_end" --yes | check "the month is closed" '.[0] | .result == "closed" and .totals_kept'
+# month_is_closed NAME: also tries a late booking under that name.
+month_is_closed() {
+  local books recomputed
+  exits 1 json "${rent[@]}" --name "$1" | check "a late booking is rejected" '.[0].reason == "period_closed"'
+  books=$(shop balances "$month_end")
+  json report "${month[@]}" --depth 1 | check "the final figures are those of the shop's books: $books" \
+    "last.complete and (map(select(.label) | {(.label): .closing}) | add) == $books"
+  recomputed=$(json report "${month[@]}" --recompute | jq -sc .)
+  json report "${month[@]}" | check "the kept totals are right, and the chart has every account" \
+    ". == $recomputed and (map(select(.label)) | length) == 5"
+}
+month_is_closed rent-2
+
+# docs/guides/back-up.md. It continues the backup that version 0.2.0 began.
 phase "Back up" 3
-(umask 077 && openssl rand -hex 32 >backup.key)
 acknowledged=$(shop totals | jq .committed)
 hash=$(json backup /mnt/backups/ledger --key backup.key | jq .hash)
 json backup verify /mnt/backups/ledger --key backup.key |
@@ -124,12 +206,40 @@ for node in n1 n2 n4; do ssh root@$node systemctl disable --now drachma; done
 drachma config export >present.toml && mv present.toml cluster.toml
 json group list | check "g2 has all shards" 'map([.group, .shards]) == [["g2", 64]]'
 json node list | check "only three nodes are left" 'map(select(.state != "removed").node) | sort == ["n5", "n6", "n7"]'
+
+# docs/guides/runbook.md#disk_damaged. All three disks are damaged at once, but nothing is lost on all of them.
+phase "Damage the disks" 10
+# Only a long history has files of its own.
+{ echo from,to,amount && repeat 600000 1,2,1; } >payments.csv
+drachma run payments.csv --clients 256 --deadline 60s --identity data/tls/payments.pem | tail -n 3
+# A node repairs its log with a snapshot, which also hands these files to the scrubber.
+while true; do
+  for node in n5 n6 n7; do damage_log $node; done
+  await_repairs
+  if have_history n5 n6 n7; then break; fi
+done
+ssh root@n6 systemctl stop drachma
+damage_history n5 20
+damage_history n6 40
+damage_history n7 60
+damage_snapshot_and_map n6 g2
+disk_check="runuser -u drachma -- /usr/local/bin/drachma disk check"
+exits 1 ssh root@n6 "$disk_check /var/lib/drachma/n6 --output json" | check "the check of the stopped node lists its damage" \
+  'map(.file) | any(endswith("/map")) and any(endswith(".snapshot")) and any(endswith(".rows"))'
+ssh root@n6 systemctl start drachma
+await_repairs
+until drachma health; do sleep 1; done
+json health | check "each node warns of its disk, and has repaired it" \
+  'all(.problem == "disk_damaged" and (.detail | contains("was repaired"))) and (map(.node) | sort) == ["n5", "n6", "n7"]'
+# No damage is left in any file.
+drachma rolling-restart --command "ssh root@{host} 'systemctl stop drachma && $disk_check /var/lib/drachma/{node} && systemctl start drachma'"
 compare_books 3
 
 # docs/guides/restore.md. This is the only phase that interrupts the service.
 phase "Restore elsewhere" 120
 shop serve 5
 drachma reshard export hosts.txt
+drachma access export >access.toml
 # From now on nothing is acknowledged, so the last backup has all that was. Each till is left with a payment in doubt.
 drop_responses n5 n6 n7
 shop cut-off
@@ -138,7 +248,7 @@ for node in n5 n6 n7; do ssh root@$node systemctl disable --now drachma; done
 for node in n5 n6 n7; do ip link set $node down; done
 
 mkdir -m 700 ~/restored && cd ~/restored
-cp ~/ledger/{backup.key,drachma.nft,hosts.txt,data/tls/access.toml} .
+cp ~/ledger/{access.toml,backup.key,drachma.nft,hosts.txt,leaked.token,shop.token} .
 issue_https n11 n12 n13
 cat >shape.toml <<'END'
 [cluster]
@@ -174,6 +284,10 @@ shop use n11 n12 n13
 shop totals | check "payments in doubt had committed, and their retries are replays" '.[0].replayed_after_cut_off > 0'
 
 phase "Carry on" 3
+# docs/guides/access-list.md#backups
+drachma access adopt
+refuse leaked.token n11 n12 n13
+month_is_closed rent-3
 json reshard apply hosts.txt | check "the accounts are together again" 'last | .moved > 0 and .skipped == 0'
 # Enough to capture and release holds from before the restore.
 shop serve 50

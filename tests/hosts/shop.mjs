@@ -1,7 +1,7 @@
 // A shop that pays over HTTPS with the TypeScript client, and keeps its own books. life.sh controls it on port 8000.
 //
 // Each till has its own customers and seller, and makes one payment at a time. So the books alone decide the outcome of every
-// payment. Any other outcome, or a payment without a final answer, ends the process.
+// payment, unless its group is full. Any other outcome, or a payment without a final answer, ends the process.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -18,9 +18,14 @@ const PAUSE_MS = 80;
 /** A lost machine answers nothing, so its tills wait this long before they try another. */
 const ATTEMPT_MS = 3000;
 
-const token = readFileSync('shop.token', 'utf8');
 /** In cents, by account name. */
 const books = new Map();
+/** Every posted transfer, with its date. */
+const postings = [];
+/** Nodes of version 0.2.0 know neither `expires` nor `full`. */
+let isUpgraded = false;
+/** Only then may a hold be rejected with `holds_limit`. */
+let isGroupFull = false;
 let isPaused = false;
 /** Only then may a payment go without an answer. */
 let isCutOff = false;
@@ -36,7 +41,8 @@ const leg = (from, to, cents = 1 + random(5000)) => ({ from, to, cents });
 const transfer = ({ from, to, cents }) => ({ ledger: 'EUR', from, to, amount: euros(cents) });
 const spell = transfers => transfers.map(({ from, to, amount }) => `${from} ${to} ${amount}`).sort();
 
-function post({ from, to, cents }) {
+function post({ from, to, cents }, at) {
+  postings.push({ from, to, cents, at });
   books.get(from).balance -= cents;
   books.get(to).balance += cents;
 }
@@ -65,6 +71,7 @@ class Till {
   /** Tills begin at different nodes, so that every node has some. */
   connect(hosts) {
     const endpoints = hosts.map((_, at) => `https://${hosts[(at + this.number) % hosts.length]}:7100`);
+    const token = readFileSync('shop.token', 'utf8');
     this.client = new Drachma({ endpoints, token, attemptTimeoutMs: ATTEMPT_MS });
   }
 
@@ -78,8 +85,9 @@ class Till {
       await this.pay(this.key(customer), [leg(customer, this.seller), leg(customer, friend), leg(customer, 'fees')]);
       await this.pay(this.key(friend), [leg(friend, customer)]);
       await this.payAndRefund(leg(friend, this.seller));
-      await this.hold(leg(customer, this.seller));
-      if (this.holds.length > OPEN_HOLDS) await this.endHold(round % 2 === 0);
+      const isHeld = await this.hold(leg(customer, this.seller));
+      // Holds can end even in a full group.
+      if (this.holds.length > (isHeld ? OPEN_HOLDS : 0)) await this.endHold(round % 2 === 0);
       await this.overdraw(customer);
       await this.repeat(this.journal[random(this.journal.length)]);
     }
@@ -92,34 +100,39 @@ class Till {
   }
 
   async pay(key, legs) {
-    await this.send('pay', key, { transfers: legs.map(transfer) });
-    legs.forEach(post);
+    const { at } = await this.send('pay', key, { transfers: legs.map(transfer) });
+    legs.forEach(leg => post(leg, at));
   }
 
   async payAndRefund({ from, to, cents }) {
     const of = this.key(from);
     await this.pay(of, [leg(from, to, cents)]);
     const refund = leg(to, from, 1 + random(cents));
-    await this.send('reverse', this.key(to), { of, amounts: [euros(refund.cents)] });
-    post(refund);
+    const { at } = await this.send('reverse', this.key(to), { of, amounts: [euros(refund.cents)] });
+    post(refund, at);
   }
 
+  /** Returns whether the group had room for it. */
   async hold(held) {
     const of = this.key(held.from);
-    await this.send('pay', of, { transfers: [transfer(held)], hold: { expires: false } });
+    const hold = isUpgraded ? { expires: false } : { seconds: 86_400 };
+    const { outcome } = await this.send('pay', of, { transfers: [transfer(held)], hold });
+    if (outcome !== 'committed') return false;
     books.get(held.from).held += held.cents;
     this.holds.push({ of, ...held });
+    return true;
   }
 
   /** Releases the oldest hold, or captures a part of it and then fails to capture it again. */
   async endHold(isReleased) {
     const { of, from, to, cents } = this.holds.shift();
     const taken = leg(from, to, isReleased ? 0 : 1 + random(cents));
-    if (isReleased) await this.send('release', this.key(from), { of });
-    else await this.send('capture', this.key(from), { of, amounts: [euros(taken.cents)] });
+    const amounts = [euros(taken.cents)];
+    const { at } = await (isReleased ? this.send('release', this.key(from), { of }) : this.send('capture', this.key(from), { of, amounts }));
     books.get(from).held -= cents;
-    post(taken);
-    if (!isReleased) await this.send('capture', this.key(from), { of, full: true }, 'pending_already_posted');
+    post(taken, at);
+    const again = isUpgraded ? { of, full: true } : { of, amounts };
+    if (!isReleased) await this.send('capture', this.key(from), again, 'pending_already_posted');
   }
 
   /** The second transfer is one cent too much, so the first must not be posted either. */
@@ -136,8 +149,10 @@ class Till {
 
   async send(method, key, request, expected = 'committed') {
     const payment = { method, key, request, expected };
-    payment.replayed = (await this.settle(payment)).replayed;
+    const answer = await this.settle(payment);
+    payment.replayed = answer.replayed;
     this.journal.push(payment);
+    return answer;
   }
 
   async settle(payment) {
@@ -152,6 +167,8 @@ class Till {
     const answer = await this.answer(payment);
     const gap = Math.round(performance.now() - this.answeredAt);
     console.log(new Date().toISOString(), payment.method, payment.key, answer.outcome, `${gap} ms`);
+    // The shop cannot know the holds of other programs. From now on, this outcome must never change.
+    if (isGroupFull && answer.outcome === 'holds_limit' && payment.request.hold && !payment.isRepeat) payment.expected = answer.outcome;
     assert.equal(answer.outcome, payment.expected, `${payment.key}: ${answer.outcome} instead of ${payment.expected}`);
     phase = { payments: phase.payments + 1, longest_gap_ms: Math.max(phase.longest_gap_ms, gap) };
     this.answeredAt = performance.now();
@@ -186,10 +203,11 @@ const commands = {
     tills.forEach(till => till.connect(hosts));
     await open(tills[0].client, 'bank', 'none');
     await open(tills[0].client, 'fees', 'no_overdraft');
+    await open(tills[0].client, 'rent', 'none');
     tills.forEach(till => till.run());
   },
 
-  /** Returns once no call goes to the previous nodes. */
+  /** Also reads the token again. Returns once no call goes to the previous nodes, or has the previous token. */
   async use(...hosts) {
     tills.forEach(till => till.connect(hosts));
     if (isCutOff) {
@@ -197,6 +215,38 @@ const commands = {
       [site, isCutOff] = [new AbortController(), false];
     }
     await commands.serve(2);
+  },
+
+  async upgrade() {
+    isUpgraded = true;
+  },
+
+  /** `full` or `roomy`. */
+  async 'group-is'(state) {
+    // A rejection may still be on its way.
+    await commands.serve(1);
+    isGroupFull = state === 'full';
+  },
+
+  /** Adds a transfer of another program to the books. */
+  async note(from, to, cents, at) {
+    post(leg(from, to, Number(cents)), at);
+  },
+
+  /** The balances before a past date, added up by the first part of the accounts' names. */
+  async balances(before) {
+    // A payment in flight may have an earlier date.
+    await commands.serve(2);
+    const sums = {};
+    const add = (name, cents) => {
+      const [kind] = name.split(':');
+      sums[kind] = (sums[kind] ?? 0) + cents;
+    };
+    for (const { from, to, cents } of postings.filter(({ at }) => Date.parse(at) < Date.parse(before))) {
+      add(from, -cents);
+      add(to, cents);
+    }
+    return Object.fromEntries(Object.entries(sums).map(([kind, cents]) => [kind, euros(cents)]));
   },
 
   /** Waits until every till has this many more answers. */
@@ -253,6 +303,7 @@ const commands = {
     return {
       committed,
       rejected: all.length - committed,
+      rejected_holds: all.filter(payment => payment.expected === 'holds_limit').length,
       open_holds: tills.flatMap(till => till.holds).length,
       replayed_after_cut_off: inDoubt.filter(payment => payment.replayed && !payment.isRepeat).length,
     };
