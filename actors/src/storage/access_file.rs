@@ -31,7 +31,7 @@ pub struct StoredAccess {
 /// # Errors
 /// If it is no data directory, or the file has an unknown version.
 pub fn stored_access(data: &Path) -> Result<StoredAccess, StorageError> {
-    let identity = identity(data)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
+    let identity = identity(data)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
     let file = AccessFile::new(&Layout::new(data), identity.cluster);
     let found = file.file.read(|bytes| file.decode(bytes).map(drop))?;
     Ok(found.and_then(|found| file.decode(&found.bytes)).unwrap_or_default())

@@ -41,7 +41,7 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory to be checked is missing, or has neither an identity nor a log.
+    /// The directory to be read or checked is missing, or is not a node's.
     #[error("{path}: not a data directory. Name the directory of one node, such as `data/n1`")]
     NoDataDirectory {
         /// The directory.

@@ -26,7 +26,7 @@ impl LogReader {
     /// If the directory is not a node's, or its log is above `known_level`, or damaged before level 2.
     pub fn open(data: &Path, known_level: u8) -> Result<LogReader, StorageError> {
         let layout = Layout::new(data);
-        let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
+        let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
         let log = ReadOnly::open(Files::new(layout.clone()), stored.owner, aside::end(&layout), known_level);
         Ok(LogReader { log: log.map_err(|error| open::refusal(&layout, error))?, layout })
     }

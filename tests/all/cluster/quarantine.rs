@@ -66,6 +66,10 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
     assert_eq!((status, entry), (Some(0), format!("g1 slot {slot}: {} starts to lead\n", Ballot::default())));
     assert!(says(&rig, &offline).1.contains("900") && content(&directory) == before);
     assert_eq!(says(&rig, &offline.replace("g1", "g7")).0, Some(2));
+    // The parent of the nodes' directories is an easy mistake, so the error must not advise deleting it.
+    for command in ["log g1", "access export"] {
+        rig.expect(2, &format!("{command} --offline {}", rig.cluster.data().display()), "the directory of one node");
+    }
 
     for id in [7, 8] {
         start(&mut rig, N1);
