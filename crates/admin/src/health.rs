@@ -272,10 +272,13 @@ pub(crate) fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) ->
     let mut left = reports.dependable(group);
     left.retain(|node| !stopping.contains(node));
     if !suffice(group, &left) {
-        return needed(
-            format!("it would have {}", count(group, &left)),
-            "wait until its other voters are up and in sync",
-        );
+        let others: Vec<NodeId> = voters(group).filter(|node| !stopping.contains(node)).collect();
+        let advice = if suffice(group, &others) {
+            "wait until its other voters are up and in sync"
+        } else {
+            "stop fewer of its nodes at once, or give it more voters with `drachma member add`"
+        };
+        return needed(format!("it would have {}", count(group, &left)), advice);
     }
     // The present leader may be the only one that reaches all others.
     let could_lead = |node: NodeId| {
