@@ -75,7 +75,10 @@ fn table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
         }
         format!("| `{arg}` | {} |\n", escape(&help).replace('|', "\\|").replace('\n', " "))
     };
-    let is_shown = |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
+    // `placement --version N` is an ordinary option.
+    let is_built_in =
+        |arg: &Arg| ["help", "version"].contains(&arg.get_id().as_str()) && !arg.get_action().takes_values();
+    let is_shown = |arg: &&Arg| !arg.is_hide_set() && !is_built_in(arg);
     let rows: String = arguments.filter(is_shown).map(row).collect();
     if rows.is_empty() { rows } else { format!("\n| argument | meaning |\n|---|---|\n{rows}") }
 }
