@@ -69,13 +69,13 @@ pub(crate) enum Ask {
     Performance,
     /// Check that money is conserved and all replicas agree
     Audit,
-    /// Compare changed balances across replicas
+    /// Compare keys and changed balances across replicas
     Db(DbArgs),
     /// Show the replicated log as transaction records
     Log(LogArgs),
     /// Show the transfers that replicas have applied
     Committed(TargetArgs),
-    /// Define or list ledgers, or show or set a chart of accounts
+    /// Define or list ledgers, set a chart of accounts, or close a period
     #[command(subcommand)]
     Ledger(LedgerCommand),
     /// Add up a ledger's debits and credits by account code
@@ -88,7 +88,7 @@ pub(crate) enum Ask {
     Report(Box<ReportArgs>),
     /// Write the books as of a date to CSV or JSON files
     Export(Box<ExportArgs>),
-    /// Create, show, list, close or move accounts, or show a statement
+    /// Create, show, list, freeze, close or move accounts, or show a statement
     #[command(subcommand)]
     Account(AccountCommand),
     /// Show an account's balance

@@ -21,7 +21,7 @@ pub struct TransactionsArgs {
     /// Only transactions in this ledger
     #[command(flatten)]
     ledger: LedgerArg,
-    /// Only those that pay from or to this account, or create it
+    /// Only those that pay from or to this account, or create or update it
     #[arg(long, requires = "ledger")]
     account: Option<Word>,
     /// Only those with this outcome [default: committed]

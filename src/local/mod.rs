@@ -134,7 +134,7 @@ impl LocalCluster {
         if !running.is_empty() {
             let names: Vec<String> = running.iter().map(ToString::to_string).collect();
             return Err(LocalError::Data(format!(
-                "{} already running in {}; `drachma down` stops them",
+                "{} already running in {}; run `drachma down` first",
                 match names.as_slice() {
                     [one] => format!("{one} is"),
                     many => format!("{} are", many.join(", ")),

@@ -73,7 +73,7 @@ pub struct AddArgs {
     /// Add read-only replicas, which serve reads at the levels `session` and `any` and never vote
     #[arg(long, conflicts_with_all = ["witness", "even"])]
     pub read_only: bool,
-    /// Add witnesses, which vote and keep the newest log entries, but have no state and never lead
+    /// Add a witness, which votes and keeps the newest log entries, but has no state and never leads
     #[arg(long)]
     pub witness: bool,
     /// Allow an even number of voters (four tolerate no more failures than three)
