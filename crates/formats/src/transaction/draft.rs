@@ -39,7 +39,8 @@ pub struct NameFields {
     /// Your own data, which can never be erased; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub metadata: Vec<(String, String)>,
-    /// The date for which the transfers count, such as 2026-11-01; needs the role importer. Not for holds, captures and releases [default: the date of posting]
+    /// The date for which the transfers count, such as 2026-11-01; needs the role importer. Not for holds, captures and releases
+    /// [default: the date of posting]
     #[arg(long, value_name = "DATE", value_parser = read::<Date>)]
     pub effective_at: Option<Date>,
 }
