@@ -197,6 +197,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     watched.local.kill(N3).unwrap();
     watched.awaits(1, HEALTH, "2 of 3 voters, without n3");
     watched.awaits(1, "health --may-stop n2", "still_needed");
+    watched.awaits(1, "health --may-stop n1,n2", "stop fewer of its nodes");
     watched.awaits(0, "health --may-stop n3", "yes");
     watched.awaits(0, "status", "hint: n3 is down");
     let leader = watched.leader();
