@@ -18,6 +18,7 @@ mod vectors;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use drachma_protocol::ids::NodeId;
 use serde_json::Value;
@@ -61,15 +62,22 @@ impl Release {
         Release(Path::new(ROOT).join("tests/releases").join(version))
     }
 
-    /// Runs a check on every release.
-    fn each(check: impl Fn(&Release)) {
+    /// Runs a check on all releases at once, because it mostly waits for their clusters.
+    fn each(check: impl Fn(&Release) + Sync) {
         let entries = fs::read_dir(Path::new(ROOT).join("tests/releases")).unwrap();
         let folders: Vec<PathBuf> = entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()).collect();
         assert!(!folders.is_empty(), "no release is recorded; run `{RECORD}`");
-        for folder in folders {
-            println!("checking {}", folder.display());
-            check(&Release(folder));
-        }
+        // A rig takes the test's name from its thread.
+        let (test, check) = (thread::current().name().unwrap_or_default().to_owned(), &check);
+        let failed: Vec<&PathBuf> = thread::scope(|scope| {
+            let start = |folder: &PathBuf| {
+                let release = Release(folder.clone());
+                thread::Builder::new().name(test.clone()).spawn_scoped(scope, move || check(&release)).unwrap()
+            };
+            let checks = Vec::from_iter(folders.iter().map(start));
+            folders.iter().zip(checks).filter_map(|(folder, check)| check.join().is_err().then_some(folder)).collect()
+        });
+        assert!(failed.is_empty(), "failed on {failed:?}");
     }
 
     /// The path of its copy of a generated file.
