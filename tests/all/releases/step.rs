@@ -29,6 +29,11 @@ pub(super) struct Step {
     answer: Option<Value>,
 }
 
+/// A command line, without `drachma`.
+pub(super) fn command(status: i32, line: impl AsRef<str>) -> Step {
+    Step::new(status, format!("drachma {}", line.as_ref()))
+}
+
 impl Step {
     pub(super) fn new(status: i32, request: impl Into<String>) -> Step {
         Step { request: request.into(), key: None, body: None, status, answer: None }
