@@ -7,7 +7,7 @@ use drachma_protocol::format::FIRST;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::wire::codec::from_slice;
 
-use super::{ANSWERS, DATA, OVERDUE, Release, await_expiry};
+use super::{ANSWERS, DATA, OVERDUE, Release, TOKEN, await_expiry};
 use crate::http::api::Api;
 use crate::rig::{Rig, content, until};
 
@@ -45,7 +45,7 @@ fn groups_that_damaged_rows_have_stopped_under_0_2_0_serve_again() {
         assert!(count >= 2, "n{node} has {count} such files");
     }
     let rig = Rig::resume("damaged-release", scratch);
-    let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path("token")).unwrap());
+    let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
     await_expiry(&api, OVERDUE);
     release.replay(ANSWERS, &rig, &api);
     rig.says(0, "audit");

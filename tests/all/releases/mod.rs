@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{MovePhase, NoArguments, OperatorAnswer, OperatorCall};
 use serde_json::Value;
 
 use crate::http::api::Api;
@@ -32,20 +33,26 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const RECORD: &str = "cargo test --workspace --test all releases::record -- --ignored";
 
-/// `cluster.toml`, the data directories of its stopped nodes, `access.toml` and a token.
+/// `cluster.toml`, the data directories of its stopped nodes, `access.toml` and tokens.
 const DATA: &str = "data.tar.gz";
+/// The file there with the token of most requests.
+const TOKEN: &str = "token";
 /// A plain and an encrypted backup of that cluster, and the key.
 const BACKUPS: &str = "backups.tar.gz";
 /// Retries, conflicts and reads, with the release's answers. None changes the books.
 const ANSWERS: &str = "answers.jsonl";
 /// Requests that continue what the release has begun, such as the capture of its holds.
 const SEQUEL: &str = "sequel.jsonl";
+/// Requests about what no backup has: transactions in doubt, the access list, stored replies and recent changes of keys.
+const DATA_ONLY: &str = "data-only.jsonl";
 /// The position and the digest of each replica in the data directories.
 const STATES: &str = "states.txt";
 /// The cluster's effective settings, as the release writes them.
 const SETTINGS: &str = "settings.toml";
 /// The name of a hold that was open when the cluster stopped, and has been overdue ever since.
 const OVERDUE: &str = "overdue";
+/// The move out of g2 that was in progress then.
+const MOVE: &str = "shard move s2 g3";
 
 /// Generated files, of which a release has copies under the same names.
 const OPENAPI: &str = "crates/http/openapi.json";
@@ -102,16 +109,32 @@ impl Release {
         }
     }
 
+    /// The move continues, the transactions in doubt are decided, and the access list is in force.
+    fn finish_its_work(&self, rig: &mut Rig, api: &Api) {
+        // The command below would also succeed if the move were forgotten.
+        until("the move continues", || copied_bytes(rig).is_some());
+        // It sets the default rate.
+        rig.expect(0, MOVE, "moved");
+        rig.settled();
+        self.replay(DATA_ONLY, rig, api);
+        // Unlike the nodes' copies, this needs the list of the placement group.
+        rig.expect(0, "token create newcomer --role reader", "access list");
+    }
+
     /// The nodes get new ports and new certificates; everything else is as the release left it.
     fn check_data(&self) {
-        let rig = Rig::resume("release", self.unpack(DATA));
-        let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path("token")).unwrap());
+        let mut rig = Rig::resume("release", self.unpack(DATA));
+        let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
         for node in rig.nodes() {
             // A node that cannot read a snapshot would get the state from the others.
-            let log = rig.log(node);
-            assert!(log.matches("snapshot loaded").count() > rig.groups().len(), "{node}: {log}");
+            let (log, data_groups) = (rig.log(node), rig.cluster.settings().groups_of(node).len());
+            assert!(log.matches("snapshot loaded").count() > data_groups, "{node}: {log}");
         }
         vectors::a_client_connects(self, rig.line(NodeId(1)));
+        // That cluster was at rest when it stopped.
+        if !self.0.ends_with("0.2.0") {
+            self.finish_its_work(&mut rig, &api);
+        }
         await_expiry(&api, OVERDUE);
         rig.says(0, "audit");
         self.replay(ANSWERS, &rig, &api);
@@ -171,6 +194,15 @@ fn tar(directory: &Scratch, mode: &str, archive: &Path, more: &[&str]) {
 
 fn await_expiry(api: &Api, hold: &str) {
     until("the hold expires", || api.transaction(hold).is(200).json["hold"]["state"] == "expired");
+}
+
+/// The bytes that the target of [`MOVE`] has acknowledged; `None` unless it is being copied.
+fn copied_bytes(rig: &mut Rig) -> Option<u64> {
+    let leader = rig.leader(2);
+    let OperatorAnswer::Moves(page) = rig.try_ask(leader, GroupId(2), OperatorCall::Moves(NoArguments {}))? else {
+        return None;
+    };
+    page.moves.iter().find(|status| status.phase == MovePhase::Copying).map(|status| status.bytes)
 }
 
 #[test]

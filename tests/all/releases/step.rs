@@ -1,17 +1,21 @@
 //! A stored request to the command line or the HTTP API, with its expected answer.
 
+use std::fs;
+use std::process::{Command, Stdio};
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::http::api::{Api, assert_has};
-use crate::rig::{Rig, text};
+use crate::rig::{Rig, Running, text};
 
 /// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors name
 /// their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
-const INCIDENTAL: [&str; 9] = ["title", "detail", "cause", "attempts", "slot", "group", "groups", "cursor", "next"];
+const INCIDENTAL: [&str; 10] =
+    ["title", "detail", "cause", "attempts", "slot", "group", "groups", "cursor", "next", "searched_to"];
 
 /// One line of a release's files. Those are never rewritten, so a new field must be optional.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Step {
     /// `drachma` and its arguments, or a method and a path.
@@ -19,6 +23,9 @@ pub(super) struct Step {
     /// The `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
+    /// The file with the caller's token, if that is not the usual one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
     /// The body; for a command, the text of the file that follows its name.
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<Value>,
@@ -36,11 +43,19 @@ pub(super) fn command(status: i32, line: impl AsRef<str>) -> Step {
 
 impl Step {
     pub(super) fn new(status: i32, request: impl Into<String>) -> Step {
-        Step { request: request.into(), key: None, body: None, status, answer: None }
+        Step { request: request.into(), key: None, token: None, body: None, status, answer: None }
     }
 
     pub(super) fn with(self, body: impl Into<Value>) -> Step {
         Step { body: Some(body.into()), ..self }
+    }
+
+    pub(super) fn by(self, token_file: &str) -> Step {
+        Step { token: Some(token_file.to_owned()), ..self }
+    }
+
+    pub(super) fn gives(self, answer: Value) -> Step {
+        Step { answer: Some(answer), ..self }
     }
 
     /// A transaction under a name. `action` is empty, or such as `/auth-9/capture`.
@@ -53,7 +68,12 @@ impl Step {
         println!("{} {}", self.request, self.key.as_deref().unwrap_or_default());
         let answer = match self.request.split_once(' ').unwrap() {
             ("drachma", line) => self.command(rig, line),
-            (method, path) => self.http(api, method, path),
+            (method, path) => match &self.token {
+                Some(file) => {
+                    self.http(&api.as_user(&fs::read_to_string(rig.scratch.path(file)).unwrap()), method, path)
+                }
+                None => self.http(api, method, path),
+            },
         };
         if let Some(expected) = &self.answer {
             assert_has(&answer, expected);
@@ -70,12 +90,22 @@ impl Step {
         Step { answer: (!reads_file).then_some(answer), ..self }
     }
 
-    fn command(&self, rig: &Rig, line: &str) -> Value {
+    /// Starts a command, and does not wait for its answer.
+    pub(super) fn begin(&self, rig: &Rig) -> Running {
+        let mut process = self.process(rig, self.request.strip_prefix("drachma ").unwrap());
+        Running(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    }
+
+    fn process(&self, rig: &Rig, line: &str) -> Command {
         let words: Vec<&str> = line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect();
         if let Some(content) = &self.body {
             rig.scratch.file(words[1], content.as_str().unwrap());
         }
-        let output = rig.cli(&words);
+        rig.command(&words)
+    }
+
+    fn command(&self, rig: &Rig, line: &str) -> Value {
+        let output = self.process(rig, line).output().unwrap();
         assert_eq!(output.status.code(), Some(self.status), "{line}: {output:?}");
         text(&output.stdout).lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
     }

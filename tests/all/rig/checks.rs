@@ -114,7 +114,7 @@ impl Rig {
         found
     }
 
-    fn totals(&self, node: NodeId, group: GroupId) -> Totals {
+    pub(crate) fn totals(&self, node: NodeId, group: GroupId) -> Totals {
         match self.ask(node, group.0, OperatorCall::Totals(NoArguments {})) {
             OperatorAnswer::Totals(totals) => totals,
             other => panic!("{other:?}"),
