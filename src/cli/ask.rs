@@ -75,7 +75,7 @@ pub(crate) enum Ask {
     Log(LogArgs),
     /// Show the transfers that replicas have applied
     Committed(TargetArgs),
-    /// Define or list ledgers, set a chart of accounts, or close a period
+    /// Define or list ledgers, set their charts, or close a period
     #[command(subcommand)]
     Ledger(LedgerCommand),
     /// Add up a ledger's debits and credits by account code
