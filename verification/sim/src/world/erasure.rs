@@ -17,6 +17,7 @@ use super::events::Event;
 use crate::checkers::{Checkers, Class};
 use crate::clock::EPOCH;
 use crate::disk::device::File;
+use crate::disk::wounds::Wounds;
 use crate::node::Node;
 
 /// The interval between two steps of erasure, in microseconds.
@@ -115,6 +116,8 @@ fn remainder(world: &World<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>) -> Opt
     let (device, shape) = (node.disk.device(), &world.swarm.shape);
     device.files().into_iter().find_map(|(file, _)| {
         let what = match file {
+            // The simulated device keeps the bytes of a file that it has lost. On a real one, nothing would be left to erase.
+            _ if device.wounds_of(file).is_some_and(Wounds::is_missing) => return None,
             File::Segment(_) => {
                 let mut windows = device.bytes(file).windows(MARKER);
                 windows.any(|window| window[0] != 0 && markers.contains(window)).then_some("an old entry")?
