@@ -93,7 +93,7 @@ pub(crate) async fn measure(options: &ControlsOptions) -> Outcome {
         [from, if rng.chance(50) { BUSY } else { to }]
     });
     let (books, load) = (Books::new(cluster.connect().await?), Rc::new(RefCell::new(Load::new([1..=ACCOUNTS]))));
-    let (mut payers, mut connection) = (JoinSet::new(), site.connect(0).await?);
+    let mut payers = JoinSet::new();
     for turn in 0..clients {
         let payer = Payer::new(Work::Named(Home::Payer), &draw, &books, (None, turn)).await?;
         payers.spawn_local(transfers::payments(payer, 0, load.clone()));
@@ -102,7 +102,8 @@ pub(crate) async fn measure(options: &ControlsOptions) -> Outcome {
 
     load.borrow_mut().begin_period();
     sleep(duration).await;
-    let mut timed = Vec::new();
+    // Only now, because a node closes a connection that sends no request.
+    let (mut connection, mut timed) = (site.connect(0).await?, Vec::new());
     for (name, control) in [("freezes", Control::Freeze), ("closings", Control::Closing)] {
         let (begun, mut times) = (load.borrow_mut().begin_period(), histogram());
         while times.is_empty() || begun.elapsed() < duration {
