@@ -88,7 +88,7 @@ pub(crate) enum Ask {
     Report(Box<ReportArgs>),
     /// Write the books as of a date to CSV or JSON files
     Export(Box<ExportArgs>),
-    /// Create, show, list, freeze, close or move accounts, or show a statement
+    /// Create, show, freeze, close or move accounts, or show statements
     #[command(subcommand)]
     Account(AccountCommand),
     /// Show an account's balance
