@@ -293,18 +293,20 @@ pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
 /// Checks that a record is that of its name and outcome, and lists exactly the transfers that were posted under it.
 fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, posted: BTreeSet<TxnId>) -> Verdict {
     // A recovery cannot derive the posting of a capture whose hold is lost, and reports that. Only restored clusters lack one.
+    // The posting may still be there: a move copies and sweeps postings and holds separately, and a recovery takes any row that is left.
     let is_lost = |hold: TxnId| {
         let mut all = end.furthest().flat_map(|(_, replica)| &replica.pending);
         !end.shape.ancestors.is_empty()
             && !all.any(|it| TxnId::from(&it.transfer) == hold && it.state == PendingState::Posted)
     };
     let posting = |(index, operation): &(u32, Operation)| {
-        let (id, first) = match operation {
-            Operation::Transfer(transfer) => (transfer.id, transfer.debit),
-            Operation::Post(post) if !is_lost(post.named().txn) => (post.id, post.debit),
+        let (id, first, may_lack) = match operation {
+            Operation::Transfer(transfer) => (transfer.id, transfer.debit, false),
+            Operation::Post(post) => (post.id, post.debit, is_lost(post.named().txn)),
             _ => return None,
         };
-        Some(TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first })
+        let posting = TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first };
+        (!may_lack || posted.contains(&posting)).then_some(posting)
     };
     let listed: BTreeSet<TxnId> =
         record.operations.iter().filter(|_| outcome == Outcome::Committed).filter_map(posting).collect();
@@ -319,12 +321,35 @@ fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, poste
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::{Transfer, Update};
+    use drachma_protocol::ids::ClusterId;
+    use drachma_protocol::model::{PostPending, Transfer, Update};
+    use drachma_protocol::rng::Rng;
+    use drachma_protocol::time::Timestamp;
 
     use super::*;
+    use crate::history::History;
+    use crate::shape::Shape;
 
     fn transfer() -> Transfer {
         Transfer { id: TransferId(7), debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() }
+    }
+
+    #[test]
+    fn only_the_posting_of_a_capture_whose_hold_a_recovery_has_lost_is_optional() {
+        let capture = Operation::Post(PostPending { id: TransferId(8), debit: AccountId(1), ..PostPending::default() });
+        let operations = vec![(0, Operation::Transfer(transfer())), (1, capture)];
+        let mut record = Record { operations, ..Record::cancelled("order".parse().unwrap(), Date(1)) };
+        record.decision.outcome = Outcome::Committed;
+        let passes = |is_restored: bool, ids: &[u128]| {
+            let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), Timestamp(1))));
+            let shape = Shape { ancestors, ..Shape::draw(&mut Rng::new(1), 1) };
+            let (history, groups) = (History::default(), BTreeMap::new());
+            let posted = ids.iter().map(|id| TxnId { id: TransferId(*id), first: AccountId(1) }).collect();
+            let decided = (record.name.txn(&shape.map), Outcome::Committed);
+            named(&End::new(&shape, &history, &groups, None), decided, &record, posted).is_ok()
+        };
+        assert!(passes(false, &[7, 8]) && passes(true, &[7, 8]) && passes(true, &[7]));
+        assert!(!passes(false, &[7]) && !passes(true, &[8]) && !passes(true, &[7, 9]));
     }
 
     #[test]
