@@ -111,6 +111,12 @@ impl Disk {
         store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= wound.change.range(usize::MAX).start)
     }
 
+    /// Whether the log knows that a segment is damaged, and so will delete it.
+    pub fn awaits_deletion(&self, spot: Spot) -> bool {
+        let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, spot) else { return false };
+        store.damaged_segments().contains(&segment)
+    }
+
     fn with_wounds(&mut self, spot: Spot, change: impl FnOnce(&mut Wounds)) {
         match spot {
             Spot::File(file) => self.device_mut().wounds_mut(file).map(change),

@@ -100,9 +100,11 @@ fn overlooked(world: &mut World<'_>, passed: u64) -> Option<String> {
     let (before, mut unread) = (std::mem::take(&mut world.newest.decay.unread), BTreeMap::new());
     let (limit, mut late) = (2 * world.swarm.decay.scrub_every + 4 * passed, None);
     for host in world.nodes.iter().filter(|host| host.is_up() && !host.paused && !host.damaged) {
-        // A file is replaced as a whole, and a snapshot with its twin. So its first wound is enough.
+        // A file is replaced as a whole, and a snapshot with its twin. So its first wound is enough. That of a segment is not
+        // listed if it looks like a torn write, but may hide the others from every read; then the log must know of the damage.
         let wounds = host.wounds();
-        let is_found = |spot: Spot| wounds.iter().any(|(other, it)| it.is_read && unit(*other) == unit(spot));
+        let is_read = |spot: Spot| wounds.iter().any(|(other, it)| it.is_read && unit(*other) == unit(spot));
+        let is_found = |spot: Spot| is_read(spot) || host.disk.awaits_deletion(spot);
         // Only a snapshot names its history files, and a start that cannot read it drops them.
         let is_unnamed = |spot: Spot| {
             let Spot::History(file) = spot else { return false };
