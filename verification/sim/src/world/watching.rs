@@ -1,6 +1,6 @@
 //! Feeds the checkers, counts events, and decides when a run is over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, MoveId, NodeId, ShardId, Slot};
 use drachma_protocol::ledger::commit::table::Row;
@@ -274,6 +274,14 @@ pub(super) fn waiting_moves(world: &World<'_>, group: GroupId, may_wait: MayWait
     moves
 }
 
+/// The number of moves to a group that may wait.
+fn waiting_offers(world: &World<'_>, target: GroupId, may_wait: MayWait<'_>) -> u64 {
+    let sources = world.healthy_replicas().filter(|(.., source)| may_wait(*source, target));
+    let departures = sources.flat_map(|(_, ledger, _)| ledger.view().departures());
+    let waiting = departures.filter(|it| it.to.target == target && !it.phase.is_decided());
+    waiting.map(|it| it.id).collect::<BTreeSet<_>>().len() as u64
+}
+
 /// As [`World::unrest`], apart from the moves that may wait.
 pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
     // Everything else may wait for a repair.
@@ -312,7 +320,9 @@ pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<
         }
         let applied = ledger.applied();
         let length = *lengths.entry(group).or_insert(applied);
-        if length != applied {
+        // A waiting move repeats its offer every second, and the target logs it. So one entry for each may be on its way, while a
+        // replica that is stuck falls further behind.
+        if length != applied && length.0.abs_diff(applied.0) > waiting_offers(world, group, may_wait) {
             return Some(format!("{group} on {} has applied {applied}, another replica {length}", node.id));
         }
     }
