@@ -7,8 +7,8 @@ import { until } from './browser.mjs';
 import { Cluster } from './cluster.mjs';
 
 const TARGET = process.env.DRACHMA_SCREENSHOTS;
-/** The milliseconds of load before the first picture, so that the charts have lines. */
-const LOAD = 40_000;
+/** The milliseconds of load before the first picture, so that the lines fill the charts. */
+const LOAD = 120_000;
 const DEVICES = { '': {}, '-dark': { theme: 'dark' }, '-phone': { width: 390, height: 844, scale: 2 } };
 
 const SETTINGS = `[placement]\nshards = 24\n[data_set]\naccounts = 120000\ninitial_balance = 10
