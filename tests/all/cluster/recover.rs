@@ -8,6 +8,7 @@ use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client, CursorErr
 use drachma_protocol::ids::NodeId;
 
 use super::quarantine::poison;
+use super::scrub::flip;
 use crate::rig::{PATIENCE, Rig, configuration, content, transfer, until};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -117,12 +118,6 @@ storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }
 chaos = { allowed = true, small_tables = true }
 "#;
 
-fn flip(path: &Path, offset: usize) {
-    let mut bytes = std::fs::read(path).unwrap();
-    bytes[offset] ^= 4;
-    std::fs::write(path, bytes).unwrap();
-}
-
 #[test]
 fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_lost_rows() {
     let mut rig = Rig::start("recover_damaged", SMALL);
@@ -187,14 +182,14 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     assert!(report["lost_rows"][0]["count"] == 64 && report["groups"][0]["state"] == "stopped at damage", "{report}");
 
     // Without the dates of the index, the backup must reach the snapshot.
-    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() as usize - 12));
+    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
     rig.expect(2, &format!("recover merge {} --backup late --yes", collect().0), "no backup has them");
-    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() as usize - 12));
+    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
 
     let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");
     let segments = files("log");
     let (segment, offset) = segments.iter().find_map(|path| Some((path, marker(path)?))).unwrap();
-    flip(segment, offset);
+    flip(segment, offset as u64);
     let (out, said) = collect();
     assert!(said.contains("of g1 on n1 is damaged"), "{said}");
     assert_eq!(payments(&out, ""), 90, "everything before the hole");
