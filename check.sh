@@ -59,7 +59,7 @@ build_previous() {
   if [ -z "${DRACHMA_PREVIOUS:-}" ] && [ ! -x "$previous/drachma-bench" ]; then
     local source=$work/previous
     extract_previous "$source"
-    (cd "$source" && cargo build --release --workspace --locked --quiet --target-dir target)
+    (cd "$source" && cargo build --release --workspace --bin drachma --bin drachma-bench --locked --quiet --target-dir target)
     install -D -t "$previous" "$source"/target/release/{drachma,drachma-bench}
     rm -rf "$source"
   fi
