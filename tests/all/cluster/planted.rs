@@ -1,8 +1,11 @@
-//! `drachma audit` finds transfers that one replica has lost, duplicated or changed, and names them.
+//! `drachma audit` finds transfers that one replica has lost, duplicated or changed, and names them. It raises no false alarm.
 
+use std::future::poll_fn;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
+use drachma_admin::audit::{Verdict, audit};
 use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 use drachma_protocol::message::command::{Command, CommandKind, Content, Entry};
@@ -12,11 +15,34 @@ use drachma_protocol::wal::segment::{self, HEADER, Header, Kind};
 use drachma_protocol::wal::writer::Appender;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
-use crate::rig::{Rig, text, transfer};
+use crate::rig::{Rig, configuration, text, transfer};
 
 const GROUP: GroupId = GroupId(2);
 const LOST: TransferId = TransferId(0xdead_0001);
 const COPY: TransferId = TransferId(0xc0b1_0002);
+
+#[test]
+fn transfers_that_begin_during_an_audit_are_no_violation() {
+    let rig = Rig::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
+    let mut payers = 1..;
+    // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
+    let mut count_steps = |quiet: usize| {
+        let (mut audit, mut steps) =
+            (pin!(audit(&rig.client, None, std::iter::empty(), Duration::from_millis(200))), 0);
+        let report = rig.block_on(poll_fn(|context| {
+            steps += 1;
+            if steps > quiet && steps <= quiet + 12 {
+                rig.says(0, &format!("transfer {} 1001 1", payers.next().unwrap()));
+            }
+            audit.as_mut().poll(context)
+        }));
+        assert_ne!(report.verdict, Verdict::Violated, "after {quiet} of {steps} steps: {report:?}");
+        steps
+    };
+    for quiet in (0..count_steps(usize::MAX)).step_by(4) {
+        count_steps(quiet);
+    }
+}
 
 #[test]
 fn a_planted_loss_makes_the_audit_fail_and_names_the_transfer() {

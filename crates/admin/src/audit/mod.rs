@@ -132,11 +132,12 @@ impl Audit {
             if judgement.report.verdict == Verdict::Clean {
                 judgement.report.incomplete("not every group has listed its shards".to_owned());
             }
+        } else if !still && groups.len() > 1 {
+            if judgement.report.verdict == Verdict::Clean {
+                judgement.report.incomplete("the groups kept changing, so their sums were not compared".to_owned());
+            }
         } else if let Err(silent) = self.match_groups(groups, &mut judgement).await {
             judgement.report.incomplete(unseen(&silent));
-        }
-        if !still && groups.len() > 1 && judgement.report.verdict == Verdict::Clean {
-            judgement.report.incomplete("the groups kept changing, so their sums were not compared".to_owned());
         }
         judgement
     }
@@ -303,27 +304,39 @@ impl Audit {
     async fn recompute(&self, node: NodeId, group: GroupId, judgement: &mut Judgement) -> Result<(), Silent> {
         let Some(opening) = self.opening else { return Ok(()) };
         let mut recomputed = Recomputed::default();
-        self.each_posting(node, group, |row| recomputed.posted(&row)).await?;
+        let end = self.each_posting(node, group, u64::MAX, |row| recomputed.posted(&row)).await?;
         let changed = self.fetch.changed(node, group).await?;
+        if self.fetch.digest(node, group, end, 1).await?.rows > 0 {
+            judgement.report.incomplete(format!("{group}: {node} kept posting, so its accounts were not recomputed"));
+            return Ok(());
+        }
         for contradiction in recomputed.contradictions(opening, &changed) {
             judgement.report.violated(format!("{group}: {node}: {contradiction}"));
         }
         Ok(())
     }
 
-    async fn each_posting(&self, node: NodeId, group: GroupId, mut visit: impl FnMut(Posted)) -> Result<(), Silent> {
+    /// Visits the postings before the position `end`, and returns the position after the last one.
+    async fn each_posting(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        end: u64,
+        mut visit: impl FnMut(Posted),
+    ) -> Result<u64, Silent> {
         let mut from = 0;
         loop {
-            let (rows, next) = self.fetch.posted(node, group, from..u64::MAX).await?;
+            let (rows, next) = self.fetch.posted(node, group, from..end).await?;
             if next == from {
-                return Ok(());
+                return Ok(from);
             }
             from = next;
             rows.into_iter().for_each(&mut visit);
         }
     }
 
-    /// Matches the postings of all groups with each other. Meaningless while transactions are in progress.
+    /// Matches the postings of all groups with each other. Their totals must be of one moment without transactions in progress.
+    /// Later postings are left out, because a group that is read earlier would lack their other sides.
     async fn match_groups(&self, groups: &[GroupView], judgement: &mut Judgement) -> Result<(), Silent> {
         let references: Vec<(GroupId, NodeId, u64)> =
             groups.iter().filter_map(|view| view.reference().map(|(node, t)| (view.group, node, t.posted))).collect();
@@ -333,8 +346,8 @@ impl Audit {
             return Ok(());
         }
         let mut matching = Matching::default();
-        for (group, node, _) in references {
-            self.each_posting(node, group, |row| matching.posted(group, row)).await?;
+        for (group, node, end) in references {
+            self.each_posting(node, group, end, |row| matching.posted(group, row)).await?;
         }
         matching.judge(judgement);
         Ok(())
