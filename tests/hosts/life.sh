@@ -97,6 +97,9 @@ json group list | check "both groups have half of the shards, and accounts" 'len
 
 # docs/guides/reshard.md. A till's customers mostly pay each other, which the planner finds in the history.
 phase "Reshard" 3
+# With a history this long, `group add` has kept them together already.
+drachma account move customer:{0..7}:{0..2} g1 --ledger EUR
+drachma account move customer:{0..7}:{3..5} g2 --ledger EUR
 shop serve 50
 before=$(json reshard plan plan.txt | jq .across_now)
 json reshard apply plan.txt | check "all accounts of the plan have moved" 'last | .moved > 0 and .skipped == 0'
