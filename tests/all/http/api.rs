@@ -80,7 +80,8 @@ impl Api {
 
     /// Repeats a request that gets 503 before its wait has ended, as every client must.
     pub(crate) fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Reply {
-        let end = Instant::now() + Duration::from_secs(self.headers["Prefer"]["wait=".len()..].parse().unwrap());
+        let wait = self.headers.get("Prefer").map(|it| Duration::from_secs(it["wait=".len()..].parse().unwrap()));
+        let end = Instant::now() + wait.unwrap_or(PATIENCE);
         loop {
             let reply = Reply::read(self.send(method, path, &body));
             let may_repeat = !self.is_strict || reply.text.contains("cannot connect to the cluster");

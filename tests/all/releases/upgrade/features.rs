@@ -200,3 +200,15 @@ fn repair(rig: &Rig) {
     let is_replaced = || history(rig, node).iter().all(|file| file.file_name() != damaged.file_name());
     until("n2 is repaired", || twin.exists() && is_replaced() && rig.replica(node, 1).damage.open == 0);
 }
+
+/// Ends the cluster: g1 loses all disks but one, and a page of that one. Returns the backup that a recovery makes of the rest.
+pub(super) fn recover(rig: &Rig) -> String {
+    rig.says(0, "down");
+    for node in ["n2", "n3", "n9"] {
+        fs::remove_dir_all(rig.cluster.data().join(node)).unwrap();
+    }
+    flip(&history(rig, NodeId(1))[0], 9);
+    rig.says(0, "recover collect --data data salvage --yes");
+    rig.says(0, &format!("recover merge salvage --backup {BACKUP} --yes"));
+    rig.scratch.path("salvage/backup")
+}

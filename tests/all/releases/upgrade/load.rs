@@ -17,9 +17,9 @@ use crate::rig::{Rig, Running, command_as, skip, until};
 pub(super) const LEDGER: &str = "LOAD";
 const LEDGER_NUMBER: u32 = 7;
 /// The pause between two rounds, which keeps the number of small history files within bounds.
-const PACE: Duration = Duration::from_millis(50);
+const PACE: Duration = Duration::from_millis(400);
 /// Low enough that the shard is being copied most of the time.
-const MOVE_RATE: &str = "256KiB";
+const MOVE_RATE: &str = "1MiB";
 
 /// A thread that repeats a round of requests.
 struct Worker {

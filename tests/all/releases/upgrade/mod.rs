@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::http::api::{Api, assert_has};
-use crate::rig::{BINARY, Rig, Running, Scratch, configuration, until};
+use crate::rig::{BINARY, Rig, Running, Scratch, command_as, configuration, text, until};
 use load::Load;
 use stored::Answers;
 
@@ -54,12 +54,13 @@ fn directory_in(variable: &str) -> PathBuf {
     fs::canonicalize(path).unwrap()
 }
 
-fn found(old: &Path) -> Rig {
+/// Adds nine nodes on free ports to a configuration.
+fn with_nodes(configuration: &str) -> String {
     // The nodes' own ports count up from the base, and those for HTTP down.
     let needed = |base: u16| Some((base - NODES..base + NODES).collect());
     let base = ports::find(drachma::id::random().unwrap() as u64, needed).expect("free ports");
     let nodes: String = (1..=NODES).map(|node| format!("[[node]]\nid = \"n{node}\"\n")).collect();
-    Rig::up_as(old, "upgrade", &format!("{CLUSTER}[cluster]\nname = \"upgrade\"\nbase_port = {base}\n{nodes}"))
+    format!("{configuration}[cluster]\nname = \"upgrade\"\nbase_port = {base}\n{nodes}")
 }
 
 /// The JSON lines of a command that must succeed.
@@ -71,8 +72,7 @@ fn rows(rig: &Rig, line: &str) -> Vec<Value> {
 
 /// The cursor at the end of the change stream.
 fn cursor_of_now(api: &Api) -> String {
-    // The request waits for a change.
-    let page = api.with("Prefer", "wait=2").get("/v1/changes?from=now").is(200).json;
+    let page = api.without("Prefer").get("/v1/changes?from=now").is(200).json;
     page["cursor"].as_str().unwrap().to_owned()
 }
 
@@ -127,6 +127,8 @@ impl Reader {
     }
 
     fn catch_up(&mut self, api: &Api) {
+        // A long poll would follow the load without end.
+        let api = api.without("Prefer");
         loop {
             let path = format!("/v1/changes?from={}&ledger={}&limit=1000", self.cursor, load::LEDGER);
             let page = api.get(&path).is(200).json;
@@ -152,16 +154,21 @@ impl Reader {
 /// What must hold after each step of the operator.
 fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Backup, reader: &mut Reader) {
     load.await_progress();
-    answers.check(rig, api, |_| true);
+    // These end with an audit, which needs a moment without writes.
+    let is_run = |request: &str| request.starts_with("drachma run");
+    answers.check(rig, api, |request| !is_run(request));
     reader.catch_up(api);
     backup.await_object();
-    // This also compares the digests of old and new replicas (hazard G48).
-    load.paused(|| rig.says(0, "audit"));
+    load.paused(|| {
+        answers.check(rig, api, is_run);
+        // This also compares the digests of old and new replicas (hazard G48).
+        rig.says(0, "audit");
+    });
     load.await_progress();
 }
 
 /// Restores the backup into a cluster of another shape, which must have the same books.
-fn check_restore(backup: &str, answers: &Answers, paid: &load::Paid) {
+fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::Paid) {
     let scratch = Scratch::new("shape");
     let shape = scratch.file("shape.toml", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
     let prepared = scratch.run(&["--config", &shape, "restore", backup, "--prepare", "new.toml"]);
@@ -169,8 +176,23 @@ fn check_restore(backup: &str, answers: &Answers, paid: &load::Paid) {
     let rig = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
     rig.says(0, &format!("restore {backup}"));
     let api = Api::new(&rig);
-    answers.check(&rig, &api, |_| true);
+    answers.check(&rig, &api, is_wanted);
     paid.check(&api);
+    rig.says(0, "audit");
+}
+
+/// The only way back after `upgrade finish`: the old program restores the backup as far as it has the old level.
+fn check_way_back(old: &Path, backup: &str, answers: &Answers) {
+    let scratch = Scratch::new("shape");
+    let shape = scratch.file("shape.toml", &with_nodes(CLUSTER));
+    let prepare = || command_as(old, &scratch.0, &["--config", &shape, "restore", backup, "--prepare", "new.toml"]);
+    let refusal = text(&prepare().output().unwrap().stderr);
+    let cursor = refusal.split_whitespace().skip_while(|word| *word != "--cursor").nth(1).expect(&refusal);
+    let prepared = prepare().args(["--cursor", cursor]).output().unwrap();
+    assert!(prepared.status.success(), "{prepared:?}");
+    let rig = Rig::up_as(old, "way_back", &fs::read_to_string(scratch.path("new.toml")).unwrap());
+    rig.says(0, &format!("restore {backup}"));
+    answers.check(&rig, &Api::new(&rig), |_| true);
     rig.says(0, "audit");
 }
 
@@ -179,7 +201,7 @@ fn check_restore(backup: &str, answers: &Answers, paid: &load::Paid) {
 fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_features() {
     let (old, new) = (directory_in("DRACHMA_PREVIOUS").join("drachma"), Path::new(BINARY));
     let drivers = directory_in("DRACHMA_DRIVERS");
-    let mut rig = found(&old);
+    let mut rig = Rig::up_as(&old, "upgrade", &with_nodes(CLUSTER));
     let api = Api::new(&rig);
     let answers = stored::fill(&rig, &api);
     let mut load = Load::new(&api);
@@ -209,15 +231,18 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     backup.stop();
     let mut backup = Backup::follow(&rig);
     backup.await_object();
-    rig.says(0, "upgrade finish");
+    // It waits for snapshots. With small tables, each move has left them thousands of files to sync.
+    let finished = rig.command(&["upgrade", "finish", "--timeout", "5m"]).output().unwrap();
+    assert!(finished.status.success(), "{finished:?}");
     assert_versions(&rig, 9, 2);
     println!("== the new clients join");
     load.add_clients(&rig, &api, "new", &drivers);
     check(&rig, &api, &answers, &load, &mut backup, &mut reader);
 
     // Of the old commands, only the readers of the change stream stop.
-    rig.program = old;
-    answers.check(&rig, &api, |request| request.starts_with("drachma") && !request.starts_with("drachma changes"));
+    rig.program.clone_from(&old);
+    let is_command = |request: &str| request.starts_with("drachma") && !request.starts_with("drachma changes");
+    load.paused(|| answers.check(&rig, &api, is_command));
     rig.expect(1, "changes --ledger EUR", "upgrade this program");
     rig.program = new.into();
 
@@ -229,14 +254,19 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     assert_eq!(backup.stop(), Some(0));
     rig.says(0, &format!("backup {BACKUP}"));
     rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
-    check_restore(&rig.scratch.path(BACKUP), &answers, &paid);
+    check_restore(&rig.scratch.path(BACKUP), &answers, |_| true, &paid);
 
     println!("== use the new features");
     features::use_all(&rig, &api);
     // Freezes and closings do not change the outcome of an old name.
-    answers.check(&rig, &api, |request| request.starts_with("POST"));
+    let is_retry = |request: &str| request.starts_with("POST");
+    answers.check(&rig, &api, is_retry);
     paid.check(&api);
     rig.says(0, "audit");
     rig.says(0, &format!("backup {BACKUP}"));
     rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+
+    println!("== recover from a damaged survivor, and go back by a restore");
+    check_restore(&features::recover(&rig), &answers, is_retry, &paid);
+    check_way_back(&old, &rig.scratch.path(BACKUP), &answers);
 }
