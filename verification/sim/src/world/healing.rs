@@ -109,6 +109,9 @@ impl World<'_> {
             } else {
                 let exists = |node: &NodeId| self.index_of(*node).is_some() && !self.is_lost(*node);
                 healthy.extend(group.involved().into_iter().filter(exists));
+                if self.newest.decay.needs_read_only(id) {
+                    healthy.extend(group.fact().read_only.into_iter().filter(exists));
+                }
             }
         }
         healthy

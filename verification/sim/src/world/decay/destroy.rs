@@ -27,8 +27,8 @@ use crate::trace_event::TraceEvent;
 /// A unit without a good copy.
 #[derive(Debug)]
 pub(super) struct Destroyed {
-    group: GroupId,
-    place: Place,
+    pub(super) group: GroupId,
+    pub(super) place: Place,
     /// A row or slot that is lost on all replicas; nothing for the snapshots.
     position: Option<u64>,
     /// The rows or slots that may be lost with it.

@@ -71,6 +71,12 @@ impl Decay {
     pub(super) fn has_destroyed(&self) -> bool {
         self.destroyed.is_some()
     }
+
+    /// Whether an entry or all snapshots of a group are destroyed. It reports that only when its read-only members have responded,
+    /// too, because each may have the last copy. For rows, `destroy` checks the report of a group that still waits for one.
+    pub(super) fn needs_read_only(&self, group: GroupId) -> bool {
+        self.destroyed.as_ref().is_some_and(|it| it.group == group && it.place != Place::Rows)
+    }
 }
 
 /// Schedules the first strike and the checks.
