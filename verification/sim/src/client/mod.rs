@@ -406,6 +406,10 @@ impl Client {
     }
 
     fn send(&mut self, now: u64, number: usize) {
+        // Another copy would get the id of the next request. This one stays open, which fails the liveness check.
+        if self.exchanges[number].copies.len() as u64 == COPIES {
+            return;
+        }
         let (group, looks) = (self.exchanges[number].group, matches!(self.exchanges[number].ask, Ask::Look { .. }));
         let node = if looks { self.any_node(group) } else { self.routes.target(group) };
         // Any node can say that it has no such group, which makes the client ask for the map.
