@@ -26,9 +26,8 @@ fn transfers_that_begin_during_an_audit_are_no_violation() {
     let rig = Rig::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
     let mut payers = 1..;
     // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
-    let mut count_steps = |quiet: usize| {
-        let (mut audit, mut steps) =
-            (pin!(audit(&rig.client, None, std::iter::empty(), Duration::from_millis(200))), 0);
+    let mut disturb = |quiet: usize, wait: Duration| {
+        let (mut audit, mut steps) = (pin!(audit(&rig.client, None, std::iter::empty(), wait)), 0);
         let report = rig.block_on(poll_fn(|context| {
             steps += 1;
             if steps > quiet && steps <= quiet + 12 {
@@ -36,11 +35,13 @@ fn transfers_that_begin_during_an_audit_are_no_violation() {
             }
             audit.as_mut().poll(context)
         }));
-        assert_ne!(report.verdict, Verdict::Violated, "after {quiet} of {steps} steps: {report:?}");
-        steps
+        (report, steps)
     };
-    for quiet in (0..count_steps(usize::MAX)).step_by(4) {
-        count_steps(quiet);
+    let (report, steps) = disturb(usize::MAX, Duration::from_secs(30));
+    assert_eq!(report.verdict, Verdict::Clean, "{report:?}");
+    for quiet in (0..steps).step_by(4) {
+        let (report, steps) = disturb(quiet, Duration::from_millis(200));
+        assert_ne!(report.verdict, Verdict::Violated, "after {quiet} of {steps} steps: {report:?}");
     }
 }
 
