@@ -12,7 +12,7 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupFact, GroupStage};
 
 use crate::rig::tls::TLS;
-use crate::rig::{PATIENCE, Rig, Running, Scratch, command, configuration, text, until};
+use crate::rig::{Detached, PATIENCE, Rig, Running, Scratch, command, configuration, text, until};
 
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);
@@ -279,18 +279,12 @@ fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
 
 #[test]
 fn up_and_down_know_the_nodes_that_have_joined() {
-    /// Stops the nodes also if the test fails.
-    struct Up(Scratch);
-    impl Drop for Up {
-        fn drop(&mut self) {
-            self.0.run(&["down"]);
-        }
-    }
-    let (up, taken) = (Up(Scratch::new("up-join")), ports::take(1, drachma::id::random().unwrap() as u64).unwrap());
+    let (scratch, taken) = (Scratch::new("up-join"), ports::take(1, drachma::id::random().unwrap() as u64).unwrap());
     let base = format!("[cluster]\nbase_port = {}\n", taken.ports[0]);
-    up.0.file("cluster.toml", &(configuration(1, &[&[1], &[1]]).replace("[cluster]\n", &base) + TLS));
+    let _down = Detached(scratch.0.clone());
+    scratch.file("cluster.toml", &(configuration(1, &[&[1], &[1]]).replace("[cluster]\n", &base) + TLS));
     let run = |line: &str| {
-        let output = up.0.run(&line.split(' ').collect::<Vec<_>>());
+        let output = scratch.run(&line.split(' ').collect::<Vec<_>>());
         assert!(output.status.success(), "{line}: {}", text(&output.stderr));
         text(&output.stdout)
     };
@@ -305,14 +299,14 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     assert!(exported.contains("id = \"g3\"\nnodes = [\"n2\"]") && exported.contains("id = \"n3\""), "{exported}");
     assert_eq!(exported.matches("zone = \"b\"").count(), 2, "{exported}");
     let refusal = |line: &str| {
-        let output = up.0.run(&line.split(' ').collect::<Vec<_>>());
+        let output = scratch.run(&line.split(' ').collect::<Vec<_>>());
         assert_eq!(output.status.code(), Some(2), "{line}: {}", text(&output.stderr));
         text(&output.stderr)
     };
 
     // The seeds include the nodes that have joined. Nothing here formats or starts a node that has joined elsewhere.
     run("cert join n10");
-    let (data, machine, (_reserved, [address, _])) = (up.0.0.join("data"), Scratch::new("up-join-n10"), addresses());
+    let (data, machine, (_reserved, [address, _])) = (scratch.0.join("data"), Scratch::new("up-join-n10"), addresses());
     let identity = data.join("tls/n10.pem");
     let file = std::fs::read_to_string(&identity).unwrap();
     assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);

@@ -108,7 +108,7 @@ impl Drop for Running {
 }
 
 /// The directory of a `drachma up --detach`, whose nodes are stopped when this is dropped.
-struct Detached(PathBuf);
+pub(crate) struct Detached(pub(crate) PathBuf);
 
 impl Drop for Detached {
     fn drop(&mut self) {

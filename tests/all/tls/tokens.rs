@@ -12,7 +12,7 @@ use drachma_tls::files;
 use super::commands::Home;
 use super::{N1, assert_refused, one_node};
 use crate::rig::company::{Company, unchecked};
-use crate::rig::{PATIENCE, Rig, Scratch, command, configuration, skip, text, transfer, until};
+use crate::rig::{Detached, PATIENCE, Rig, Scratch, command, configuration, skip, text, transfer, until};
 
 /// The response to a request with these headers.
 pub(super) fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
@@ -111,15 +111,6 @@ fn beyond_loopback_a_node_serves_https_with_a_certificate_that_can_be_replaced()
     until("the certificate is reloaded", || secure(&new).is_ok());
 }
 
-/// Stops the cluster in a directory.
-struct Down<'a>(&'a Scratch);
-
-impl Drop for Down<'_> {
-    fn drop(&mut self) {
-        self.0.run(&["down"]);
-    }
-}
-
 #[test]
 fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
     let (scratch, taken) = (Scratch::new("up http"), ports::take(15, drachma::id::random().unwrap() as u64).unwrap());
@@ -129,7 +120,7 @@ fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
     let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n";
     let rest = "[tls]\n[timers]\ndeadline = '20s'\n[data_set]\naccounts = 2\ninitial_balance = 10\n";
     scratch.file("cluster.toml", &format!("[cluster]\nname = 'sample'\nbase_port = {port}\n{nodes}{rest}"));
-    let (_down, said) = (Down(&scratch), text(&scratch.run(&["up", "--detach"]).stdout));
+    let (_down, said) = (Detached(scratch.0.clone()), text(&scratch.run(&["up", "--detach"]).stdout));
     assert!(said.contains(&format!("HTTP API and console: http://127.0.0.1:{} ", port - 1)), "{said}");
     let curl = &said[said.find("curl").unwrap()..said.find("`drachma down`").unwrap()];
     let paid = Command::new("sh").args(["-c", curl]).current_dir(&scratch.0).output().unwrap();
