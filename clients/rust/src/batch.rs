@@ -86,7 +86,7 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(all(inner, transfers, deadline)).await;
-            answers.iter_mut().for_each(|answer| answer.attempts += sent);
+            answers.iter_mut().for_each(|answer| answer.attempts += sent.attempts);
             answers
         }
     }

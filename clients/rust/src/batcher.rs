@@ -134,8 +134,41 @@ type Told<A> = (A, Option<Arc<Copies>>);
 struct BatchedAnswer<A> {
     /// `None` if there is no outcome yet.
     answer: Option<Told<A>>,
-    /// How often the request was sent.
-    attempts: u32,
+    sent: Sent,
+}
+
+/// The attempts of a request so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Sent {
+    pub(crate) attempts: u32,
+    /// Whether one of them may have had an effect (hazard H26).
+    pub(crate) is_in_doubt: bool,
+}
+
+/// The attempts of a command that has ended.
+struct Attempts {
+    count: u32,
+    /// Only the callers that are denied wait for these.
+    copies: Arc<Copies>,
+    /// Whether all were turned away, except for the one that got results.
+    are_others_refused: bool,
+}
+
+impl Attempts {
+    /// The reply for a request with this result. It has an answer if that is an outcome or a denial.
+    fn reply<T: Batchable>(&self, done: TransactionDone) -> BatchedAnswer<T::Answer> {
+        let is_in_doubt = done.result != TransferResult::Moved || !self.are_others_refused;
+        let answer = match done.result {
+            TransferResult::Denied => Some((T::over(Status::Denied, self.count), Some(Arc::clone(&self.copies)))),
+            _ => T::answer(done, self.count).map(|answer| (answer, None)),
+        };
+        BatchedAnswer { answer, sent: Sent { attempts: self.count, is_in_doubt } }
+    }
+
+    /// The reply for a request without a result.
+    fn unknown<A>(&self) -> BatchedAnswer<A> {
+        BatchedAnswer { answer: None, sent: Sent { attempts: self.count, is_in_doubt: self.count > 0 } }
+    }
 }
 
 impl<T: Batchable> Default for Batcher<T> {
@@ -221,7 +254,7 @@ impl<T: Batchable> Turn<T> {
     }
 
     async fn carry_out(&mut self) {
-        let (inner, waiting) = (&*self.inner, std::mem::take(&mut self.gathered));
+        let (inner, mut waiting) = (&*self.inner, std::mem::take(&mut self.gathered));
         let (group, kind) = (self.lane.home, T::kind(self.lane));
         let Some(seen) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|seen| seen.version) else { return };
         let routed = Routed { seen, accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect() };
@@ -233,60 +266,50 @@ impl<T: Batchable> Turn<T> {
         let mut retries =
             RetryLoop::new(&inner.router, group, BTreeSet::from(self.lane.groups()), last).routed_by(&routed);
         let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
-        let attempts = retries.attempts();
-        let late: BTreeSet<u32> = match &heard {
-            AttemptResult::Answer(response) => response.late().into_iter().collect(),
-            _ => BTreeSet::new(),
-        };
-        // Only the callers that are denied wait for these.
-        let copies = Arc::new(retries.take_copies());
-        let answer = |done| answer_of::<T>(done, attempts, &copies);
-        let mut has_moved = matches!(heard, AttemptResult::Refused(Why::Moved));
-        let answers = match heard {
-            AttemptResult::Answer(response) => {
-                let results = T::results(response, waiting.len());
-                has_moved = results.iter().flatten().any(|done| done.result == TransferResult::Moved);
-                results.map(|results| results.into_iter().map(answer).collect())
-            }
-            AttemptResult::Over if retries.status() == Status::Denied => {
-                Some(waiting.iter().map(|_| answer(TransferResult::Denied.into())).collect())
-            }
+        let (copies, mut late) = (Arc::new(retries.take_copies()), BTreeSet::new());
+        if let AttemptResult::Answer(response) = &heard {
+            late.extend(response.late());
+            // The result of each request says whether that is true for it.
+            retries.turned_away();
+        }
+        let attempts = Attempts { count: retries.attempts(), copies, are_others_refused: retries.has_no_attempt() };
+        let for_all = |result: TransferResult| vec![result.into(); waiting.len()];
+        let results = match heard {
+            AttemptResult::Answer(response) => T::results(response, waiting.len()).unwrap_or_default(),
+            AttemptResult::Over if retries.status() == Status::Denied => for_all(TransferResult::Denied),
+            AttemptResult::Refused(Why::Moved) => for_all(TransferResult::Moved),
             // Of several requests, each must find out separately whether it is the malformed one.
             AttemptResult::Refused(Why::Malformed) if waiting.len() == 1 => {
                 tracing::error!(%group, ?kind, "a node rejected a command as malformed");
-                Some(vec![Some((T::over(Status::Unknown, attempts), None))])
+                let answer = Some((T::over(Status::Unknown, attempts.count), None));
+                let _ = waiting.remove(0).caller.send(BatchedAnswer { answer, ..attempts.unknown() });
+                return;
             }
-            _ => None,
+            _ => Vec::new(),
         };
-        let answers = answers.into_iter().flatten().chain(std::iter::repeat_with(|| None));
+        let has_moved = results.iter().any(|done| done.result == TransferResult::Moved);
+        let replies = results.into_iter().map(|done| attempts.reply::<T>(done));
+        let replies = replies.chain(std::iter::repeat_with(|| attempts.unknown()));
         let (mut patient, mut moved) = (BTreeMap::new(), Vec::new());
-        for ((index, Waiting { caller, .. }), answer) in (0..).zip(waiting).zip(answers) {
+        for ((index, Waiting { caller, .. }), reply) in (0..).zip(waiting).zip(replies) {
             if late.contains(&index) {
                 patient.insert(index, caller);
-            } else if has_moved && answer.is_none() {
-                moved.push(caller);
+            } else if has_moved && reply.answer.is_none() {
+                moved.push((caller, reply));
             } else {
                 // Callers that no longer wait have their answer.
-                let _ = caller.send(BatchedAnswer { answer, attempts });
+                let _ = caller.send(reply);
             }
         }
         if let Some(results) = retries.take_late() {
-            tokio::spawn(pass_on::<T>(results, patient, attempts, Arc::clone(&copies)));
+            tokio::spawn(pass_on::<T>(results, patient, attempts));
         }
         if has_moved {
             within(last, inner.router.refresh(&routed, retries.last())).await;
-            for caller in moved {
-                let _ = caller.send(BatchedAnswer { answer: None, attempts });
+            for (caller, reply) in moved {
+                let _ = caller.send(reply);
             }
         }
-    }
-}
-
-/// The answer with this result, if it is an outcome or a denial.
-fn answer_of<T: Batchable>(done: TransactionDone, attempts: u32, copies: &Arc<Copies>) -> Option<Told<T::Answer>> {
-    match done.result {
-        TransferResult::Denied => Some((T::over(Status::Denied, attempts), Some(Arc::clone(copies)))),
-        _ => T::answer(done, attempts).map(|answer| (answer, None)),
     }
 }
 
@@ -294,16 +317,15 @@ fn answer_of<T: Batchable>(done: TransactionDone, attempts: u32, copies: &Arc<Co
 async fn pass_on<T: Batchable>(
     mut results: LateResults,
     mut callers: BTreeMap<u32, oneshot::Sender<BatchedAnswer<T::Answer>>>,
-    attempts: u32,
-    copies: Arc<Copies>,
+    attempts: Attempts,
 ) {
     while let Some(TransactionItem { index, done }) = results.next().await {
         if let Some(caller) = callers.remove(&index) {
-            let _ = caller.send(BatchedAnswer { answer: answer_of::<T>(done, attempts, &copies), attempts });
+            let _ = caller.send(attempts.reply::<T>(done));
         }
     }
     for caller in callers.into_values() {
-        let _ = caller.send(BatchedAnswer { answer: None, attempts });
+        let _ = caller.send(attempts.unknown());
     }
 }
 
@@ -320,13 +342,13 @@ impl<T: Batchable> Drop for Turn<T> {
 }
 
 /// Executes a request together with others of its lane. `seen` says when it was routed. If there
-/// is no outcome, the caller has to continue separately. The second value is how often it was sent.
+/// is no outcome, the caller has to continue separately.
 pub(crate) async fn together<T: Batchable>(
     inner: &Arc<Inner>,
     (lane, seen): (Lane, Seen),
     item: T,
     deadline: Option<Instant>,
-) -> (Option<T::Answer>, u32) {
+) -> (Option<T::Answer>, Sent) {
     let (caller, told) = oneshot::channel();
     let waiting = Waiting { item: item.clone(), seen, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
@@ -339,15 +361,18 @@ pub(crate) async fn together<T: Batchable>(
         None => {}
     }
     match within(deadline, told).await {
-        Some(Ok(BatchedAnswer { answer: Some((denial, Some(copies))), attempts })) => {
+        Some(Ok(BatchedAnswer { answer: Some((denial, Some(copies))), sent })) => {
             let is_final = Box::pin(within(deadline, copies.have_no_effect())).await == Some(true);
-            (is_final.then_some(denial), attempts)
+            (is_final.then_some(denial), sent)
         }
-        Some(Ok(BatchedAnswer { answer, attempts })) => (answer.map(|(answer, _)| answer), attempts),
-        Some(Err(_)) => (None, 1), // The task that executed its command ended.
+        Some(Ok(BatchedAnswer { answer, sent })) => (answer.map(|(answer, _)| answer), sent),
+        Some(Err(_)) => (None, Sent { attempts: 1, is_in_doubt: true }), // The task that executed its command ended.
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
-            (Some(T::over(status(&inner.router, &lane.groups()), attempts)), 0)
+            (
+                Some(T::over(status(&inner.router, &lane.groups()), attempts)),
+                Sent { attempts, is_in_doubt: attempts > 0 },
+            )
         }
     }
 }

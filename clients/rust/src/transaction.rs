@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::backoff::random;
 use crate::batch::join_all;
-use crate::batcher::{Batchable, Batcher, Lane, together};
+use crate::batcher::{Batchable, Batcher, Lane, Sent, together};
 use crate::maps;
 use crate::moves::{Follower, Miss};
 use crate::request::{AttemptResult, RetryLoop};
@@ -108,7 +108,7 @@ pub(crate) async fn transact(
         return TransactionAnswer::unsent(Reason::ZeroId);
     }
     let body = Bytes::from(to_vec(transaction));
-    let mut sent = 0;
+    let mut sent = Sent::default();
     // A malformed one would invalidate the whole command, and so would one of a format level that the cluster lacks.
     if body.len() <= SMALL
         && transaction.fault().is_none()
@@ -145,11 +145,11 @@ fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, Routed)> {
     (!lane.is_across() || (transaction.is_small() && lane.is_open(inner))).then_some((lane, route.routed))
 }
 
-/// Sends a transaction in a command of its own, after it was `sent` so many times together with others.
+/// Sends a transaction in a command of its own, after it was `sent` together with others.
 async fn alone(
     inner: &Inner,
     transaction: &Transaction,
-    (body, sent): (Bytes, u32),
+    (body, sent): (Bytes, Sent),
     deadline: Option<Instant>,
 ) -> TransactionAnswer {
     if body.len() > LIMIT_CLIENT - ENVELOPE_BYTES {
@@ -157,7 +157,7 @@ async fn alone(
     }
     let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
     let mut follower = Follower::new();
-    let (mut attempts, mut is_first) = (sent, sent == 0);
+    let (mut attempts, mut is_first) = (sent.attempts, !sent.is_in_doubt);
     loop {
         let route = route(inner, transaction.subjects());
         let first = transaction.txn(route.shards()).first;
@@ -213,7 +213,10 @@ async fn settle(
         match retries.answer(call).await {
             AttemptResult::Answer(Response::Transaction(done)) => match done.result {
                 TransferResult::Done(outcome) => return Some(TransactionAnswer::of(outcome, done)),
-                TransferResult::Moved => return None,
+                TransferResult::Moved => {
+                    retries.turned_away();
+                    return None;
+                }
                 TransferResult::Denied => return Some(TransactionAnswer::without(Status::Denied)),
                 TransferResult::Retry => {
                     unavailable = false;

@@ -128,6 +128,26 @@ async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid
 }
 
 #[tokio::test]
+async fn h26_an_attempt_whose_data_has_moved_leaves_no_doubt() {
+    type Moved = fn(&Question) -> Reply;
+    let forms: [Moved; 2] = [|it| it.transacted(&TransferResult::Moved.into()), |_| refused(Why::Moved, None)];
+    // The large one gets a command of its own.
+    for (moved, count) in forms.into_iter().flat_map(|moved| [(moved, 1), (moved, 400)]) {
+        for (lost, expected) in [(0, Status::Denied), (1, Status::Unknown)] {
+            let asked = AtomicU32::new(0);
+            let deny = move |question: Question| match asked.fetch_add(1, Ordering::Relaxed) {
+                number if number < lost => Reply::HangUp,
+                number if number == lost => moved(&question),
+                _ => question.transacted(&TransferResult::Denied.into()),
+            };
+            let fake = Fake::start(&[&[1]], &[], deny).await;
+            let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
+            assert_eq!(fake.client().await.transact(&closing, None).await.status, expected, "{count} operations");
+        }
+    }
+}
+
+#[tokio::test]
 async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
     let after = |millis: u64, reply: Reply| match reply {
         Reply::Answer(response) => Reply::Later(Duration::from_millis(millis), response),
@@ -154,10 +174,11 @@ async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
 
 #[tokio::test]
 async fn h26_a_transaction_is_only_too_early_if_no_attempt_was_lost() {
-    for loses_one in [false, true] {
-        let is_lost = AtomicBool::new(loses_one);
-        let refuse = move |_: Question| match is_lost.swap(false, Ordering::Relaxed) {
+    for (loses_one, has_moved) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (is_lost, is_moved) = (AtomicBool::new(loses_one), AtomicBool::new(has_moved));
+        let refuse = move |question: Question| match is_lost.swap(false, Ordering::Relaxed) {
             true => Reply::HangUp,
+            false if is_moved.swap(false, Ordering::Relaxed) => question.transacted(&TransferResult::Moved.into()),
             false => refused(Why::Malformed, None),
         };
         let fake = Fake::start(&[&[1]], &[], refuse).await;
