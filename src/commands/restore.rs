@@ -468,7 +468,7 @@ fn hindered(obstacle: Obstacle) -> Failure {
         }
         CopyState::LevelsDiffer => (
             "it has another format level than a new cluster of this version",
-            "restore with the version of its nodes, into a cluster that has not been upgraded yet",
+            "restore with the version that created this cluster, or create the cluster again with this version",
         ),
         _ => ("its copy differs from the backup", ANEW),
     };

@@ -26,7 +26,8 @@ const HEADERS: [&str; 5] = ["node", "group", "version", "level", "remark"];
 /// Runs the command.
 ///
 /// # Errors
-/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable.
+/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable, or a restore
+/// is unfinished.
 pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
     let admin = &context.admin();
     match command {
@@ -41,6 +42,8 @@ pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
             }
         }
         UpgradeCommand::Finish => {
+            // A restore needs the level with which the cluster was created.
+            context.require_restored().await?;
             let report = |group, level| output::remark(format!("Raised {group} to format level {level}"));
             let level = upgrade::finish(admin, report).await?;
             output::remark(format!("All groups are at format level {level}"));

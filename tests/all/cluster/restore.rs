@@ -115,7 +115,9 @@ fn b15_b16_three_groups_are_restored_into_two() {
     let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
     assert_eq!(ancestor, old.cluster.settings().cluster_id());
     assert_ne!(ancestor, new.cluster.settings().cluster_id());
-    for line in ["audit", "changes", "balance 1", "transfer 1 2 1", "account list", "get a", "backup none"] {
+    for line in
+        ["audit", "changes", "balance 1", "transfer 1 2 1", "account list", "get a", "backup none", "upgrade finish"]
+    {
         new.expect(3, line, "restore of this cluster is unfinished");
     }
     let data = new.cluster.data().display().to_string();
