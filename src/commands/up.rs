@@ -17,7 +17,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::LedgerDefinition;
 
 use super::context::warn;
-use super::{block_on, data_dir, settings};
+use super::{block_on, data_dir, settings, users};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::{DirectoryLock, LocalCluster, LocalOptions, Variant, data, http_port, ports};
@@ -81,6 +81,9 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     }
     if !matches!(old, OldData::Kept) {
         cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
+        if cluster.settings().tls_mode() != TlsMode::Off {
+            users::warn_of_earlier_list(&cluster.tls());
+        }
     }
     if let Some(warning) = cluster.settings().unused_http(true) {
         output::remark(format!("warning: {warning}"));
@@ -278,9 +281,9 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
         output::list(&found.empty)
     ))
     .hint(
-        "restore the missing directories. If a disk is lost for good, start the other nodes with `drachma node --id \
-         NODE`; then run `drachma member replace-disk NODE` for the lost one. If a group has lost its majority, follow \
-         docs/guides/recover.md. To delete everything and start over, use `drachma up --fresh`",
+        "mount the missing disk, but never restore an old copy of it. If it is lost for good, follow \
+         docs/guides/replace-a-disk.md; if a group has lost its majority, docs/guides/recover.md. \
+         To delete everything and start over, use `drachma up --fresh`",
     )
 }
 

@@ -69,6 +69,20 @@ pub(super) fn remember(directory: &Directory, list: &AccessList) {
     let _ = files::write(&directory.adopted(), &exported(list));
 }
 
+/// Warns the founder of a new cluster if its `access.toml` is one that an earlier cluster has replaced by a list.
+pub(super) fn warn_of_earlier_list(directory: &Directory) {
+    let (file, list) = (directory.access(), directory.adopted());
+    if list.exists() && std::fs::read(&file).ok() != std::fs::read(&list).ok() {
+        output::remark(format!(
+            "warning: the new cluster takes its users from {}, so the tokens and certificates that an earlier cluster's access \
+             list has revoked may be valid again. Replace that file now with the last `drachma access export`, or with {}, \
+             the list as this machine last saw it. The next command about users deletes that copy",
+            file.display(),
+            list.display()
+        ));
+    }
+}
+
 /// What the cluster has said about the place of its users.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Answer {

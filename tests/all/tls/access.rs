@@ -16,7 +16,7 @@ use drachma_tls::files;
 
 use super::tokens::{bearer, get};
 use super::{N1, assert_refused};
-use crate::rig::{PATIENCE, Rig, client_hello, configuration, hello_frame, text, transfer, until};
+use crate::rig::{Detached, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, text, transfer, until};
 
 const N2: NodeId = NodeId(2);
 /// The voters of g0. n1 has g1, and n2 has g2.
@@ -84,6 +84,27 @@ fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
     assert_eq!(status(&rig, N1, &kept), 200);
     partly(&rig, &format!("token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
     assert_eq!([N1, N2, VOTERS[0]].map(|node| status(&rig, node, &kept)), [401; 3]);
+}
+
+#[test]
+fn a_new_cluster_warns_of_the_revocations_that_its_file_lacks() {
+    let scratch = Scratch::new("earlier-list");
+    let _down = Detached(scratch.0.clone());
+    let run = |line: &str| {
+        let output = scratch.run(&Vec::from_iter(line.split(' ')));
+        assert!(output.status.success(), "{line}: {output:?}");
+        text(&output.stderr)
+    };
+    let founding_warns = || run("up --detach --single --port 0 --fresh --yes").contains("may be valid again");
+    assert!(!founding_warns());
+    for line in ["cert user till --role poster", "access adopt", "cert revoke till"] {
+        run(&format!("{line} --timeout 60s"));
+    }
+    run("down");
+    assert!(founding_warns());
+    run("down");
+    fs::copy(scratch.path("data/tls/access.adopted"), scratch.path("data/tls/access.toml")).unwrap();
+    assert!(!founding_warns());
 }
 
 fn changes_are_in_force_when_the_command_ends(rig: &Rig, in_file: &str) {
