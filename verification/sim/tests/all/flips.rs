@@ -129,33 +129,38 @@ fn places(past: &Past) -> Vec<(File, usize)> {
     let device = past.disks[&VICTIM].device();
     let mut places = Vec::new();
     for (file, size) in device.files() {
-        let bytes = device.bytes(file);
-        if matches!(file, File::Map(_) | File::Identity(_)) {
-            places.extend([0, size / 2, size - 1].map(|at| (file, at)));
-            continue;
-        }
-        if matches!(file, File::Promise(_)) {
-            places.extend((0..52).step_by(3).chain([511, 2000]).chain((4096..4148).step_by(3)).map(|at| (file, at)));
-            continue;
-        }
-        places.extend((0..72).chain([100, 4095, size - 1, size / 2]).map(|at| (file, at)));
-        let mut records = Vec::new();
-        let mut at = HEADER as usize;
-        while let Some(length) = bytes.get(at..).and_then(claimed_length) {
-            records.push((at, length as usize));
-            at += length as usize;
-        }
-        places.extend([at, at + 12, at + 600].map(|at| (file, at.min(size - 1))));
-        let last = records.len().saturating_sub(6);
-        for (number, (start, length)) in records.iter().enumerate() {
-            // The whole header of the last records; of the others one byte of the header, a different one each time,
-            // and one of the body.
-            let head = if number >= last { (0..40).step_by(2).collect() } else { vec![number * 7 % HEAD as usize] };
-            let body = HEAD as usize + number * 13 % (length - HEAD as usize).max(1);
-            places.extend(head.into_iter().chain([body.min(length - 1)]).map(|offset| (file, start + offset)));
-        }
+        let offsets = match file {
+            File::Segment(_) => segment_offsets(device.bytes(file)),
+            File::Promise(_) => (0..52).step_by(3).chain([511, 2000]).chain((4096..4148).step_by(3)).collect(),
+            File::Summary => (0..size).step_by(2).collect(),
+            _ => vec![0, size / 2, size - 1],
+        };
+        // Checked here, because a debug build tries only a few of them.
+        assert!(offsets.iter().all(|at| *at < size), "{file:?} has only {size} bytes");
+        places.extend(offsets.into_iter().map(|at| (file, at)));
     }
     places
+}
+
+fn segment_offsets(bytes: &[u8]) -> Vec<usize> {
+    let size = bytes.len();
+    let mut offsets = Vec::from_iter((0..72).chain([100, 4095, size - 1, size / 2]));
+    let mut records = Vec::new();
+    let mut at = HEADER as usize;
+    while let Some(length) = bytes.get(at..).and_then(claimed_length) {
+        records.push((at, length as usize));
+        at += length as usize;
+    }
+    offsets.extend([at, at + 12, at + 600].map(|at| at.min(size - 1)));
+    let last = records.len().saturating_sub(6);
+    for (number, (start, length)) in records.iter().enumerate() {
+        // The whole header of the last records; of the others one byte of the header, a different one each time,
+        // and one of the body.
+        let head = if number >= last { (0..40).step_by(2).collect() } else { vec![number * 7 % HEAD as usize] };
+        let body = HEAD as usize + number * 13 % (length - HEAD as usize).max(1);
+        offsets.extend(head.into_iter().chain([body.min(length - 1)]).map(|offset| start + offset));
+    }
+    offsets
 }
 
 fn flip(past: &Past, (file, at): (File, usize), mask: u8) -> Past {
