@@ -208,7 +208,10 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
         }
         Unit::Duration(least, most) => {
             let [least, most] = [least, most].map(|micros| units::show_span(Span(micros)));
-            (units::parse(text).ok().map(|it| units::span(it).0), format!("a duration from {least} to {most}"))
+            (
+                units::parse(text).ok().map(|it| units::span(it).0),
+                format!("a duration with a unit, from {least} to {most}"),
+            )
         }
         Unit::Percent(least, most) => {
             (text.strip_suffix('%').unwrap_or(text).parse().ok(), format!("a percentage from {least} to {most}"))
@@ -232,6 +235,7 @@ mod tests {
             ("balance", "NAME=VALUE"),
             ("x=1", "dead_after"),
             ("balance=1", "off, advise"),
+            ("up_for=0", "with a unit"),
             ("disk_limit=101", "0 to 100"),
         ];
         for (text, part) in cases {

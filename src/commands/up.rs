@@ -325,8 +325,8 @@ async fn define_demo(cluster: &LocalCluster) -> bool {
     Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
 }
 
-/// The console's address, and a request to try; nothing without HTTP.
-fn first_steps(cluster: &LocalCluster, has_demo: bool) -> Option<String> {
+/// The console's address, and a request to try; nothing without HTTP. `console` is the command that opens it.
+fn first_steps(cluster: &LocalCluster, has_demo: bool, console: &str) -> Option<String> {
     let (url, file) = (cluster.http_urls().into_iter().next()?, cluster.tls().owner_token());
     let here = std::env::current_dir().and_then(|here| here.canonicalize()).unwrap_or_default();
     let file = file.strip_prefix(here).unwrap_or(&file).display().to_string();
@@ -341,7 +341,7 @@ fn first_steps(cluster: &LocalCluster, has_demo: bool) -> Option<String> {
         ),
         false => format!("A first request:\n  curl {url}/v1/whoami {token}"),
     };
-    Some(format!("HTTP API and console: {url} (sign in with the token in {file}, or run `drachma console`)\n{request}"))
+    Some(format!("HTTP API and console: {url} (sign in with the token in {file}, or run {console})\n{request}"))
 }
 
 /// What became of the data that was there before the start.
@@ -403,13 +403,11 @@ fn announce(
     if let Some(first) = settings.nodes().first() {
         output::line(format!("Endpoint: {} ({}; for --endpoints and the Rust client)", first.address, first.id))?;
     }
-    first_steps(cluster, has_demo).iter().try_for_each(output::line)?;
-    let how = match (&globals.data, &globals.config) {
-        _ if !detached => "Ctrl-C".to_owned(),
-        (Some(data), _) => format!("`drachma down --data {}`", data.display()),
-        (None, Some(config)) => format!("`drachma down --config {}`", config.display()),
-        (None, None) => "`drachma down`".to_owned(),
-    };
+    let [config, data] = [("config", &globals.config), ("data", &globals.data)]
+        .map(|(name, path)| path.as_ref().map(|path| format!(" --{name} {}", path.display())).unwrap_or_default());
+    first_steps(cluster, has_demo, &format!("`drachma console{config}{data}`")).iter().try_for_each(output::line)?;
+    let location = if data.is_empty() { config } else { data };
+    let how = if detached { format!("`drachma down{location}`") } else { "Ctrl-C".to_owned() };
     output::line(format!("{how} stops the nodes"))?;
     Ok(())
 }

@@ -242,7 +242,7 @@ async fn remove(context: &Context, group: GroupId, options: MoveOptions) -> Outc
     output::remark(format!("{group} was removed"));
     if !freed.is_empty() {
         let words = output::list(freed).replace(',', "");
-        output::remark(format!("hint: `drachma node remove {words}` removes the nodes that are in no group now"));
+        output::remark(format!("hint: `drachma node remove {words}` removes the nodes that are in no data group"));
     }
     Ok(Exit::Done)
 }
