@@ -37,6 +37,11 @@ impl Rights {
         Rights { user, roles: &UserRole::OF_DATA, ledger: None, keys: None, names: None, max_amount: None }
     }
 
+    /// Those of the admin, who only changes the access list.
+    pub fn admin(client: u32) -> Rights {
+        Rights { roles: &[UserRole::Admin], ..Rights::all(client) }
+    }
+
     /// Those of a reader of one ledger and one prefix of names.
     pub fn tenant(client: u32) -> Rights {
         Rights { roles: &[UserRole::Reader], ledger: Some(1), names: Some(PREFIXES[0]), ..Rights::all(client) }

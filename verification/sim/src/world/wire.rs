@@ -291,6 +291,9 @@ impl World<'_> {
             return rights.grant();
         }
         let Some(period) = self.swarm.rights else { return Grant::UNRESTRICTED };
+        if matches!(request.call, Call::Operator(OperatorCall::SetAccess(_))) {
+            return Rights::admin(client).grant();
+        }
         let rights = match self.healed || client > self.swarm.client_count {
             true => Rights::all(client),
             false => Rights::at(self.rights_seed, period, (client, node), self.now, &self.swarm.shape),

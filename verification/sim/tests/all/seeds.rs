@@ -80,6 +80,18 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
 }
 
 #[test]
+fn the_access_list_changes_with_and_without_users() {
+    for rights in [0, 300_000] {
+        let with =
+            format!("rights={rights},placement=1,format=2,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
+        let outcome =
+            REAL.run_plan(&Plan { seed: 2, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
+        assert_eq!(outcome.violation, None);
+        assert!(outcome.coverage.count(Kind::Growth, "access list stored") > 0, "{with}");
+    }
+}
+
+#[test]
 fn b17_recoveries_keep_their_promises_and_do_not_disturb_the_run() {
     let run = |seed, disasters: u64| {
         let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
