@@ -335,10 +335,13 @@ fn options_for(bug: Bug) -> Overrides {
         // A raised group must be full of holds while another one still has level 1.
         Bug::MessageOfOwnLevel => "format=1,upgrade=1000000,holds=1".parse().expect("it is a valid list"),
         Bug::MoveAcrossLevels => "format=1,upgrade=1000000,shard-moves=400000".parse().expect("it is a valid list"),
-        // The placement group must be replaced, which needs all nodes up.
-        Bug::AccessNumbersCompared => "placement=1,format=2,members=10000000,shard-moves=0,policies=0,kinds=none"
-            .parse()
-            .expect("it is a valid list"),
+        // The placement group must be replaced, which needs all nodes up, and so late that its successor logs fewer lists.
+        Bug::AccessNumbersCompared => {
+            "placement=1,format=2,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
+             payments=0,stream=0,audits=0,books=0,disasters=0,safety=30s"
+                .parse()
+                .expect("it is a valid list")
+        }
         Bug::OwnMemoryRejects => "format=2,holds=1000,lacks-memory=30".parse().expect("it is a valid list"),
         // The last change of a key must outlive the other work of its group.
         Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => {
