@@ -2,8 +2,10 @@
 
 use drachma_protocol::planted::Bug;
 use drachma_sim::checkers::Class;
-use drachma_sim::planted::{Finding, Seeds, hunt, look};
+use drachma_sim::plan::Plan;
+use drachma_sim::planted::{Finding, Planting, Seeds, hunt, look};
 use drachma_sim::roles::REAL;
+use drachma_sim::trace::Keep;
 
 /// Seeds to try for a bug.
 const FEW: u64 = 24;
@@ -105,6 +107,19 @@ fn the_bugs_of_bundles_of_transactions_are_found() {
     for bug in [Bug::BundledVotesAllYes, Bug::BundledVotesAtFirst, Bug::BundledCommitsEarly, Bug::TxnBundleHasOneUser] {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
+}
+
+#[test]
+fn retries_of_a_report_do_not_extend_the_time_to_recover() {
+    let with = "books=10000,clients=1,operations=20,safety=3s,damage=0,pages=1,controls=0,members=0,shard-moves=0,\
+                policies=0,stream=0,audits=0,payments=0,upgrade=0";
+    let plan = Plan { seed: 0, with: with.parse().expect("it is allowed") };
+    let outcome = {
+        let _planting = Planting::new(Some(Bug::NeverResolved));
+        REAL.run_plan(&plan, Keep::NOTHING, u64::MAX)
+    };
+    assert_eq!(outcome.violation.map(|it| it.checker), Some("liveness"));
+    assert!(outcome.rest < 5 * outcome.bound, "{} us, with a bound of {}", outcome.rest, outcome.bound);
 }
 
 // The hunt runs each failing seed again without the bug, and counts it only if that passes.

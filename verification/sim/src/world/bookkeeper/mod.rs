@@ -56,7 +56,7 @@ pub(super) struct Bookkeeper {
     agenda: periods::Agenda,
     /// The number of jobs that it has begun and finished since the healing.
     last_jobs: usize,
-    /// The number of their steps.
+    /// The number of their steps, without those of attempts that have timed out.
     pub(super) steps: usize,
     trespasses: trespass::Open,
 }
@@ -73,6 +73,8 @@ struct Job {
     asked: BTreeMap<u64, usize>,
     /// When the step began.
     begun: u64,
+    /// What it has added to [`Bookkeeper::steps`] since its machine last began.
+    steps: usize,
     /// The node that has last answered for each group.
     replicas: BTreeMap<GroupId, NodeId>,
 }
@@ -207,8 +209,18 @@ impl Machine {
 
 impl Job {
     fn new(world: &World<'_>, user: u32, machine: Machine) -> Job {
-        let (calls, asked, replicas) = Default::default();
-        Job { user, invoked: world.now, is_last: world.healed, machine, calls, asked, begun: world.now, replicas }
+        let (calls, asked, steps, replicas) = Default::default();
+        Job {
+            user,
+            invoked: world.now,
+            is_last: world.healed,
+            machine,
+            calls,
+            asked,
+            begun: world.now,
+            steps,
+            replicas,
+        }
     }
 
     /// Whether it is given up. That never happens to a job that has begun after the healing.
@@ -311,6 +323,13 @@ fn draw_job(world: &mut World<'_>, rng: &mut Rng) -> Option<Job> {
 
 /// Takes the next step of a job; returns it unless it has ended.
 fn advance(world: &mut World<'_>, rng: &mut Rng, mut job: Job, answers: Option<Vec<Response>>) -> Option<Job> {
+    if answers.is_none() {
+        let steps = std::mem::take(&mut job.steps);
+        // Open calls have timed out. If such retries were progress, a stuck cluster would get hours to recover.
+        if !job.calls.is_empty() {
+            world.newest.bookkeeper.steps -= steps;
+        }
+    }
     let calls = match job.step(world, rng, answers) {
         Ok(Next::Ask(calls)) => calls,
         Ok(Next::Begin) => Vec::new(),
@@ -330,8 +349,10 @@ fn advance(world: &mut World<'_>, rng: &mut Rng, mut job: Job, answers: Option<V
             return None;
         }
     };
-    let steps = &mut world.newest.bookkeeper.steps;
-    *steps = STEPS.min(*steps + usize::from(job.is_last));
+    if job.is_last && world.newest.bookkeeper.steps < STEPS {
+        world.newest.bookkeeper.steps += 1;
+        job.steps += 1;
+    }
     job.calls = calls.into_iter().map(|(group, call)| (group, call, None)).collect();
     (job.asked, job.begun) = (BTreeMap::new(), world.now);
     Some(job)
