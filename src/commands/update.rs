@@ -24,8 +24,6 @@ pub(crate) struct UpdateArgs {
     /// Your own text to search by, such as a case number
     #[arg(long, value_name = "TEXT")]
     reference: Option<String>,
-    #[command(flatten)]
-    at: LevelArgs,
 }
 
 impl UpdateArgs {
@@ -50,7 +48,7 @@ pub(crate) struct UpdatesArgs {
 
 /// Changes an account. Exit statuses as for [`payment::pay`].
 pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Outcome {
-    payment::pay(context, &args.at, &args.name, &args.payment().map_err(Failure::usage)?).await
+    payment::pay(context, &LevelArgs::default(), &args.name, &args.payment().map_err(Failure::usage)?).await
 }
 
 /// Lists the updates of an account. Exit status 1 if it does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
