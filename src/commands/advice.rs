@@ -170,6 +170,7 @@ fn hint(error: &Error) -> Option<String> {
         Error::UpgradeReservedKey(_) => {
             "copy its value if you need it, delete the key with `drachma txn`, and repeat the command"
         }
+        Error::UpgradeKeysUnread => "`drachma status` shows the groups; repeating the command is safe",
         Error::RaiseBusy(_) => "repeat the command when `drachma member list` shows no change",
         Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",
         Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",

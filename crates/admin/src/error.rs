@@ -250,6 +250,9 @@ pub enum Error {
         String::from_iter(.0.as_bytes().iter().map(|byte| format!("{byte:02x}")))
     )]
     UpgradeReservedKey(drachma_protocol::model::Key),
+    /// The search for such keys needs a cut, and so a response from every group.
+    #[error("the search for reserved keys has timed out: a group does not respond, or a move has not ended")]
+    UpgradeKeysUnread,
     /// A group's level cannot be raised now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
@@ -339,6 +342,7 @@ impl Error {
             | Error::GroupStarting(_)
             | Error::ResumeUnconfirmed { .. }
             | Error::LossUnconfirmed(_)
+            | Error::UpgradeKeysUnread
             | Error::NotBack { .. }
             | Error::LeaderNotTransferred { .. }
             | Error::LeaderNotServing { .. } => ErrorKind::Unavailable,

@@ -131,14 +131,17 @@ impl Survey {
 async fn check_keys(admin: &Admin, survey: &Survey) -> Result<(), Error> {
     let mut old = Vec::from_iter((0..=u16::MAX).map(ShardId).zip(admin.client.map().map.owners));
     old.retain(|(_, group)| survey.groups.get(group).is_none_or(|it| it.level < SECOND));
-    let Some(&(_, first)) = old.first() else { return Ok(()) };
+    if old.is_empty() {
+        return Ok(());
+    }
+    let timeout = Some(admin.timeout);
     // Any replica answers, so it must have passed a cut. Finding the cursor at that cut advances the groups to it.
-    let cut = admin.client.cut(None, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(first))?;
-    let cursor = admin.client.cursor_at(cut, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(first))?;
+    let cut = admin.client.cut(None, timeout).await.map_err(|_| Error::UpgradeKeysUnread)?;
+    let cursor = admin.client.cursor_at(cut, timeout).await.map_err(|_| Error::UpgradeKeysUnread)?;
     let mark = if cursor.needs_proof() { cut } else { Timestamp(0) };
-    for (shard, group) in old {
+    for (shard, _) in old {
         let question = KeysQuestion { shard, from: Key::new(Key::RESERVED), mark };
-        let page = admin.client.shard_keys(question, Some(admin.timeout)).await.map_err(|_| Error::NoLeader(group))?;
+        let page = admin.client.shard_keys(question, timeout).await.map_err(|_| Error::UpgradeKeysUnread)?;
         if let Some(key) = page.rows.into_iter().map(|(key, _)| key).chain(page.next).next().filter(Key::is_reserved) {
             return Err(Error::UpgradeReservedKey(key));
         }
