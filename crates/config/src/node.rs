@@ -54,7 +54,7 @@ pub struct NodeConfig {
     /// An artificial error of the wall clock in microseconds, for such tests.
     pub clock_ahead: i64,
     /// The number of parts of a ledger's tables, which sets the size of its history files. Only tests change it, to get
-    /// such files after 64 rows instead of a million.
+    /// such files after 64 rows instead of 65,536.
     pub table_parts: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Uses what the changelog lists as added on the accounts, payments, holds, keys and files that the previous release has stored.
+//! Uses the new features on the accounts, payments, holds, keys and files that the previous release has stored. The console, S3 and
+//! the memory budget are left to their own tests.
 
 use std::fs;
 use std::io::Read;
