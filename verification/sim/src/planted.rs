@@ -181,13 +181,16 @@ fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> O
 /// What the runs need to show a bug, beyond what seeds draw.
 fn overrides(bug: Bug) -> Overrides {
     const SECOND: &str = "format=2,upgrade=0,destroy=0,disasters=0,restore=0";
-    match (damage_for(bug), controls_for(bug)) {
-        (Some(list), _) => format!("{SECOND},controls=0,{list}").parse(),
+    let list = match (damage_for(bug), controls_for(bug)) {
+        (Some(list), _) => format!("{SECOND},controls=0,{list}"),
         // Damage and controls only make the other hunts slower.
-        (None, Some(list)) => format!("{SECOND},damage=0,pages=1,{list}").parse(),
-        (None, None) => options_for(bug).set("damage", 0).and_then(|with| with.set("pages", 1)?.set("controls", 0)),
-    }
-    .expect("it is a valid list")
+        (None, Some(list)) => format!("{SECOND},damage=0,pages=1,{list}"),
+        (None, None) => {
+            let list = reports_for(bug).unwrap_or_else(|| options_for(bug).to_owned());
+            format!("damage=0,pages=1,controls=0,{list}")
+        }
+    };
+    list.parse().expect("it is a valid list")
 }
 
 /// The damage that shows a bug of healing.
@@ -244,121 +247,85 @@ fn controls_for(bug: Bug) -> Option<String> {
 }
 
 /// Many reports in a calm cluster. Under faults, few of them finish.
-fn reports_with(list: &str) -> Overrides {
+fn reports_for(bug: Bug) -> Option<String> {
     const CALM: &str = "kinds=none,loss=0,straggler=0,slow=0,members=0,policies=0,upgrade=0";
-    format!("{CALM},stream=0,audits=0,disasters=0,books=1000,safety=10s,{list}").parse().expect("it is a valid list")
+    let list = match bug {
+        // A move must end between a report's cut and its last page.
+        Bug::ReportOfAnyEpoch => "names=50,account-moves=50,shard-moves=100000",
+        // A period must end just as it is reported, and a payment must follow at once.
+        Bug::ReportBeforePeriodEnds => "shard-moves=0,moves=0,payments=200000",
+        _ => return None,
+    };
+    Some(format!("{CALM},stream=0,audits=0,disasters=0,books=1000,safety=10s,{list}"))
 }
 
-fn options_for(bug: Bug) -> Overrides {
+/// The options that show any other bug.
+fn options_for(bug: Bug) -> &'static str {
     match bug {
-        Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1".parse().expect("it is a valid list"),
+        Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1",
         Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::HoldExpiresWhileFrozen | Bug::StayIgnored => {
-            "account-moves=100,shard-moves=400000,late-moves=300000".parse().expect("it is a valid list")
+            "account-moves=100,shard-moves=400000,late-moves=300000"
         }
-        Bug::TokenNamesHost => {
-            "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50".parse().expect("it is a valid list")
-        }
-        Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => {
-            "names=50,rights=300000".parse().expect("it is a valid list")
-        }
-        Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => {
-            "flurries=50,names=15".parse().expect("it is a valid list")
-        }
+        Bug::TokenNamesHost => "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50",
+        Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => "names=50,rights=300000",
+        Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
-        Bug::SweepIgnoresHolds => "payments=100000,operations=5,safety=10s".parse().expect("it is a valid list"),
-        Bug::AmountsUnbounded => "rights=300000".parse().expect("it is a valid list"),
-        Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000".parse().expect("it is a valid list"),
-        Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => {
-            "audits=10000".parse().expect("it is a valid list")
-        }
+        Bug::SweepIgnoresHolds => "payments=100000,operations=5,safety=10s",
+        Bug::AmountsUnbounded => "rights=300000",
+        Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000",
+        Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => "audits=10000",
         Bug::CutByGroups | Bug::ArrivalNotRaised | Bug::RaisedToFreeze | Bug::KeyChangesStay => {
-            "audits=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")
+            "audits=10000,account-moves=50,shard-moves=200000"
         }
-        Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => {
-            "stream=10000".parse().expect("it is a valid list")
-        }
-        Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => {
-            "stream=40000".parse().expect("it is a valid list")
-        }
+        Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => "stream=10000",
+        Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => "stream=40000",
         // A replica must lag behind a change of a key while the keys are scanned.
-        Bug::StaleScan => "stream=10000,loss=50".parse().expect("it is a valid list"),
-        Bug::DerivedIdTaken | Bug::DateUnbounded => {
-            "hostile=50,format=2,safety=5s".parse().expect("it is a valid list")
-        }
+        Bug::StaleScan => "stream=10000,loss=50",
+        Bug::DerivedIdTaken | Bug::DateUnbounded => "hostile=50,format=2,safety=5s",
         // Only nodes of the old version let twins in, and they are upgraded too late.
-        Bug::TwinRowsUnpaired => {
-            "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s".parse().expect("it is a valid list")
-        }
-        // A move must end between a report's cut and its last page.
-        Bug::ReportOfAnyEpoch => reports_with("names=50,account-moves=50,shard-moves=100000"),
-        // A period must end just as it is reported, and a payment must follow at once.
-        Bug::ReportBeforePeriodEnds => reports_with("shard-moves=0,moves=0,payments=200000"),
-        Bug::ListByPosition => {
-            "books=10000,names=50,account-moves=50,shard-moves=400000".parse().expect("it is a valid list")
-        }
-        Bug::ReportBeyondCut | Bug::RunsByPostingDate => {
-            "books=10000,payments=200000".parse().expect("it is a valid list")
-        }
-        Bug::LedgerKeysOpen => "books=10000,format=2".parse().expect("it is a valid list"),
-        Bug::OutcomesUnfiltered => "stream=10000,names=50".parse().expect("it is a valid list"),
+        Bug::TwinRowsUnpaired => "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s",
+        Bug::ListByPosition => "books=10000,names=50,account-moves=50,shard-moves=400000",
+        Bug::ReportBeyondCut | Bug::RunsByPostingDate => "books=10000,payments=200000",
+        Bug::LedgerKeysOpen => "books=10000,format=2",
+        Bug::OutcomesUnfiltered => "stream=10000,names=50",
         Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
-            "stream=40000,restore=1,safety=10s".parse().expect("it is a valid list")
+            "stream=40000,restore=1,safety=10s"
         }
         Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
-            "stream=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")
+            "stream=10000,account-moves=50,shard-moves=200000"
         }
-        Bug::RecoverPresumesAbort | Bug::RecoverAbortsBundles | Bug::RecoverIgnoresRecords => {
-            "disasters=40,names=50".parse().expect("it is a valid list")
-        }
+        Bug::RecoverPresumesAbort | Bug::RecoverAbortsBundles | Bug::RecoverIgnoresRecords => "disasters=40,names=50",
         // Without moves, the stopped replica is the only witness of its rows.
-        Bug::RecoverSkipsEntry | Bug::RecoverTrustsTail => {
-            "disasters=40,shard-moves=0,policies=0,members=0".parse().expect("it is a valid list")
-        }
+        Bug::RecoverSkipsEntry | Bug::RecoverTrustsTail => "disasters=40,shard-moves=0,policies=0,members=0",
         // A backup or a move leaves a second copy of a shard.
-        Bug::RecoverStaleKeys => "disasters=20,stream=40000,shard-moves=400000".parse().expect("it is a valid list"),
-        Bug::AccountRepliesStay | Bug::NamesStay | Bug::HomeAtBirthShard => {
-            "account-moves=100,shard-moves=400000".parse().expect("it is a valid list")
-        }
+        Bug::RecoverStaleKeys => "disasters=20,stream=40000,shard-moves=400000",
+        Bug::AccountRepliesStay | Bug::NamesStay | Bug::HomeAtBirthShard => "account-moves=100,shard-moves=400000",
         // The first needs two moves out of one group at once.
-        Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {
-            "account-moves=30,shard-moves=200000".parse().expect("it is a valid list")
-        }
+        Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => "account-moves=30,shard-moves=200000",
         // Balancing needs a whole period without an election or an event. This interval gives the long rest.
         Bug::NoRest => {
             "placement=1,policies=200000,shard-moves=1000000,account-moves=0,members=0,moves=0,kinds=none,loss=0"
-                .parse()
-                .expect("it is a valid list")
         }
-        Bug::LeaderWritesOwnLevel | Bug::ApplyFollowsBuild | Bug::RaisedByMajority => {
-            "format=1,upgrade=1000000".parse().expect("it is a valid list")
-        }
+        Bug::LeaderWritesOwnLevel | Bug::ApplyFollowsBuild | Bug::RaisedByMajority => "format=1,upgrade=1000000",
         // A raised group must be full of holds while another one still has level 1.
-        Bug::MessageOfOwnLevel => "format=1,upgrade=1000000,holds=1".parse().expect("it is a valid list"),
-        Bug::MoveAcrossLevels => "format=1,upgrade=1000000,shard-moves=400000".parse().expect("it is a valid list"),
+        Bug::MessageOfOwnLevel => "format=1,upgrade=1000000,holds=1",
+        Bug::MoveAcrossLevels => "format=1,upgrade=1000000,shard-moves=400000",
         // The placement group must be replaced, which needs all nodes up, and so late that its successor logs fewer lists.
         Bug::AccessNumbersCompared => {
             "placement=1,format=2,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
              payments=0,stream=0,audits=0,books=0,disasters=0,safety=30s"
-                .parse()
-                .expect("it is a valid list")
         }
-        Bug::OwnMemoryRejects => "format=2,holds=1000,lacks-memory=30".parse().expect("it is a valid list"),
+        Bug::OwnMemoryRejects => "format=2,holds=1000,lacks-memory=30",
         // The last change of a key must outlive the other work of its group.
-        Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => {
-            "format=2,upgrade=0,erasure=10,kinds=none".parse().expect("it is a valid list")
-        }
-        Bug::FullGroupKeepsHolds => "format=2,holds=1".parse().expect("it is a valid list"),
+        Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => "format=2,upgrade=0,erasure=10,kinds=none",
+        Bug::FullGroupKeepsHolds => "format=2,holds=1",
         // With this interval, the disk of n1 is too full.
-        Bug::DiskLimitIgnored => {
-            "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")
-        }
+        Bug::DiskLimitIgnored => "placement=1,policies=200015,shard-moves=400000,members=0",
         // A new placer must find exactly one node down, and a spare free.
         Bug::SilenceInherited => {
             "placement=1,policies=200000,members=10000000,zones=0,moves=200000,shard-moves=0,loss=0"
-                .parse()
-                .expect("it is a valid list")
         }
-        _ => Overrides::default(),
+        _ => "",
     }
 }
 
