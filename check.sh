@@ -317,10 +317,13 @@ step_kubernetes() {
   deploy/kubernetes/test.sh "${DRACHMA_BINARIES:-$target/release}"
 }
 
-# The comparison with other systems, briefly. It skips those that are not installed.
+# The comparison with other systems, briefly. It skips those that are not installed. The feature rebuilds all our crates, and the figures
+# do not matter here, so this is no release build.
 step_compare() {
-  cargo clippy --profile test --workspace --features drachma-bench/compare --all-targets --quiet -- -D warnings
-  cargo run --release -p drachma-bench --features compare --quiet -- compare --clients 4 --duration 1s
+  local build=(--profile test --workspace --features drachma-bench/compare --quiet)
+  cargo clippy "${build[@]}" --all-targets -- -D warnings
+  cargo build "${build[@]}" --bin drachma-bench
+  "$target/debug/drachma-bench" compare --clients 4 --duration 1s
 }
 
 # A cluster's whole life, on separate hosts.
