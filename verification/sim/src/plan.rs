@@ -105,14 +105,17 @@ const KNOBS: &[Knob] = &[
     knob("clients", 1000, |s| s.client_count.into(), |s, n| s.client_count = n as u32).at_least(1),
     knob("operations", 1_000_000, |s| s.clients.operations, |s, n| s.clients.operations = n),
     knob("in-flight", 1000, |s| s.clients.in_flight, |s, n| s.clients.in_flight = n).at_least(1),
+    knob("pace", 1000, |s| s.clients.pace, |s, n| s.clients.pace = n).at_least(1),
     knob("batch", 100, |s| s.clients.largest_batch, |s, n| s.clients.largest_batch = n).at_least(1),
     // These two can only be reduced: a seed draws no more than it has.
     knob("groups", 1000, |s| s.shape.groups.len() as u64, |s, n| s.shape.restrict(n as usize, usize::MAX)).at_least(1),
     knob("replicas", 1000, replicas, |s, n| s.shape.restrict(usize::MAX, n as usize)).at_least(1),
     knob("faults", 1_000_000, |s| s.withheld.from.unwrap_or(u64::MAX), |s, n| s.withheld.from = Some(n)),
+    knob("gap", 3_600_000_000, |s| s.mean_gap, |s, n| s.mean_gap = n).at_least(1000),
     knob("loss", 1000, |s| s.network.loss, |s, n| s.network.loss = n),
     knob("duplicate", 1000, |s| s.network.duplicate, |s, n| s.network.duplicate = n),
     knob("straggler", 1000, |s| s.network.straggler, |s, n| s.network.straggler = n),
+    knob("echoes", 1000, |s| s.echoes, |s, n| s.echoes = n),
     knob("slow", 1000, |s| s.disk.slow, |s, n| s.disk.slow = n),
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("damage", 3_600_000_000, |s| s.decay.gap.unwrap_or(0), |s, n| s.decay.gap = (n > 0).then_some(n)),
@@ -130,6 +133,9 @@ const KNOBS: &[Knob] = &[
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
+    knob("reads", 100, |s| s.clients.reads, |s, n| s.clients.reads = n),
+    knob("keys", 100, |s| s.clients.keys, |s, n| s.clients.keys = n),
+    knob("pending", 100, |s| s.clients.pending_accounts, |s, n| s.clients.pending_accounts = n),
     knob("levels", 100, |s| s.clients.levels, |s, n| s.clients.levels = n),
     knob("names", 100, |s| s.clients.names, |s, n| s.clients.names = n),
     knob("payments", 3_600_000_000, |s| s.payments.unwrap_or(0), |s, n| s.payments = (n > 0).then_some(n)),
@@ -183,10 +189,12 @@ pub struct Overrides {
 impl Overrides {
     /// The help text of the command line.
     pub const HELP: &'static str = "\
-clients=N operations=N (of each) in-flight=N batch=N; groups=N replicas=N (at most what the seed draws); \
-kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, counted from 0); safety=DURATION (of faults and load) liveness=DURATION (to come \
+clients=N operations=N (of each) pace=N (of each, per second) in-flight=N batch=N; groups=N replicas=N (at most what the seed draws); \
+kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, counted from 0) \
+gap=N (microseconds between two faults); safety=DURATION (of faults and load) liveness=DURATION (to come \
 to rest: too short, and a sound run fails); \
-loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
+loss=N duplicate=N straggler=N (of 1000 messages) echoes=N (of 1000 proposals, which come again later) \
+slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 damage=N (microseconds between two strikes that damage any replicas of a group; 0 for none) \
 damage-in=PLACE+PLACE damage-by=MANNER+MANNER destroy=N (1 to destroy every copy of a unit) \
 last-copy=N (1 to leave only a copy of an entry that is not known to be chosen) \
@@ -201,6 +209,8 @@ disasters=N (pretended losses of disks, each with a recovery) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \
+pending=N (percent of operations with holds, chains and closed accounts) \
+keys=N (percent of the remaining operations that use keys) reads=N (percent of the rest that read) \
 levels=N (percent of operations with a consistency level) \
 names=N (percent of operations with named accounts and shared names; 0 for no names at all) \
 payments=N (microseconds between two customers of a shop that pays, captures, sweeps and reverses by name; 0 for none) \
