@@ -178,19 +178,29 @@ fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> O
     first(simulation, with, seeds, |_| true)
 }
 
+/// Only plain transfers and reads, and no operators.
+const BARE: &str = "stream=0,audits=0,books=0,disasters=0,payments=0,members=0,policies=0,placement=0,shard-moves=0,\
+                    upgrade=0,erasure=0,names=0,levels=0,flurries=0,hostile=0,pending=0,keys=0,rights=0,loss=0";
+
 /// What the runs need to show a bug, beyond what seeds draw.
-fn overrides(bug: Bug) -> Overrides {
+///
+/// # Panics
+/// If a list in this file is invalid.
+pub fn overrides(bug: Bug) -> Overrides {
     const SECOND: &str = "format=2,upgrade=0,destroy=0,disasters=0,restore=0";
     let list = match (damage_for(bug), controls_for(bug)) {
         (Some(list), _) => format!("{SECOND},controls=0,{list}"),
         // Damage and controls only make the other hunts slower.
         (None, Some(list)) => format!("{SECOND},damage=0,pages=1,{list}"),
         (None, None) => {
-            let list = reports_for(bug).unwrap_or_else(|| options_for(bug).to_owned());
-            format!("damage=0,pages=1,controls=0,{list}")
+            let list = reports_for(bug).or_else(|| focus_for(bug)).unwrap_or_else(|| options_for(bug).to_owned());
+            // Most bugs show within seconds, and some only in few seeds. So short runs find them sooner.
+            format!("damage=0,pages=1,controls=0,safety=20s,{list}")
         }
     };
-    list.parse().expect("it is a valid list")
+    // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
+    let books = if bug.harm() == Harm::Liveness { "books=0" } else { "" };
+    format!("{list},{books}").parse().expect("it is a valid list")
 }
 
 /// The damage that shows a bug of healing.
@@ -200,7 +210,8 @@ fn damage_for(bug: Bug) -> Option<String> {
     const SWEPT: &str = "groups=2,shard-moves=400000,damage-in=rows,scrub=6000000";
     let list = match bug {
         Bug::HoleIsGap => format!("{BUSY},groups=1,damage-in=rows"),
-        Bug::GapsTooEarly | Bug::RepairInPlace => format!("{BUSY},{SWEPT}"),
+        Bug::GapsTooEarly => format!("{BUSY},{SWEPT}"),
+        Bug::RepairInPlace => format!("{BARE},reads=0,pace=20,{BUSY},{SWEPT}"),
         // Only then has a chunk more than one page.
         Bug::ChunksMixed => format!("{BUSY},{SWEPT},pages=32,batch=100,safety=40s,damage-by=flip"),
         Bug::UnknownDatesEmpty => format!("{BUSY},groups=1,damage-in=indexes,damage-by=missing,scrub=6000000"),
@@ -259,14 +270,49 @@ fn reports_for(bug: Bug) -> Option<String> {
     Some(format!("{CALM},stream=0,audits=0,disasters=0,books=1000,safety=10s,{list}"))
 }
 
+/// One kind of operation, and little else. Among all kinds, these races take dozens of long runs.
+fn focus_for(bug: Bug) -> Option<String> {
+    const ACROSS: &str = "kinds=none,clients=4,pace=20,safety=10s";
+    const LAGGING: &str = "kinds=partition+one-way+bridge+clog+swizzle,gap=300000";
+    const ONE_GROUP: &str = "groups=1,clients=3,pace=10,batch=1,safety=30s";
+    let list = match bug {
+        // Lost messages keep transactions in doubt for longer.
+        Bug::ConditionUnlocked | Bug::ScanUnlocked | Bug::QueryInDoubt | Bug::VersionsStay => {
+            format!("{ACROSS},loss=50,keys=100")
+        }
+        Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
+        // The user of one ledger must read another's account, in a transaction that begins with a key of another group.
+        Bug::ParticipantTrusts => format!("{ACROSS},keys=100,rights=50000"),
+        // The clock of the group that only reads must be behind.
+        Bug::ReadNotRaised => format!("{ACROSS},keys=100,replicas=1,kinds=wall-clock,gap=300000"),
+        // A replica of the group that an account has left must lag.
+        Bug::TokenNamesHost => format!(
+            "{ACROSS},groups=2,batch=1,reads=50,levels=80,handed-tokens=50,account-moves=100,shard-moves=400000,\
+             {LAGGING},safety=20s"
+        ),
+        // A replica must lag behind a change of a key while the keys are scanned.
+        Bug::StaleScan => format!("{ACROSS},groups=1,keys=100,stream=10000,restore=0,loss=50,{LAGGING}"),
+        // A prepare and its decision must both come again.
+        Bug::OutcomeForgotten | Bug::CreditUnchecked => format!("{ACROSS},keys=100,straggler=0,echoes=1000,safety=5s"),
+        Bug::OlderRoundConfirms => format!("{ONE_GROUP},reads=50,kinds=pause+pause-point,gap=500000"),
+        Bug::AgeUnconfirmed => {
+            format!("{ONE_GROUP},reads=50,levels=80,kinds=partition+one-way+bridge+pause+pause-point,gap=500000")
+        }
+        Bug::ReadWhileHandingOver => format!("{ONE_GROUP},reads=50,moves=200000"),
+        Bug::RecoveredNotSynced => format!("{ONE_GROUP},kinds=crash-loop+failed-sync+power-loss,gap=200000"),
+        Bug::TruncatedLogVotes => format!("{ONE_GROUP},format=2,destroy=0,damage=100000,damage-in=tail,safety=20s"),
+        _ => return None,
+    };
+    Some(format!("{BARE},{list}"))
+}
+
 /// The options that show any other bug.
 fn options_for(bug: Bug) -> &'static str {
     match bug {
         Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1",
         Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::HoldExpiresWhileFrozen | Bug::StayIgnored => {
-            "account-moves=100,shard-moves=400000,late-moves=300000"
+            "account-moves=100,shard-moves=400000,late-moves=300000,safety=60s"
         }
-        Bug::TokenNamesHost => "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50",
         Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => "names=50,rights=300000",
         Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
@@ -279,8 +325,6 @@ fn options_for(bug: Bug) -> &'static str {
         }
         Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => "stream=10000",
         Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => "stream=40000",
-        // A replica must lag behind a change of a key while the keys are scanned.
-        Bug::StaleScan => "stream=10000,loss=50",
         Bug::DerivedIdTaken | Bug::DateUnbounded => "hostile=50,format=2,safety=5s",
         // Only nodes of the old version let twins in, and they are upgraded too late.
         Bug::TwinRowsUnpaired => "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s",
@@ -387,3 +431,15 @@ impl fmt::Display for Finding {
 
 /// The header of the table whose rows [`Finding`]s print.
 pub const HEAD: &str = "bug                         seeds         seed  checker        class     seconds  what it does";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_of_every_hunt_are_valid() {
+        for bug in Bug::ALL {
+            assert!(!overrides(*bug).is_empty(), "{}", bug.name());
+        }
+    }
+}
