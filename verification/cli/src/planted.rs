@@ -1,10 +1,11 @@
 //! `drachma sim --planted`: searches for known bugs.
 
 use drachma_protocol::planted::{self, Bug};
-use drachma_sim::planted::{HEAD, Seeds, hunt};
+use drachma_sim::plan::Overrides;
+use drachma_sim::planted::{HEAD, Seeds, hunt, overrides};
 use drachma_sim::roles::REAL;
 
-use super::sim::SimArgs;
+use super::sim::{SimArgs, threads};
 use drachma::exit::{Exit, Failure, Outcome};
 
 /// The number of seeds within which a bug must be found.
@@ -13,15 +14,19 @@ const SEEDS: u64 = 2000;
 /// Hunts for the named bugs, or for all of them, one after the other, and prints a table.
 ///
 /// # Errors
-/// If this build has no planted bugs, a name is unknown, or standard output fails.
+/// If this build has no planted bugs, a name is unknown, `--with` is given, or standard output fails.
 pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
     available()?;
+    if !args.with.is_empty() {
+        return Err(Failure::usage(
+            "a hunt chooses its own options; use --with in a single run: --seed N --planted NAME",
+        ));
+    }
     let mut bugs = names.iter().map(|name| named(name)).collect::<Result<Vec<Bug>, Failure>>()?;
     if bugs.is_empty() {
         bugs = Bug::ALL.to_vec();
     }
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let seeds = Seeds { from: args.from, count: args.seeds.unwrap_or(SEEDS), threads };
+    let seeds = Seeds { from: args.from, count: args.seeds.unwrap_or(SEEDS), threads: threads(args) };
     drachma::output::line(HEAD)?;
     let mut missed = 0;
     for bug in &bugs {
@@ -33,14 +38,15 @@ pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
     Ok(if missed == 0 { Exit::Done } else { Exit::Failed })
 }
 
-/// Plants a bug for the rest of this process.
+/// Plants a bug for the rest of this process, and returns the options of its hunt.
 ///
 /// # Errors
 /// If this build has no planted bugs, or the name is unknown.
-pub(crate) fn plant(name: &str) -> Result<(), Failure> {
+pub(crate) fn plant(name: &str) -> Result<Overrides, Failure> {
     available()?;
-    planted::plant(Some(named(name)?));
-    Ok(())
+    let bug = named(name)?;
+    planted::plant(Some(bug));
+    Ok(overrides(bug))
 }
 
 fn available() -> Result<(), Failure> {

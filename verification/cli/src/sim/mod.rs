@@ -105,10 +105,15 @@ const SEEDS: u64 = 100;
 /// # Errors
 /// If writing to standard output or to the trace's file fails.
 pub(crate) fn sim(args: &SimArgs, format: Format) -> Outcome {
+    let mut with = args.with.clone();
     if let Some(names) = &args.planted {
         match (args.seed, &names[..]) {
             (None, names) => return super::planted::planted(names, args),
-            (Some(_), [name]) => super::planted::plant(name)?,
+            (Some(_), [name]) => {
+                // So that a seed from the table shows its bug again.
+                let of_hunt = super::planted::plant(name)?;
+                with = if with.is_empty() { of_hunt } else { with };
+            }
             (Some(_), _) => {
                 return Err(Failure::usage("a single seed needs a single planted bug: --seed N --planted NAME"));
             }
@@ -119,7 +124,7 @@ pub(crate) fn sim(args: &SimArgs, format: Format) -> Outcome {
     }
     let stop = watch::interruption()?;
     match (args.seed, args.failovers) {
-        (Some(seed), _) => one(args, &Plan { seed, with: args.with.clone() }, format, &stop),
+        (Some(seed), _) => one(args, &Plan { seed, with }, format, &stop),
         (None, Some(count)) => failovers(args, count, format, &stop),
         (None, None) => hunt(args, format, &stop),
     }
@@ -142,7 +147,7 @@ fn scale(args: &SimArgs, format: Format) -> Outcome {
     Ok(Exit::Done)
 }
 
-fn threads(args: &SimArgs) -> usize {
+pub(crate) fn threads(args: &SimArgs) -> usize {
     args.threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from)
 }
 
