@@ -281,6 +281,8 @@ fn focus_for(bug: Bug) -> Option<String> {
             format!("{ACROSS},loss=50,keys=100")
         }
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
+        // Holds must take most of the guarded account, just before a payment from it.
+        Bug::AvailableIgnoresHolds => format!("{ACROSS},groups=1,replicas=1,names=100,pace=40,safety=40s"),
         // The user of one ledger must read another's account, in a transaction that begins with a key of another group.
         Bug::ParticipantTrusts => format!("{ACROSS},keys=100,rights=50000"),
         // The clock of the group that only reads must be behind.
