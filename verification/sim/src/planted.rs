@@ -312,9 +312,10 @@ fn focus_for(bug: Bug) -> Option<String> {
 fn options_for(bug: Bug) -> &'static str {
     match bug {
         Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1",
-        Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::HoldExpiresWhileFrozen | Bug::StayIgnored => {
-            "account-moves=100,shard-moves=400000,late-moves=300000,safety=60s"
+        Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::StayIgnored => {
+            "account-moves=100,shard-moves=400000,late-moves=300000"
         }
+        Bug::HoldExpiresWhileFrozen => "account-moves=100,shard-moves=400000,late-moves=300000,safety=60s",
         Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => "names=50,rights=300000",
         Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
