@@ -6,12 +6,12 @@ use drachma_protocol::message::client::{Call, QueryCall, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
     Add, Balance, BalanceIs, Condition, KEY_LIMIT, Key, KeyIs, OPERATIONS_LIMIT, Operation, Outcome, Put, Reason,
-    Reply, SMALL_TRANSACTIONS_LIMIT, Scan, Swap, Transaction, VALUE_LIMIT, Value,
+    Reply, SMALL_TRANSACTIONS_LIMIT, Scan, Swap, Transaction, TransferResult, VALUE_LIMIT, Value,
 };
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::rig::{Line, PATIENCE, Rig, raw_command, transfer};
+use crate::rig::{Heard, Line, PATIENCE, Rig, raw_command, transfer};
 
 fn key(text: impl Into<String>) -> Key {
     Key::new(text.into()).unwrap()
@@ -210,7 +210,14 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
     // None is listed as a replay, so nothing of the above took effect.
     for valid in [payments(SMALL_TRANSACTIONS_LIMIT), vec![of(2, sized(fits))]] {
         let response = line.answer(1, whole(valid));
-        assert!(matches!(&response, Response::Transactions(done) if done.items.is_empty()), "{response:?}");
+        // On a busy machine, some results follow later.
+        let late = response.late().len();
+        assert!(matches!(&response, Response::Transactions(done) if done.items.len() == late), "{response:?}");
+        for _ in 0..late {
+            let heard = line.hear();
+            let Heard::Answer(_, Response::Late(item)) = heard else { panic!("{heard:?}") };
+            assert_eq!((item.done.result, item.done.replayed), (TransferResult::Done(Outcome::Committed), false));
+        }
     }
     rig.assert_unharmed();
 }

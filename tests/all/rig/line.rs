@@ -100,9 +100,13 @@ impl Line {
     #[track_caller]
     pub(crate) fn answer(&mut self, group: u16, call: Call) -> Response {
         self.ask(77, group, call);
-        match self.hear() {
-            Heard::Answer(77, response) => response,
-            other => panic!("{other:?}"),
+        loop {
+            match self.hear() {
+                // It belongs to an earlier batch, which a busy node has answered in parts.
+                Heard::Answer(77, Response::Late(_)) => {}
+                Heard::Answer(77, response) => return response,
+                other => panic!("{other:?}"),
+            }
         }
     }
 
