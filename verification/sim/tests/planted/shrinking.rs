@@ -10,12 +10,12 @@ use drachma_protocol::message::client::{Request, Response, TransfersDone};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::txn::{Vote, VoteKind};
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::planted::Bug;
+use drachma_protocol::planted::{Bug, Harm};
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::Time;
 use drachma_sim::faults::Swarm;
 use drachma_sim::node::{Assembly, Hosted, RoleInit};
-use drachma_sim::plan::Plan;
+use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::planted::Planting;
 use drachma_sim::roles::{REAL, RealRoles};
 use drachma_sim::run::Simulation;
@@ -115,10 +115,15 @@ impl Assembly for Mutants {
     }
 }
 
+/// The runs for bugs with which clusters get stuck. Their clients retry for minutes before that counts as a failure, and shrinking
+/// repeats that wait for each step that it keeps. So these runs are small from the start, which only makes a tenth harder to reach.
+const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0";
+
 /// Finds a failing seed and shrinks it; returns the number of events left, and before.
-fn find_and_shrink(name: &str, simulation: &Simulation<'_>) -> (u64, u64) {
+fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) -> (u64, u64) {
     let never = AtomicBool::new(false);
-    let found = (0..2000).map(Plan::of).find_map(|plan| {
+    let with = if gets_stuck { SMALL.parse().expect("it is allowed") } else { Overrides::default() };
+    let found = (0..2000).map(|seed| Plan { seed, with: with.clone() }).find_map(|plan| {
         let outcome = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX);
         outcome.violation.is_some().then_some((plan, outcome))
     });
@@ -148,7 +153,7 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
     for name in PLANTED {
         let Some(bug) = Bug::from_name(name) else { panic!("there is no bug {name}") };
         let _planting = Planting::new(Some(bug));
-        results.push((*name, find_and_shrink(name, &REAL)));
+        results.push((*name, find_and_shrink(name, &REAL, bug.harm() == Harm::Liveness)));
     }
     for (name, mutant) in [
         ("last-entry-forgotten", Mutant::LastEntryForgotten),
@@ -161,7 +166,8 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
         let assembly = |swarm: &Swarm| -> Box<dyn Assembly> {
             Box::new(Mutants { real: RealRoles::new(swarm.shape.clone()), mutant })
         };
-        results.push((name, find_and_shrink(name, &Simulation { assembly: &assembly, ..REAL })));
+        let simulation = Simulation { assembly: &assembly, ..REAL };
+        results.push((name, find_and_shrink(name, &simulation, mutant == Mutant::DecisionKept)));
     }
     let small = results.iter().filter(|(_, (events, before))| events * 10 <= *before).count();
     assert!(small >= 5, "only {small} are a tenth or less: {results:?}");
