@@ -147,10 +147,12 @@ step_models() {
   "$drachma" check paxos --crashes 0 --invariant log-matching
   "$drachma" check paxos --commands 0
   "$drachma" check commit --timers 0 --invariant votes-are-applied
-  "$drachma" check commit --bundles
-  "$drachma" check commit --bundles --end-at-once --depth 17
-  "$drachma" check commit --bundles --end-at-once --late-account --timers 0 --depth 17 --invariant ends-are-known
-  "$drachma" check commit --bundles --end-at-once --locked-account --crashes 0 --timers 0 --depth 17
+  # `large-models` has the next five with wider bounds.
+  "$drachma" check commit --bundles --timers 0
+  "$drachma" check commit --bundles --retries 0
+  "$drachma" check commit --bundles --end-at-once --depth 13
+  "$drachma" check commit --bundles --end-at-once --late-account --timers 0 --depth 14 --invariant ends-are-known
+  "$drachma" check commit --bundles --end-at-once --locked-account --crashes 0 --timers 0 --depth 13
   "$drachma" check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
   "$drachma" check commit --timers 0 --cancels 1
   "$drachma" check commit --bundles --end-at-once --timers 0 --cancels 2 --depth 14
@@ -369,6 +371,10 @@ step_large-models() {
   "$drachma" check paxos --commands 0 --crashes 0 --invariant lost-tails
   "$drachma" check commit
   "$drachma" check commit --elections 2 --timers 0
+  "$drachma" check commit --bundles
+  "$drachma" check commit --bundles --end-at-once --depth 17
+  "$drachma" check commit --bundles --end-at-once --late-account --timers 0 --depth 17 --invariant ends-are-known
+  "$drachma" check commit --bundles --end-at-once --locked-account --crashes 0 --timers 0 --depth 17
   "$drachma" check commit --bundles --end-at-once --retries 0 --late-account
   "$drachma" check commit --bundles --end-at-once --retries 0 --elections 2 --timers 0
   "$drachma" check bundles
