@@ -23,11 +23,11 @@ quick=(format lints tests docs)
 # The gate runs these lanes side by side: the first during the build, and the others after it.
 without_build=(format book workflow licences alerts unit typescript go)
 # They start clusters, whose elections fail tests if the machine is overloaded. So they run one after the other.
-on_clusters=(tests slow-tests faults examples growth python clients openapi console)
+on_clusters=(tests slow-clusters faults examples growth python clients openapi console)
 # They run at the lowest priority, in the time that the others leave idle. The last two hold cargo's lock, which the tests need first.
 computing=(size seeds models scripts lints docs)
 gate=(build "${without_build[@]}" "${on_clusters[@]}" "${computing[@]}")
-after_gate=(generated scenarios disks rot release upgrade containers packages kubernetes compare life cost flood memory fuzzers many-seeds large-models random-tests planted)
+after_gate=(slow-tests generated scenarios disks rot release upgrade containers packages kubernetes compare life cost flood memory fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -88,6 +88,12 @@ step_slow-tests() {
   build_debug
   # Most of them compute, so each gets a processor.
   RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip releases::upgrade --skip every_fault_of_the_matrix_heals --skip memory::d18
+}
+
+# Those of them that inject faults into real clusters, or deploy one. The example only adds a build.
+step_slow-clusters() {
+  build_debug
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --test all cluster:: -- --ignored --skip cluster::example
 }
 
 step_docs() {

@@ -67,7 +67,7 @@ fn measure(options: &str, groups: u32, count: u64) -> Value {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn every_workload_is_measured_and_holds_at_the_end_with_one_to_three_groups() {
     for options in [
         "transfer --accounts 100 --batch 50 --clients 4 --reads 10 --preload 2000",
@@ -169,7 +169,7 @@ fn scale(line: &str) -> Option<String> {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn capped_groups_are_measured_in_parts_and_drawn() {
     let directory = tempfile::TempDir::new().unwrap();
     let [results, svg] = ["runs.jsonl", "capacity.svg"].map(|name| directory.path().join(name).display().to_string());
@@ -198,7 +198,7 @@ fn capped_groups_are_measured_in_parts_and_drawn() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn reports_searches_and_controls_are_measured() {
     for (line, part) in [
         ("report --groups 2 --accounts 100 --transfers 2000 --clients 1 --duration 50ms", "on read-only members"),

@@ -176,7 +176,7 @@ fn draw(seed: u64) -> Model {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn a_drawn_run_of_ten_sets_gives_what_a_sequential_model_predicts() {
     let model = draw(seed("large_run"));
     for outcome in ["committed", "rejected", "ok", "unavailable"] {

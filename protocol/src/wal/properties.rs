@@ -411,7 +411,7 @@ fn any_sequence_of_records_comes_back() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn every_flipped_byte_gives_the_same_state_or_a_possibly_truncated_prefix_or_is_refused() {
     for seed in 0..rounds(6) {
         let mut world = World::new(seed);
@@ -446,7 +446,7 @@ fn every_flipped_byte_gives_the_same_state_or_a_possibly_truncated_prefix_or_is_
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn a_segment_of_another_size_is_refused_wherever_it_is_cut() {
     let mut world = World::new(1);
     world.fill(60);

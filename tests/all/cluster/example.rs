@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::rig::{Rig, Scratch, text};
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn the_example_of_the_client_library_moves_money() {
     let example = build(&Scratch::new("outside").0);
     let mut rig = Rig::by_range("the_example_of_the_client_library_moves_money");

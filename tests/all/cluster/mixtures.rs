@@ -40,7 +40,7 @@ struct Shared {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     let mut rig = Rig::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
     let seconds = setting("DRACHMA_SECONDS", 5);

@@ -124,7 +124,7 @@ mod tests {
     use crate::roles::REAL;
 
     #[test]
-    #[ignore = "slow: ./check.sh runs it"]
+    #[ignore = "slow: ./check.sh slow-tests"]
     fn a_lost_leader_is_followed_and_a_broken_connection_tells_sooner() {
         const COUNT: u64 = rounds(48);
         let few = |threads| measure(&REAL, 7, COUNT, threads, &AtomicBool::new(false));

@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow: ./check.sh runs it"]
+    #[ignore = "slow: ./check.sh slow-tests"]
     fn what_is_wrong_is_found_among_ten_thousand_good_operations() {
         let at = 1_000_000;
         let get = |name: &str, value: &str| (Operation::Get(key(name)), found(value));

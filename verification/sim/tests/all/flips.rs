@@ -199,7 +199,7 @@ fn one_flipped_byte_in_a_cluster_of_one_group_loses_nothing() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn one_flipped_byte_in_a_cluster_of_three_groups_loses_nothing() {
     flip_everywhere(3);
 }

@@ -45,7 +45,7 @@ fn every_seed_keeps_every_promise() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn the_steps_of_transactions_travel_in_bundles() {
     let mut missing = vec!["Begin", "Decide", "Prepare", "Resolve", "Vote", "Resolved", "waiting"];
     // Without overrides, because ordinary seeds must have them.
@@ -118,7 +118,7 @@ fn two_runs_of_a_seed_are_equal() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn the_whole_trace_of_a_seed_is_the_same_twice() {
     let trace = |seed| REAL.run_plan(&Plan::of(seed), Keep::bytes(64 << 20), u64::MAX).lines;
     let (first, second) = (trace(7), trace(7));
@@ -135,7 +135,7 @@ fn the_load_does_not_grow_without_end_where_all_is_fast() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh runs it"]
+#[ignore = "slow: ./check.sh slow-tests"]
 fn what_is_left_out_leaves_the_rest_as_it_was() {
     // Client 0 sends the same requests, whichever other clients exist; its first operation is drawn before any
     // response.
