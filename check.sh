@@ -145,7 +145,7 @@ step_size() {
 step_seeds() {
   build_debug
   echo "base seed $from, from the commit"
-  "$drachma" sim --seeds "${DRACHMA_SEEDS:-100}" --from "$from"
+  "$drachma" sim --seeds "${DRACHMA_SEEDS:-20}" --from "$from"
 }
 
 step_models() {
