@@ -1,6 +1,6 @@
 //! The errors of all operations.
 
-use drachma_client::ClientError;
+use drachma_client::{ChangesError, ClientError};
 use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::message::members::MembersResult;
 use drachma_protocol::message::operator::{LeaderTransferEnd, OperatorAnswer, ReplaceDiskEnd};
@@ -253,6 +253,9 @@ pub enum Error {
     /// The search for such keys needs a cut, and so a response from every group.
     #[error("the search for reserved keys has timed out: a group does not respond, or a move has not ended")]
     UpgradeKeysUnread,
+    /// That search has failed for a reason that waiting does not remove.
+    #[error("cannot search for reserved keys: {0}")]
+    UpgradeKeysUnreadable(ChangesError),
     /// A group's level cannot be raised now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
@@ -319,6 +322,7 @@ impl Error {
             | Error::UpgradeNeedsNode(_)
             | Error::UpgradeNearLimit { .. }
             | Error::UpgradeReservedKey(_)
+            | Error::UpgradeKeysUnreadable(_)
             | Error::RaiseBusy(_)
             | Error::NoSnapshotSinceRaise { .. }
             | Error::NeedsDowntime { .. }

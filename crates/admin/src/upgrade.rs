@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use drachma_client::KeysQuestion;
+use drachma_client::{ChangesError, KeysQuestion, Status};
 use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::command::Capacity;
@@ -136,17 +136,27 @@ async fn check_keys(admin: &Admin, survey: &Survey) -> Result<(), Error> {
     }
     let timeout = Some(admin.timeout);
     // Any replica answers, so it must have passed a cut. Finding the cursor at that cut advances the groups to it.
-    let cut = admin.client.cut(None, timeout).await.map_err(|_| Error::UpgradeKeysUnread)?;
-    let cursor = admin.client.cursor_at(cut, timeout).await.map_err(|_| Error::UpgradeKeysUnread)?;
+    let cut = admin.client.cut(None, timeout).await.map_err(|status| match status {
+        Status::Denied => search_error(ChangesError::Denied),
+        _ => Error::UpgradeKeysUnread,
+    })?;
+    let cursor = admin.client.cursor_at(cut, timeout).await.map_err(search_error)?;
     let mark = if cursor.needs_proof() { cut } else { Timestamp(0) };
     for (shard, _) in old {
         let question = KeysQuestion { shard, from: Key::new(Key::RESERVED), mark };
-        let page = admin.client.shard_keys(question, timeout).await.map_err(|_| Error::UpgradeKeysUnread)?;
+        let page = admin.client.shard_keys(question, timeout).await.map_err(search_error)?;
         if let Some(key) = page.rows.into_iter().map(|(key, _)| key).chain(page.next).next().filter(Key::is_reserved) {
             return Err(Error::UpgradeReservedKey(key));
         }
     }
     Ok(())
+}
+
+fn search_error(error: ChangesError) -> Error {
+    match error {
+        ChangesError::Waiting(_) => Error::UpgradeKeysUnread,
+        error => Error::UpgradeKeysUnreadable(error),
+    }
 }
 
 /// The limits that a node derives from its memory, and that a group with this much data has nearly reached.
@@ -223,6 +233,7 @@ async fn raise(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ErrorKind;
 
     #[test]
     fn a_group_near_a_derived_limit_is_not_raised() {
@@ -237,6 +248,15 @@ mod tests {
             check(80).unwrap_err(),
             "g1 has 80, and by the memory of n2 format level 2 would set [limits] holds to 100"
         );
+    }
+
+    #[test]
+    fn only_a_search_that_has_waited_is_called_a_timeout() {
+        let waited = search_error(ChangesError::Waiting(vec![GroupId(2)]));
+        assert!(waited.kind() == ErrorKind::Unavailable && waited.to_string().contains("timed out"), "{waited}");
+        let denied = search_error(ChangesError::Denied);
+        assert_eq!(denied.kind(), ErrorKind::Refused);
+        assert_eq!(denied.to_string(), "cannot search for reserved keys: the user may not read these changes");
     }
 
     #[test]
