@@ -74,8 +74,8 @@ pub(crate) struct SimArgs {
         conflicts_with_all = ["seed", "seeds", "with", "trace", "failovers"]
     )]
     pub scale: Vec<u16>,
-    /// Check that planted bugs are found, these or all, one at a time; with `--seed` and one name, run that seed with it. Needs
-    /// a build with the feature `planted`
+    /// Check that planted bugs are found, these or all, one at a time; with `--seed` and one name, run that seed as its hunt
+    /// does, unless `--with` replaces the hunt's options. Needs a build with the feature `planted`
     #[arg(long, value_name = "NAME", num_args = 0..)]
     pub planted: Option<Vec<String>>,
 }
