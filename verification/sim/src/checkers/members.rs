@@ -1,8 +1,8 @@
 //! Members change safely. A group is founded once (hazard G35), and every change raises the version of its members (hazard
 //! G38). A replica reports only members that are on its disk. A voter's replica is deleted only after its group has closed, or
 //! every majority of some later voters has a full replica with the removal on disk (hazard G36). A witness never stands for
-//! election, and drops only entries that are on the disks of all full replicas, or of a majority of the voters without it. A
-//! leader releases only entries that all full replicas have on disk as chosen.
+//! election. Once it votes, it drops only entries that are on the disks of all full replicas, or of a majority of the voters
+//! without it. A leader releases only entries that all full replicas have on disk as chosen.
 //!
 //! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
 //! completes, of [`liveness`](super::liveness).
@@ -108,7 +108,15 @@ impl Members {
 
     /// Whether a witness may drop the entries before `start`. One that skips entries cannot wait until the others have recorded
     /// them as chosen.
-    fn may_drop(&self, group: GroupId, start: Slot) -> bool {
+    ///
+    /// One that has voted for none of them only has spare copies, and is no worse off than one that never had them. A full replica
+    /// may still lack them, because an earlier witness has helped to choose them. That one must keep them, and is not deleted
+    /// before every majority of the new voters has a full replica with them.
+    fn may_drop(&self, group: GroupId, witness: Incarnation, start: Slot) -> bool {
+        let earlier = self.sets(group).iter().take_while(|(slot, _)| *slot < start);
+        if !earlier.flat_map(|(_, voters)| voters).any(|voter| voter.incarnation == witness) {
+            return true;
+        }
         let has =
             |member: &&&Member| self.written.get(&(group, member.incarnation)).is_some_and(|length| *length >= start);
         self.any_set_since(group, start, |full, voters| {
@@ -159,7 +167,8 @@ impl Checker for Members {
             log.write(record);
         }
         log.pending.push_back((token, log.chosen, log.length));
-        match dropped.filter(|start| !self.may_drop(group, *start)) {
+        let witness = log.incarnation;
+        match dropped.filter(|start| !self.may_drop(group, witness, *start)) {
             Some(start) => Err(format!(
                 "the witness of {group} on {node} drops entries before {start}, which a full replica lacks"
             )),
@@ -215,5 +224,28 @@ impl Checker for Members {
             return Ok(());
         }
         Err(format!("{node} deletes its replica of {group}; too few voters have its removal at {removal} on disk"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_witness_must_keep_entries_from_the_one_that_makes_it_a_voter() {
+        let group = GroupId(1);
+        let member = |number: u16, is_witness| Member {
+            replica: ReplicaId(number.into()),
+            node: NodeId(number),
+            incarnation: Incarnation::new(number.into(), is_witness),
+        };
+        let (ahead, behind, old, new) = (member(1, false), member(2, false), member(3, true), member(4, true));
+        let mut checker = Members::default();
+        checker.sets.insert(group, vec![(Slot(0), vec![ahead, behind, old]), (Slot(20), vec![ahead, behind, new])]);
+        checker.store(group, ahead.incarnation, Slot(30), Slot(30));
+        checker.store(group, behind.incarnation, Slot(10), Slot(10));
+        let may_drop = |witness: Member, start| checker.may_drop(group, witness.incarnation, Slot(start));
+        assert!(may_drop(old, 10) && !may_drop(old, 11));
+        assert!(may_drop(new, 20) && !may_drop(new, 21));
     }
 }
