@@ -24,6 +24,9 @@ use crate::node::Node;
 const STEP_EVERY: u64 = 50_000;
 /// What a deadline of seconds cannot include, in microseconds: a leader's delay of up to a second, and the time of the disks.
 const SLACK: u64 = 3_000_000;
+/// How long a node that can send but not receive may delay erasure, in microseconds. A replica keeps a snapshot for a second after
+/// each of its first 16 offers, so that a peer can fetch it, and an entry may have to wait for two snapshots.
+const HELD: u64 = 2 * 16 * 1_000_000;
 /// An entry is recognised by this many bytes, which have its log time and its date.
 const MARKER: usize = 16;
 
@@ -64,11 +67,16 @@ pub(super) fn is_over(world: &mut World<'_>) -> bool {
     let Some(Deadline { rested, markers }) = &world.newest.erasure else {
         return world.is_over() && !begin_waiting(world);
     };
-    if world.now < rested + period(world).0 + grace(period(world)).0 + SLACK {
+    let deadline = rested + period(world).0 + grace(period(world)).0 + SLACK;
+    if world.now < deadline {
         return false;
     }
     let mut nodes = world.nodes.iter().filter(|node| must_erase(world, node));
     if let Some(text) = nodes.find_map(|node| remainder(world, node, markers)) {
+        let may_be_held = world.nodes.iter().any(|node| node.is_up() && !world.healthy.contains(&node.id));
+        if may_be_held && world.now < deadline + HELD {
+            return false;
+        }
         world.fail("erasure", Class::Safety, text);
     }
     true
