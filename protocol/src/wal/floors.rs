@@ -39,7 +39,8 @@ struct Group {
 struct Salvage {
     /// Runs of chosen entries, in ascending order.
     chosen: Vec<Index>,
-    /// The last entries of the log that were written since the break, and are not known to be chosen.
+    /// The last entries of the log that were written since the break, and are not known to be chosen. Some that the log has dropped
+    /// may follow. They do no harm: a record replaces them before any can show their slots to be chosen.
     open: Index,
 }
 
@@ -50,7 +51,9 @@ impl Salvage {
             Record::Synchronise(synchronise) => synchronise.from,
             Record::Learn(learn) => {
                 self.choose(learn.start);
-                learn.start
+                (0..learn.entries.len()).for_each(|at| self.push_chosen(learn.start.plus(at), position));
+                // The log has kept its later entries, unless it had others in these slots.
+                return self.open.release(record.chosen());
             }
             Record::Chosen(chosen) => return self.choose(*chosen),
             // It may be another replica's snapshot, with other entries than these. So it shows none of them to be chosen.
@@ -68,16 +71,22 @@ impl Salvage {
     fn choose(&mut self, chosen: Slot) {
         let until = chosen.min(self.open.len());
         for slot in (self.open.start().0..until.0).map(Slot) {
-            if self.chosen.last().is_none_or(|last| slot > last.len()) {
-                self.chosen.push(Index::starting_at(slot));
-            }
-            if let (Some(last), Some(position)) = (self.chosen.last_mut(), self.open.get(slot))
-                && slot == last.len()
-            {
-                last.push(position);
+            if let Some(position) = self.open.get(slot) {
+                self.push_chosen(slot, position);
             }
         }
         self.open.release(until);
+    }
+
+    fn push_chosen(&mut self, slot: Slot, position: Position) {
+        // Within a run, positions rise with slots. A learned entry may have been written after the next one.
+        let is_earlier = |last: &Index| last.get(Slot(slot.0.saturating_sub(1))) > Some(position);
+        if self.chosen.last().is_none_or(|last| slot > last.len() || slot == last.len() && is_earlier(last)) {
+            self.chosen.push(Index::starting_at(slot));
+        }
+        if let Some(last) = self.chosen.last_mut().filter(|last| slot == last.len()) {
+            last.push(position);
+        }
     }
 }
 
@@ -203,5 +212,62 @@ impl Group {
             None => Index::starting_at(length),
         };
         (self.log, self.broken_after) = (Some(GroupLog::from_base(base, salvage.chosen, index)), None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::record::{AcceptRecord, LearnRecord, SynchroniseRecord};
+    use super::super::state::entries;
+    use super::*;
+    use crate::ids::Ballot;
+    use crate::rng::Rng;
+
+    /// A record that may follow in `log`. Entries have only two values, so that learned ones often equal the log's.
+    fn draw(log: &GroupLog, rng: &mut Rng) -> Record {
+        let (chosen, length) = (log.base().chosen, log.len());
+        let from = Slot(chosen.0 + rng.below(length.0 - chosen.0 + 1));
+        let entries = Vec::from_iter((0..=rng.below(3)).map(|_| Bytes::from(vec![rng.below(2) as u8])));
+        match rng.below(12) {
+            0..5 => Record::Accept(AcceptRecord { slot: length, chosen, entry: entries[0].clone() }),
+            5..7 => Record::Synchronise(SynchroniseRecord { ballot: Ballot::default(), from, entries, chosen }),
+            7..10 => Record::Learn(LearnRecord { start: from, entries }),
+            10 => Record::Chosen(from),
+            _ => Record::Snapshot(Slot(log.start().0 + rng.below(length.0 - log.start().0 + 2))),
+        }
+    }
+
+    #[test]
+    fn d11_after_a_break_every_chosen_entry_with_a_record_is_found_and_no_other() {
+        let at = |number: usize| Position { segment: 1, offset: number as u32 };
+        for seed in 0..2_000 {
+            let (mut rng, mut log, mut records) = (Rng::new(seed), GroupLog::default(), Vec::new());
+            for number in 0..12 {
+                records.push(draw(&log, &mut rng));
+                log.apply(&records[number], at(number)).expect("it may follow");
+            }
+            let entry = |slot: Slot, position: Position| {
+                let (start, entries) = entries(records[position.offset as usize].clone()).expect("it has entries");
+                entries[slot.distance_from(start)].clone()
+            };
+            let chosen = log.base().chosen;
+            for first in 0..records.len() {
+                let mut salvage = Salvage::default();
+                (first..records.len()).for_each(|number| salvage.apply(&records[number], at(number)));
+                salvage.choose(chosen);
+                for slot in (log.start().0..chosen.0).map(Slot) {
+                    let what = format!("seed {seed}, from record {first}, slot {slot}: {records:?}");
+                    let written = log.locate(slot).expect("the whole log has it");
+                    let Some(run) = salvage.chosen.iter().find(|run| run.get(slot).is_some()) else {
+                        assert!(written < at(first), "{what}");
+                        continue;
+                    };
+                    assert_eq!(run.get(slot).map(|found| entry(slot, found)), Some(entry(slot, written)), "{what}");
+                    assert!(run.get(slot.next()).is_none_or(|next| Some(next) >= run.get(slot)), "{what}");
+                }
+            }
+        }
     }
 }
