@@ -89,11 +89,16 @@ fn begin_waiting(world: &mut World<'_>) -> bool {
         return false;
     }
     let entries = || world.chosen.values().flatten();
-    let dates = entries().filter_map(|bytes| Some(entry::head(&mut Reader::new(bytes)).ok()?.1));
-    if dates.max() > Some(Date(EPOCH + world.now + SLACK / 10)) || !world.healthy_replicas().all(is_set) {
+    let date = |bytes: &[u8]| Some(entry::head(&mut Reader::new(bytes)).ok()?.1);
+    if entries().filter_map(|bytes| date(bytes)).max() > Some(Date(EPOCH + world.now + SLACK / 10))
+        || !world.healthy_replicas().all(is_set)
+    {
         return false;
     }
-    let markers = entries().filter_map(|bytes| Some(bytes.get(..MARKER)?.to_vec())).collect();
+    // A new leader dates its entries in 1970 until the clocks agree, and they stay until a later entry is erased. That keeps no old
+    // value, because the entry that drops one from the state has a real date.
+    let dated = entries().filter(|bytes| date(bytes).is_none_or(|date| date > Date(EPOCH / 2)));
+    let markers = dated.filter_map(|bytes| Some(bytes.get(..MARKER)?.to_vec())).collect();
     world.newest.erasure = Some(Deadline { rested: world.now, markers });
     // They have given their verdicts on a history that has ended.
     world.checkers = Checkers::none();
