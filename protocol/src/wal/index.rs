@@ -23,8 +23,8 @@ impl Position {
     }
 }
 
-/// Slots per chunk. Chunks never move, so growing never stalls.
-const CHUNK: usize = 8192;
+/// Slots per chunk. Chunks never move, so growing never stalls. In unit tests they are small, so that short logs cross their edges.
+const CHUNK: usize = if cfg!(test) { 4 } else { 8192 };
 
 /// Maps each slot that is still kept to its record. A record may contain the entries of several slots.
 #[derive(Clone, Debug, Default)]
@@ -73,9 +73,9 @@ impl Index {
         }
     }
 
-    /// Removes the slots from `length` on.
+    /// Removes the slots from `length` on, if there are any.
     pub fn truncate(&mut self, length: Slot) {
-        let length = length.max(self.start).distance_from(self.origin);
+        let length = length.clamp(self.start, self.len()).distance_from(self.origin);
         self.chunks.truncate(length.div_ceil(CHUNK));
         if let Some(last) = self.chunks.back_mut()
             && !length.is_multiple_of(CHUNK)
@@ -131,6 +131,18 @@ mod tests {
             }
             index.push(at(7));
             assert_eq!(index.get(Slot(length as u64)), Some(at(7)), "the slot after {length}");
+        }
+    }
+
+    #[test]
+    fn truncating_beyond_the_end_removes_nothing() {
+        for kept in 0..=2 * CHUNK {
+            let mut index = Index::starting_at(Slot(3));
+            (0..kept).for_each(|n| index.push(Position { segment: 1, offset: n as u32 }));
+            for length in kept..4 * CHUNK {
+                index.truncate(Slot(3).plus(length));
+                assert_eq!(index.len(), Slot(3).plus(kept), "to {length}");
+            }
         }
     }
 
