@@ -230,42 +230,69 @@ mod tests {
         let (chosen, length) = (log.base().chosen, log.len());
         let from = Slot(chosen.0 + rng.below(length.0 - chosen.0 + 1));
         let entries = Vec::from_iter((0..=rng.below(3)).map(|_| Bytes::from(vec![rng.below(2) as u8])));
-        match rng.below(12) {
+        match rng.below(13) {
             0..5 => Record::Accept(AcceptRecord { slot: length, chosen, entry: entries[0].clone() }),
             5..7 => Record::Synchronise(SynchroniseRecord { ballot: Ballot::default(), from, entries, chosen }),
             7..10 => Record::Learn(LearnRecord { start: from, entries }),
             10 => Record::Chosen(from),
+            11 => Record::Base(log.base()),
             _ => Record::Snapshot(Slot(log.start().0 + rng.below(length.0 - log.start().0 + 2))),
         }
     }
 
+    fn at(number: usize) -> Position {
+        Position { segment: 1, offset: number as u32 }
+    }
+
+    /// The log that is found if the records before `first` are missing, and the summary has `base` before the record `summary`.
+    fn recover(records: &[Record], first: usize, summary: usize, base: &BaseRecord) -> GroupLog {
+        let (id, mut floors) = (GroupId(0), Floors::new());
+        floors.interrupt(Some(0), None);
+        for number in first..=records.len() {
+            if number == summary {
+                floors.summarise(&[(id, base.clone())]);
+            }
+            if let Some(record) = records.get(number) {
+                floors.apply(id, record, at(number), number as u64).expect("it may follow");
+            }
+        }
+        floors.into_logs().remove(&id).expect("it has a floor")
+    }
+
     #[test]
     fn d11_after_a_break_every_chosen_entry_with_a_record_is_found_and_no_other() {
-        let at = |number: usize| Position { segment: 1, offset: number as u32 };
         for seed in 0..2_000 {
             let (mut rng, mut log, mut records) = (Rng::new(seed), GroupLog::default(), Vec::new());
-            for number in 0..12 {
+            let mut bases = vec![log.base()];
+            for number in 0..16 {
                 records.push(draw(&log, &mut rng));
                 log.apply(&records[number], at(number)).expect("it may follow");
+                bases.push(log.base());
             }
             let entry = |slot: Slot, position: Position| {
                 let (start, entries) = entries(records[position.offset as usize].clone()).expect("it has entries");
                 entries[slot.distance_from(start)].clone()
             };
-            let chosen = log.base().chosen;
             for first in 0..records.len() {
-                let mut salvage = Salvage::default();
-                (first..records.len()).for_each(|number| salvage.apply(&records[number], at(number)));
-                salvage.choose(chosen);
-                for slot in (log.start().0..chosen.0).map(Slot) {
-                    let what = format!("seed {seed}, from record {first}, slot {slot}: {records:?}");
+                let summary = first + rng.below((bases.len() - first) as u64) as usize;
+                let found = recover(&records, first, summary, &bases[summary]);
+                let what = format!("seed {seed}, from record {first}, summary at {summary}: {records:?}");
+                let holes = found.holes();
+                for slot in (log.start().0..log.base().chosen.0).map(Slot) {
                     let written = log.locate(slot).expect("the whole log has it");
-                    let Some(run) = salvage.chosen.iter().find(|run| run.get(slot).is_some()) else {
-                        assert!(written < at(first), "{what}");
+                    let is_hole = holes.iter().any(|hole| hole.contains(&slot));
+                    assert_eq!(found.locate(slot).is_none(), is_hole, "slot {slot}, {what}");
+                    let Some(position) = found.locate(slot) else {
+                        let learned = records[first..].iter().any(|record| match record {
+                            Record::Learn(learn) => (learn.start..record.chosen()).contains(&slot),
+                            _ => false,
+                        });
+                        assert!(written < at(first) && !learned, "slot {slot}, {what}");
                         continue;
                     };
-                    assert_eq!(run.get(slot).map(|found| entry(slot, found)), Some(entry(slot, written)), "{what}");
-                    assert!(run.get(slot.next()).is_none_or(|next| Some(next) >= run.get(slot)), "{what}");
+                    assert_eq!(entry(slot, position), entry(slot, written), "slot {slot}, {what}");
+                    let damage = found.damage_from(position);
+                    assert!(damage.holes.iter().any(|hole| hole.contains(&slot)), "slot {slot}, {what}");
                 }
             }
         }

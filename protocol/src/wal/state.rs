@@ -102,6 +102,10 @@ impl GroupLog {
             self.truncate(record.start);
             record.entries.iter().for_each(|entry| self.push(entry, position));
         } else {
+            // After a floor from the summary, this may be the only record of entries that the log has already.
+            let mut run = Index::starting_at(record.start);
+            (0..self.index.start().distance_from(record.start).min(overlap)).for_each(|_| run.push(position));
+            self.earlier.extend((!run.is_empty()).then_some(run));
             record.entries[overlap..].iter().for_each(|entry| self.push(entry, position));
         }
         self.choose(record.start.plus(record.entries.len()))
