@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::ledger::{Ledger, retained_since};
+use drachma_protocol::message::command::Entry;
 use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wal::entry;
 use drachma_protocol::wal::erasure::grace;
-use drachma_protocol::wire::codec::Reader;
 
 use super::World;
 use super::events::Event;
@@ -71,15 +70,19 @@ pub(super) fn is_over(world: &mut World<'_>) -> bool {
     if world.now < deadline {
         return false;
     }
-    let mut nodes = world.nodes.iter().filter(|node| must_erase(world, node));
-    if let Some(text) = nodes.find_map(|node| remainder(world, node, markers)) {
-        let may_be_held = world.nodes.iter().any(|node| node.is_up() && !world.healthy.contains(&node.id));
-        if may_be_held && world.now < deadline + HELD {
-            return false;
-        }
+    let nodes = || world.nodes.iter().filter(|node| must_erase(world, node));
+    let is_due = |node: &&Node| world.now >= deadline + HELD || !may_be_held(world, node);
+    if let Some(text) = nodes().filter(is_due).find_map(|node| remainder(world, node, markers)) {
         world.fail("erasure", Class::Safety, text);
+        return true;
     }
-    true
+    nodes().all(|node| is_due(&node) || remainder(world, node, markers).is_none())
+}
+
+/// Whether a node shares a group with one that runs but has not healed, and so may ask for offers of a snapshot in vain.
+fn may_be_held(world: &World<'_>, node: &Node) -> bool {
+    let unhealed = world.nodes.iter().filter(|other| other.is_up() && !world.healthy.contains(&other.id));
+    unhealed.flat_map(|other| other.disk.hosted().keys()).any(|group| node.disk.hosted().contains_key(group))
 }
 
 /// Returns false if there is no deadline: without the setting, or while a wrong clock has left dates in the future.
@@ -89,16 +92,16 @@ fn begin_waiting(world: &mut World<'_>) -> bool {
         return false;
     }
     let entries = || world.chosen.values().flatten();
-    let date = |bytes: &[u8]| Some(entry::head(&mut Reader::new(bytes)).ok()?.1);
-    if entries().filter_map(|bytes| date(bytes)).max() > Some(Date(EPOCH + world.now + SLACK / 10))
+    if entries().filter_map(|bytes| Entry::date(bytes)).max() > Some(Date(EPOCH + world.now + SLACK / 10))
         || !world.healthy_replicas().all(is_set)
     {
         return false;
     }
-    // A new leader dates its entries in 1970 until the clocks agree, and they stay until a later entry is erased. That keeps no old
-    // value, because the entry that drops one from the state has a real date.
-    let dated = entries().filter(|bytes| date(bytes).is_none_or(|date| date > Date(EPOCH / 2)));
-    let markers = dated.filter_map(|bytes| Some(bytes.get(..MARKER)?.to_vec())).collect();
+    // A leader's first entry is dated in 1970 if the clocks have not agreed yet, and then stays until a later entry is erased. It
+    // neither has a value nor drops one.
+    let may_stay = |bytes: &[u8]| Entry::leader(bytes).is_some() && Entry::date(bytes) < Some(Date(EPOCH / 2));
+    let due = entries().filter(|bytes| !may_stay(bytes));
+    let markers = due.filter_map(|bytes| Some(bytes.get(..MARKER)?.to_vec())).collect();
     world.newest.erasure = Some(Deadline { rested: world.now, markers });
     // They have given their verdicts on a history that has ended.
     world.checkers = Checkers::none();
