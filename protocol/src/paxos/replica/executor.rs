@@ -280,8 +280,6 @@ impl Replica {
         }
         // Install a fetched state before anything else uses the old one.
         self.install(effects);
-        // When restoring a lost state: if nothing is left to apply, request the next part.
-        super::restore::request_next(self, effects);
         // The members are in the snapshot from which this replica starts.
         if self.executor.ledger.view().members() != self.common.membership.known() {
             self.on_state(effects);
@@ -289,6 +287,8 @@ impl Replica {
         // Now the acknowledgements only include members of the group.
         self.memory.tell_leader(effects);
         self.apply(effects);
+        // After the slice: if it has reached a hole or the end of a fetched part, nothing else would cause the next turn.
+        super::restore::request_next(self, effects);
         self.executor.decode_ahead(&self.acceptor, self.common.config.parts, effects);
         self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
         if self.executor.serving.is_some() && self.common.leader_node() == Some(self.common.config.node) {

@@ -224,29 +224,46 @@ mod tests {
         }
     }
 
+    /// Starts a replica with the whole log, of which its disk gives `entries`, `part` at a time. It gets no other inputs. Returns
+    /// the first slot of each read, with the number of entries that were applied by then.
+    fn read_back(entries: &[Bytes], part: usize) -> (Replica, Vec<(Slot, Slot)>) {
+        let me = Address { node: config().node, group: GROUP, role: RoleKind::Replica };
+        let mut replica =
+            Replica::new(config(), Recovered { chosen: Slot(log().len() as u64), ..Recovered::default() });
+        let (mut inputs, mut fetches) = (VecDeque::from([Input::Turn]), Vec::new());
+        while let Some(input) = inputs.pop_front() {
+            let mut effects = Effects::new(me);
+            replica.step(Time(1), input, &mut effects);
+            while let Some(effect) = effects.pop() {
+                match effect {
+                    // A replica's actor takes a turn only when it has no input.
+                    Effect::Continue if !inputs.iter().any(|input| matches!(input, Input::Turn)) => {
+                        inputs.push_back(Input::Turn)
+                    }
+                    Effect::Fetch { from, .. } => {
+                        fetches.push((from, replica.ledger().applied()));
+                        let entries = entries[from.0 as usize..].iter().take(part).cloned().collect();
+                        inputs.push_back(Input::Fetched { start: from, entries });
+                    }
+                    _ => {}
+                }
+            }
+        }
+        (replica, fetches)
+    }
+
+    #[test]
+    fn a_hole_behind_a_long_entry_is_requested_without_other_inputs() {
+        let (replica, _) = read_back(&log()[..2], 2);
+        assert_eq!((replica.ledger().applied(), replica.learner.source().is_some()), (Slot(2), true));
+    }
+
     #[test]
     fn a_log_is_read_back_ahead_and_applied_without_other_inputs() {
         let entries = log();
         let length = Slot(entries.len() as u64);
-        let me = Address { node: config().node, group: GROUP, role: RoleKind::Replica };
         for part in 1..=entries.len() {
-            let mut replica = Replica::new(config(), Recovered { chosen: length, ..Recovered::default() });
-            let (mut inputs, mut fetches) = (VecDeque::from([Input::Turn]), Vec::new());
-            while let Some(input) = inputs.pop_front() {
-                let mut effects = Effects::new(me);
-                replica.step(Time(1), input, &mut effects);
-                while let Some(effect) = effects.pop() {
-                    match effect {
-                        Effect::Continue => inputs.push_back(Input::Turn),
-                        Effect::Fetch { from, .. } => {
-                            fetches.push((from, replica.ledger().applied()));
-                            let entries = entries[from.0 as usize..].iter().take(part).cloned().collect();
-                            inputs.push_back(Input::Fetched { start: from, entries });
-                        }
-                        _ => {}
-                    }
-                }
-            }
+            let (replica, fetches) = read_back(&entries, part);
             assert_eq!(replica.ledger().applied(), length, "parts of {part}");
             assert_eq!(fetches.len(), entries.len().div_ceil(part), "parts of {part} are read once");
             // The second entry takes several slices.
