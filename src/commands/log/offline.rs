@@ -6,7 +6,7 @@ use drachma_actors::storage::LogReader;
 use drachma_formats::bytes::to_hex;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::command::{Content, Entry};
-use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::codec::from_stored;
 use drachma_trace::Words;
 
 use super::LogArgs;
@@ -58,7 +58,7 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
 }
 
 fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes: &[u8]) -> Result<(), Failure> {
-    let entry = from_slice::<Entry>(bytes);
+    let entry = from_stored::<Entry>(bytes);
     let words: Vec<Words> = match &entry {
         Ok(Entry { content: Content::Commands(all), .. }) if !all.is_empty() => {
             all.iter().map(Words::of_command).collect()

@@ -11,7 +11,7 @@ use std::path::Path;
 use drachma_admin::replay::{Event, LogRecord, Reader};
 use drachma_protocol::ids::{Attempt, GroupId, Slot, TransferId};
 use drachma_protocol::message::command::{Command, Content, Entry, Verdict};
-use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::codec::from_stored;
 use drachma_trace::{Page, Row, Sort, Words};
 
 use super::{Context, read_on, text};
@@ -97,7 +97,7 @@ pub(super) async fn write(context: &Context, txn: TransferId, path: &Path, reade
 
 fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<LogRecord>) -> Result<Vec<Step>, Failure> {
     records.retain(|record| record.txn.id == txn);
-    let entry: Entry = from_slice(entry).map_err(Failure::failed)?;
+    let entry: Entry = from_stored(entry).map_err(Failure::failed)?;
     let Content::Commands(commands) = entry.content else { return Ok(Vec::new()) };
     let commands = Vec::from_iter(commands.iter().flat_map(Command::steps));
     // The entry just read is the one before the next.

@@ -18,7 +18,7 @@ use drachma_protocol::model::{
     Transfer, TransferResult, UserName, Value,
 };
 use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::codec::{from_slice, from_stored};
 
 pub use reader::{Item, Reader};
 
@@ -559,7 +559,7 @@ impl LogReplay {
 }
 
 fn decode(slot: Slot, entry: &[u8]) -> Result<Entry, Error> {
-    from_slice(entry).map_err(|error| Error::InvalidEntry { slot, reason: error.to_string() })
+    from_stored(entry).map_err(|error| Error::InvalidEntry { slot, reason: error.to_string() })
 }
 
 /// Applies the entry of the next slot.

@@ -82,13 +82,21 @@ pub struct Reader<'a> {
     bytes: &'a [u8],
     /// The buffer of which decoded byte strings become slices; `None` if they are copied.
     shared: Option<&'a Bytes>,
+    /// Maximum memory of a decoded array in bytes.
+    array_memory: usize,
 }
 
 impl<'a> Reader<'a> {
     /// A reader at the start of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader { bytes, shared: None }
+        Reader { bytes, shared: None, array_memory: ARRAY_MEMORY }
+    }
+
+    /// As [`new`](Self::new), for data that Drachma has stored, and whose checksum is verified. Its arrays grow with a group's
+    /// state, so they may have any length. Only the length of `bytes` then limits the memory, so the caller must limit that.
+    pub fn stored(bytes: &'a [u8]) -> Reader<'a> {
+        Reader { array_memory: usize::MAX, ..Reader::new(bytes) }
     }
 
     /// A reader at an offset of `bytes`. Decoded [`Bytes`] are slices of it, and keep all of it in memory.
@@ -97,7 +105,7 @@ impl<'a> Reader<'a> {
     /// If the offset is beyond the end.
     #[inline]
     pub fn sharing(bytes: &'a Bytes, offset: usize) -> Reader<'a> {
-        Reader { bytes: &bytes[offset..], shared: Some(bytes) }
+        Reader { shared: Some(bytes), ..Reader::new(&bytes[offset..]) }
     }
 
     /// The number of bytes left.
@@ -360,7 +368,19 @@ pub fn to_vec<T: Encode + ?Sized>(value: &T) -> Vec<u8> {
 /// # Errors
 /// If `bytes` are not exactly its valid encoding.
 pub fn from_slice<T: Decode>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut reader = Reader::new(bytes);
+    decode_whole(Reader::new(bytes))
+}
+
+/// As [`from_slice`], with [`Reader::stored`].
+///
+/// # Errors
+/// If `bytes` are not exactly the valid encoding of a value.
+pub fn from_stored<T: Decode>(bytes: &[u8]) -> Result<T, DecodeError> {
+    decode_whole(Reader::stored(bytes))
+}
+
+#[inline]
+fn decode_whole<T: Decode>(mut reader: Reader<'_>) -> Result<T, DecodeError> {
     let value = T::decode(&mut reader)?;
     reader.finish()?;
     Ok(value)
@@ -586,7 +606,7 @@ impl<T: Decode> Decode for Option<T> {
 /// Maximum number of elements for which memory is allocated in advance.
 const PREALLOCATE: usize = 256;
 
-/// Maximum memory of a decoded array in bytes. An element of three bytes may take fifty times as much once it is decoded.
+/// Maximum memory of an array in a message, in bytes. An element of three bytes may take fifty times as much once it is decoded.
 const ARRAY_MEMORY: usize = 16 * 1024 * 1024;
 
 impl<T: Encode> Encode for [T] {
@@ -616,7 +636,7 @@ impl<T: Decode> Decode for Vec<T> {
     fn decode(reader: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
         let len = reader.array_len()? as usize;
         let mut items = Vec::with_capacity(len.min(PREALLOCATE).min(reader.remaining()));
-        let most = ARRAY_MEMORY / size_of::<T>().max(1);
+        let most = reader.array_memory / size_of::<T>().max(1);
         for _ in 0..len.min(most) {
             items.push(T::decode(reader)?);
         }

@@ -374,7 +374,7 @@ impl SnapshotDecoder {
             (self.chain.next.saturating_add(1), chunk.checksum, chunk.section);
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(chunk.rows);
-        let mut reader = Reader::new(&buffer);
+        let mut reader = Reader::stored(&buffer);
         let mut left = reader.remaining();
         while left > 0 {
             match self.take_row(&mut reader) {

@@ -66,8 +66,9 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum size of a chunk in bytes.
 pub const CHUNK_LIMIT: usize = CHUNK_BYTES + 32;
 
-/// Maximum size of a row in bytes: a transaction as large as a client's frame, with its locks and replies.
-const ROW_LIMIT: usize = 16 * 1024 * 1024;
+/// Maximum size of a row in bytes: a transfer for which a million requests wait, with up to 48 bytes each. It is also enough for the
+/// list of history files, up to 200 billion rows.
+const ROW_LIMIT: usize = 64 * 1024 * 1024;
 
 /// The sections of a snapshot, in order. Each depends only on earlier ones.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

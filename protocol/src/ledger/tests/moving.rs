@@ -14,7 +14,7 @@ pub(super) const S0: ShardId = ShardId(0);
 
 /// The same state from its snapshot.
 pub(super) fn reloaded(world: &mut World) -> Ledger {
-    let genesis = genesis(world.ledger.shards.group(), Limits::default());
+    let genesis = genesis(world.ledger.shards.group(), world.ledger.limits);
     let (mut encoder, mut decoder) = (world.ledger.snapshot().encoder(), SnapshotDecoder::with_parts(5, &genesis, 8));
     while let Some(chunk) = encoder.next_chunk() {
         decoder.push(&chunk).expect("the next chunk");

@@ -263,6 +263,18 @@ fn a_read_that_waits_too_long_expires() {
     assert_eq!(world.run([]), [Output::ReadExpired(AccountId(1))]);
 }
 
+#[test]
+fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
+    let limits = Limits { waiting: 1 << 20, ..Limits::default() };
+    let (mut world, credit) = (World::with(G1, limits), incoming(1, 1, 5));
+    world.prepare(credit, 1, 1);
+    for _ in 0..27 {
+        world.one(transfers(&vec![move_money(2, 1, 2, 12); 8_000]));
+    }
+    world.ledger = moving::reloaded(&mut world);
+    assert_eq!(late(&world.resolve(credit, 1, Verdict::Commit)).len(), 27 * 8_000);
+}
+
 /// A request that has found a full queue must not block its id (hazard L10).
 #[test]
 fn a_full_queue_says_retry_and_records_nothing() {
