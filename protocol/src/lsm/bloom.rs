@@ -28,10 +28,9 @@ impl Filter {
     /// Decodes a filter; returns `None` if the size is wrong.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Filter> {
         let (words, rest) = bytes.as_chunks();
-        let words: Vec<u64> = words.iter().map(|word| u64::from_be_bytes(*word)).collect();
         let (blocks, more) = words.as_chunks();
         let whole = rest.is_empty() && more.is_empty() && !blocks.is_empty();
-        whole.then(|| Filter { blocks: blocks.iter().map(|words| Line(*words)).collect() })
+        whole.then(|| Filter { blocks: blocks.iter().map(|words| Line(words.map(u64::from_be_bytes))).collect() })
     }
 
     /// Encodes the filter.

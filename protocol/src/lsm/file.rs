@@ -11,14 +11,15 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use crate::planted::{Bug, planted};
-use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_slice};
+use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_stored};
 
 /// Storage for the rows that a ledger does not keep in memory.
 pub trait RowDevice {
@@ -160,6 +161,8 @@ const VERSION: u16 = 1;
 const WRITE: usize = 256 * 1024;
 /// The size of a checksum in bytes.
 const HEAD: usize = 8;
+/// The size of the checksum and the version with which an index begins.
+const INDEX_HEAD: usize = HEAD + size_of::<u16>();
 /// The page number of the index, for its checksum.
 const INDEX: usize = usize::MAX;
 
@@ -275,8 +278,8 @@ impl Pages {
     /// version.
     pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
         let index = read_index(&*file).or_else(|| read_index(&*file));
-        let (size, (_, content)) = (file.size(), index.filter(|(version, _)| *version == VERSION)?);
-        let (ends, is_packed, leads): (Vec<u64>, bool, T) = from_slice(&content).ok()?;
+        let (size, index) = (file.size(), index?);
+        let (ends, is_packed, leads) = from_stored(&index[INDEX_HEAD..]).ok()?;
         let pages = Pages::new(file, ends, size, is_packed);
         if pages.file.is_suspect() {
             pages.note_damage();
@@ -449,26 +452,48 @@ impl Pages {
     }
 }
 
-/// The version of a file, and the rest of its index; `None` if that is damaged.
-fn read_index(file: &dyn RowFile) -> Option<(u16, Vec<u8>)> {
+/// Where a file says that its index is. If its last bytes are zeroed or unreadable, that is the whole file, which may not fit into memory.
+fn find_index(file: &dyn RowFile) -> Option<Range<u64>> {
     let end = file.size().checked_sub(size_of::<u64>() as u64)?;
     let mut start = [0; size_of::<u64>()];
     file.read(end, &mut start);
     let start = u64::from_be_bytes(start);
-    let mut bytes = vec![0; usize::try_from(end.checked_sub(start)?).ok()?];
-    file.read(start, &mut bytes);
-    let (head, content) = bytes.split_at_checked(HEAD)?;
-    let version = u16::from_be_bytes(*content.first_chunk()?);
-    (head == checksum(file, INDEX, content)).then(|| (version, content[size_of::<u16>()..].to_vec()))
+    (end.checked_sub(start)? >= INDEX_HEAD as u64).then_some(start..end)
+}
+
+fn read_range(file: &dyn RowFile, range: Range<u64>) -> Vec<u8> {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read(range.start, &mut bytes);
+    bytes
+}
+
+/// The index of a file; `None` if it is damaged, or of another version.
+fn read_index(file: &dyn RowFile) -> Option<Vec<u8>> {
+    let Range { start, end } = find_index(file)?;
+    if end - start > WRITE as u64 && !may_be_index(&read_range(file, start..start + 64)) {
+        return None;
+    }
+    Some(read_range(file, start..end)).filter(|index| may_be_index(index) && is_intact(file.number(), INDEX, index))
 }
 
 /// The version of a file that is intact, but that this build cannot read. Such a file must not be taken for damaged, and replaced.
 pub(crate) fn other_version(file: &dyn RowFile) -> Option<u16> {
-    read_index(file).map(|(version, _)| version).filter(|version| *version != VERSION)
+    let Range { start, end } = find_index(file)?;
+    let head = read_range(file, start..start + INDEX_HEAD as u64);
+    let version = Some(u16::from_be_bytes(*head.last_chunk()?)).filter(|version| *version != VERSION)?;
+    let mut hasher = Xxh3::with_seed(seed(file.number(), INDEX));
+    for from in (start + HEAD as u64..end).step_by(WRITE) {
+        hasher.update(&read_range(file, from..end.min(from + WRITE as u64)));
+    }
+    (head[..HEAD] == hasher.digest().to_be_bytes()).then_some(version)
+}
+
+fn seed(file: u64, page: usize) -> u64 {
+    file.wrapping_add(page as u64)
 }
 
 fn checksum(file: &dyn RowFile, page: usize, content: &[u8]) -> [u8; HEAD] {
-    xxh3_64_with_seed(content, file.number().wrapping_add(page as u64)).to_be_bytes()
+    xxh3_64_with_seed(content, seed(file.number(), page)).to_be_bytes()
 }
 
 /// Writes a file of pages.
@@ -520,13 +545,15 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
     /// Completes the file. The index also stores `leads`, the data for finding the pages' contents.
     pub(super) fn finish(mut self, leads: &impl Encode) -> Result<Pages, D::Error> {
         let start = self.written + self.buffer.len() as u64;
-        let mut index = VERSION.to_be_bytes().to_vec();
-        encode_array_len(&mut index, 3);
-        self.ends.encode(&mut index);
-        self.is_packed.encode(&mut index);
-        leads.encode(&mut index);
-        self.buffer.extend_from_slice(&checksum(&self.file, INDEX, &index));
-        self.buffer.extend_from_slice(&index);
+        // In place, because the filter of a large run has hundreds of megabytes.
+        let at = self.buffer.len();
+        self.buffer.extend([0; HEAD].into_iter().chain(VERSION.to_be_bytes()));
+        encode_array_len(&mut self.buffer, 3);
+        self.ends.encode(&mut self.buffer);
+        self.is_packed.encode(&mut self.buffer);
+        leads.encode(&mut self.buffer);
+        let (head, content) = self.buffer[at..].split_at_mut(HEAD);
+        head.copy_from_slice(&checksum(&self.file, INDEX, content));
         self.buffer.extend_from_slice(&start.to_be_bytes());
         self.flush()?;
         self.device.finish(&mut self.file)?;
@@ -550,7 +577,7 @@ pub(crate) fn may_be_index(bytes: &[u8]) -> bool {
 /// The ends of a file's pages, from its `index`, which begins at `start`; `None` if that is damaged.
 pub(crate) fn page_ends(number: u64, start: u64, index: &[u8]) -> Option<Vec<u64>> {
     let is_valid = is_intact(number, INDEX, index) && may_be_index(index);
-    let mut reader = Reader::new(index.get(HEAD + size_of::<u16>()..).filter(|_| is_valid)?);
+    let mut reader = Reader::stored(index.get(INDEX_HEAD..).filter(|_| is_valid)?);
     let ends = reader.array_len().and_then(|_| Vec::<u64>::decode(&mut reader)).ok()?;
     (ends.is_sorted() && ends.last().copied().unwrap_or_default() == start).then_some(ends)
 }
@@ -578,6 +605,56 @@ mod tests {
                 assert_eq!(&*again.page(number).unwrap(), content, "page {number}");
             }
         }
+    }
+
+    /// A file that fails the test if much of it is read at once.
+    struct InSteps(MemoryFile);
+
+    impl RowFile for InSteps {
+        fn read(&self, offset: u64, into: &mut [u8]) {
+            assert!(into.len() <= WRITE, "a read of {} bytes", into.len());
+            self.0.read(offset, into);
+        }
+
+        fn size(&self) -> u64 {
+            self.0.size()
+        }
+
+        fn number(&self) -> u64 {
+            self.0.number
+        }
+    }
+
+    #[test]
+    fn a_file_with_a_zeroed_end_is_not_loaded_whole() {
+        let pages = written(&[&vec![7; 3 * WRITE]], false);
+        let mut file = MemoryFile { number: pages.file().number(), bytes: vec![0; pages.bytes() as usize] };
+        pages.file().read(0, &mut file.bytes[..3 * WRITE]);
+        let file = Arc::new(InSteps(file));
+        assert_eq!((other_version(&*file), Pages::open::<u64>(file).is_some()), (None, false));
+    }
+
+    #[test]
+    fn an_index_of_another_version_is_recognised_at_any_size_unless_it_is_damaged() {
+        for size in [0, WRITE - 1, WRITE, 2 * WRITE + 1] {
+            let mut file = MemoryFile { number: 5, bytes: Vec::new() };
+            let content = [&9u16.to_be_bytes()[..], &vec![7; size]].concat();
+            file.bytes = [&b"page"[..], &checksum(&file, INDEX, &content), &content, &4u64.to_be_bytes()].concat();
+            assert_eq!(other_version(&InSteps(file.clone())), Some(9), "{size} bytes");
+            file.bytes[4 + HEAD + content.len() - 1] ^= 1;
+            assert_eq!(other_version(&InSteps(file)), None, "{size} bytes");
+        }
+    }
+
+    #[test]
+    fn a_file_of_millions_of_pages_is_opened_and_scrubbed() {
+        // A message may not have so many numbers in an array.
+        let pages = written(&vec![&b""[..]; (1 << 21) + 1], false);
+        let (file, start) = (pages.file(), *pages.ends().last().unwrap());
+        assert!(Pages::open::<u64>(file.clone()).is_some_and(|(again, _)| again.ends() == pages.ends()));
+        assert!(
+            page_ends(file.number(), start, &read_index(&**file).unwrap()).is_some_and(|ends| ends == pages.ends())
+        );
     }
 
     #[test]

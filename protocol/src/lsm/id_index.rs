@@ -559,6 +559,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_run_with_the_pages_of_hundreds_of_millions_of_ids_is_opened() {
+        let (pages, last) = (1 << 20, TxnId::default());
+        let leads =
+            Leads { fences: vec![last; pages], last, len: (pages * PAGE) as u64, filter: Filter::full().to_bytes() };
+        let file = PageWriter::new(&mut MemoryDevice::default(), true).unwrap().finish(&leads).unwrap();
+        assert_eq!(Run::open(file.file().clone()).map(|run| run.fences.len()), Some(pages));
+    }
+
     /// An index, and the ids of all rows.
     struct World {
         index: IdIndex,
