@@ -29,6 +29,8 @@ use crate::wire::codec::wire_struct;
 const RUNS: usize = 8;
 /// Number of runs of one size class that are merged even without overlap, if new ids must be looked up in them.
 const MANY: usize = 64;
+/// Maximum size of a merged run, in batches of rows: 134 million ids. A merge has the run's filter in memory three times.
+const LARGEST: usize = 2048;
 /// Ids per page: 10 KiB. A page has more if the entries of an id would be split otherwise.
 const PAGE: usize = 256;
 /// Bytes per entry: an id and the position of its row.
@@ -502,16 +504,21 @@ impl IdIndex {
         self.jobs[1].insert(job).clone()
     }
 
-    /// Runs to merge: enough of the newest run's size class that overlap with it.
+    /// Runs to merge: enough of the newest run's size class that overlap with it, up to [`LARGEST`]. Runs of more than half that
+    /// size do not count, and are never merged again.
     fn alike(&self) -> Option<Vec<Arc<Run>>> {
-        let newest = self.runs.last()?;
+        let mut room = LARGEST * self.together / self.batches;
+        let small = self.runs.iter().filter(move |run| run.len <= room / 2);
+        let newest = small.clone().next_back()?;
         let alike = |run: &&Arc<Run>| run.size(self.together) == newest.size(self.together);
-        let mut runs: Vec<_> = self.runs.iter().filter(alike).cloned().collect();
+        let mut runs: Vec<_> = small.filter(alike).cloned().collect();
         // A single id greater than all future ones makes every lookup search all runs.
         if runs.len() < MANY || newest.last == self.last {
             runs.retain(|run| run.overlaps(newest));
         }
-        (runs.len() >= RUNS).then_some(runs)
+        let is_enough = runs.len() >= RUNS;
+        let fits = |run: &Arc<Run>| room.checked_sub(run.len).map(|rest| room = rest).is_some();
+        is_enough.then(|| runs.into_iter().take_while(fits).collect())
     }
 
     /// Adds finished runs, and removes what they replace. Returns whether there were any.
@@ -572,6 +579,8 @@ mod tests {
     struct World {
         index: IdIndex,
         ids: Vec<TxnId>,
+        /// Number of rows per batch.
+        rows: usize,
         /// Number of flushed batches.
         flushed: usize,
         merged: usize,
@@ -579,7 +588,11 @@ mod tests {
 
     impl World {
         fn new(seed: u64) -> World {
-            World { index: IdIndex::new(seed, STRETCH, 2, 12), ids: Vec::new(), flushed: 0, merged: 0 }
+            World::with(seed, STRETCH, 2)
+        }
+
+        fn with(seed: u64, rows: usize, batches: usize) -> World {
+            World { index: IdIndex::new(seed, rows, batches, 12), ids: Vec::new(), rows, flushed: 0, merged: 0 }
         }
 
         fn find(&mut self, txn: TxnId) -> Option<u64> {
@@ -602,9 +615,9 @@ mod tests {
 
         /// Flushes the oldest batches, except for the last `but`.
         fn flush(&mut self, but: usize) {
-            while (self.flushed + but + 1) * STRETCH <= self.ids.len() {
-                let first = self.flushed * STRETCH;
-                let rows = self.ids[first..first + STRETCH].iter().zip(first as u64..);
+            while (self.flushed + but + 1) * self.rows <= self.ids.len() {
+                let first = self.flushed * self.rows;
+                let rows = self.ids[first..first + self.rows].iter().zip(first as u64..);
                 let mut ids: Vec<IdEntry> = rows.map(|(txn, position)| (*txn, position)).collect();
                 ids.sort_unstable();
                 self.index.add_flushed(Arc::new(ids), self.flushed.is_multiple_of(5));
@@ -698,6 +711,26 @@ mod tests {
         }
         assert!(world.merged >= 2 && world.index.runs.len() < MANY, "{} runs", world.index.runs.len());
         assert_eq!((world.find(world.ids[0]), world.find(world.ids[9_000])), (Some(0), Some(9_000)));
+    }
+
+    #[test]
+    fn no_merge_exceeds_the_largest_run_and_the_rest_is_merged_too() {
+        const TABLE: u128 = 8 * 16;
+        const ALL: u128 = 600 * TABLE;
+        // Random ids; and growing ones, whose runs all wait until one great id has them merged.
+        let ids: [fn(u128) -> u128; 2] = [|n| n * 4_001 % ALL, |n| if n == ALL - TABLE - 1 { u128::MAX } else { n }];
+        for id in ids {
+            let mut world = World::with(1, 16, 8);
+            for n in 0..ALL {
+                world.add(id(n), 1);
+                world.flush(0);
+            }
+            let sizes = Vec::from_iter(world.index.runs.iter().map(|run| run.len / world.rows));
+            assert!(sizes.iter().max() == Some(&LARGEST) && sizes.len() < 2 * RUNS, "{sizes:?}");
+            for position in (0..world.ids.len()).step_by(17) {
+                assert_eq!(world.find(world.ids[position]), Some(position as u64));
+            }
+        }
     }
 
     #[test]
