@@ -18,7 +18,7 @@ use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
 use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, own, reserve, tenants};
 use crate::ledger::state::{LedgerState, View};
-use crate::ledger::{Genesis, Ledger};
+use crate::ledger::{Files, Genesis, Ledger};
 use crate::lsm::row_log::OtherVersion;
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
@@ -107,6 +107,11 @@ impl KnownRows {
     /// Whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Read access to their files.
+    pub(crate) fn files(&self) -> Files<'_> {
+        Files(&self.0)
     }
 }
 
@@ -273,6 +278,12 @@ impl SnapshotDecoder {
     /// Provides the first rows of the history. Must be called before the first chunk.
     pub fn know(&mut self, rows: KnownRows) {
         self.known = Some(rows);
+    }
+
+    /// The files of the history loaded so far.
+    pub(crate) fn files(&self) -> Option<Files<'_>> {
+        let Some((ledger, _)) = &self.loading else { return self.known.as_ref().map(KnownRows::files) };
+        Some(Files(&ledger.history))
     }
 
     /// Returns the history loaded so far, when the snapshot is abandoned.

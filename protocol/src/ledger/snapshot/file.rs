@@ -37,7 +37,7 @@ use crate::ids::{ClusterId, GroupId, Slot};
 use crate::ledger::snapshot::{
     CHUNK_LIMIT, KnownRows, LinkedRows, Log, RowAt, Snapshot, SnapshotDecodeError, SnapshotDecoder, SnapshotEncoder,
 };
-use crate::ledger::{Genesis, Ledger};
+use crate::ledger::{Files, Genesis, Ledger};
 use crate::lsm::{RowDevice, RowFile, StorageTask, readable};
 use crate::wire;
 
@@ -480,6 +480,11 @@ impl SnapshotReader {
         if let Some(loader) = &mut self.loader {
             loader.know(rows);
         }
+    }
+
+    /// The files of the history loaded so far.
+    pub(crate) fn files(&self) -> Option<Files<'_>> {
+        self.loader.as_ref()?.files()
     }
 
     /// Returns the history loaded so far, when the snapshot is abandoned, for loading one that is not older.

@@ -147,6 +147,19 @@ impl InTransit {
         self.known = None;
     }
 
+    /// The bytes of history that a fetch of the snapshot at `slot` need not write again. `own` is the state that it will
+    /// replace.
+    fn reused_bytes(&self, slot: Slot, own: &Ledger) -> u64 {
+        let fetched = match &self.state {
+            SnapshotTransfer::Fetching(fetching) => fetching.loader.files().map(|it| (fetching.loader.slot(), it)),
+            _ => self.known.as_ref().map(|(at, rows)| (*at, rows.files())),
+        };
+        // Only rows that `accept` keeps count, and only their files: rows in memory still need room.
+        let kept = fetched.filter(|(at, files)| !self.refused && *at <= slot && files.rows() > own.files().rows());
+        // The fetched rows begin with the own ones, so a sum would count those twice.
+        kept.map_or(0, |(_, files)| files.size().0).max(own.files().disk_bytes())
+    }
+
     /// Accepts another replica's offer of a snapshot, unless another transfer is in progress. `own` is the state that it
     /// will replace.
     fn accept(&mut self, node: NodeId, offer: &SnapshotPiece, own: &Ledger, cx: &mut Context<'_>) {
@@ -324,8 +337,8 @@ impl Replica {
         }
         self.learner.holes.on_offer();
         let cx = &mut self.common.with(effects);
-        // It reuses the own history, and needs some room for each piece.
-        let missing = message.size.saturating_sub(self.executor.ledger.files().disk_bytes());
+        // It reuses the own history or the rows fetched so far, and needs some room for each piece.
+        let missing = message.size.saturating_sub(self.transfer.reused_bytes(message.slot, &self.executor.ledger));
         let wanted = missing.max(message.piece.len() as u64);
         cx.common.space.wanted = if cx.common.lacks(wanted) > 0 { wanted } else { 0 };
         if cx.common.space.wanted > 0 {
@@ -348,7 +361,7 @@ mod tests {
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
     use crate::model::{Grant, Transfer};
-    use crate::paxos::testing::genesis;
+    use crate::paxos::testing::{genesis, lone_replica};
     use crate::time::{Date, LogTime, Span};
     use crate::wire::codec::to_vec;
 
@@ -402,6 +415,46 @@ mod tests {
                 effect => assert!(matches!(effect, Effect::Trace(_)), "{effect:?}"),
             }
             transfer.collect_finished(&mut effects);
+        }
+    }
+
+    /// Regression test: the fetched rows had used up free space, but each offer required room for them again.
+    #[test]
+    fn a_new_offer_needs_no_room_for_the_fetched_rows_that_it_reuses() {
+        let (slot, pieces) = snapshot_of(4_000);
+        let mut loader = SnapshotReader::new(slot, 1, &genesis(), 1);
+        for piece in &pieces[1..pieces.len() - 1] {
+            assert!(loader.push(piece).unwrap().is_none());
+            while let Some(task) = loader.next_task() {
+                task.carry_out(&mut MemoryDevice::default()).unwrap();
+                loader.collect_finished();
+            }
+        }
+        let (written, in_memory) = loader.files().unwrap().size();
+        assert!(written > 0 && in_memory > 0);
+        let state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version: 0, tries: 0 }));
+        let fetching = InTransit { state, ..InTransit::default() };
+        let mut abandoned = fetching.clone();
+        abandoned.give_up_fetching();
+
+        // Returns the bytes that the disk lacks, and the bytes of fetched files that remain.
+        let offer = |transfer: &InTransit, free: u64| {
+            let (mut replica, source) = (lone_replica(Default::default()), NodeId(2));
+            let effects = &mut Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+            replica.on_chosen_hint(source, slot, effects);
+            (replica.transfer, replica.common.space.disk.free) = (transfer.clone(), free);
+            let offer = SnapshotPiece { slot, offset: 0, piece: Default::default(), size: written + 1_000, version: 1 };
+            replica.on_snapshot_piece(source, &offer, effects);
+            replica.transfer.give_up_fetching();
+            (replica.common.lacks_space(), replica.transfer.known.map_or(0, |(_, rows)| rows.files().size().0))
+        };
+        for transfer in [&fetching, &abandoned] {
+            assert_eq!(offer(transfer, 1_000), (0, written));
+            assert_eq!(offer(transfer, 999).1, 0, "the rest does not fit");
+        }
+        let newer = abandoned.known.clone().map(|(_, rows)| (Slot(slot.0 + 1), rows));
+        for unusable in [InTransit { known: newer, ..abandoned.clone() }, InTransit { refused: true, ..abandoned }] {
+            assert_eq!(offer(&unusable, 1_000), (written, 0));
         }
     }
 }

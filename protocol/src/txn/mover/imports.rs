@@ -25,6 +25,11 @@ impl Imports {
         self.0.retain(|other, _| *other != id && (id.is_of_accounts() || other.shard != id.shard));
     }
 
+    /// Whether this leader has applied an offer or a piece of a move.
+    pub(super) fn has_begun(&self, id: MoveId) -> bool {
+        self.0.contains_key(&id)
+    }
+
     /// Whether a piece may be new, and so must be proposed.
     pub(super) fn admit(&mut self, stream: StreamId, number: u64) -> bool {
         let Some((_, next)) = self.0.get_mut(&stream.id).filter(|(known, _)| *known == stream) else { return true };

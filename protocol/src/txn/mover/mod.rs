@@ -195,7 +195,12 @@ impl Serving {
     fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {
         let is_new_leader = cx.shared.leaders.heard(from.group, from.node, cx.now);
         match message {
-            MoveMessage::Offer(offer) if !self.has_room(offer.size.disk_bytes()) => refuse(offer.stream, cx),
+            // An offer is repeated during the copy, which has used some of the room by then. Its pieces are checked instead.
+            MoveMessage::Offer(offer)
+                if !self.imports.has_begun(offer.stream.id) && !self.has_room(offer.size.disk_bytes()) =>
+            {
+                refuse(offer.stream, cx)
+            }
             MoveMessage::Piece(piece) if !self.has_room(piece.rows.len() as u64) => refuse(piece.stream, cx),
             // The source sends them again.
             MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.is_memory_full => {}

@@ -436,6 +436,7 @@ macro_rules! scripts {
 scripts!(
     a_copy_is_given_up_when_the_disk_of_the_target_runs_out,
     a_shard_that_the_disk_of_the_target_cannot_hold_is_refused,
+    a_repeated_offer_needs_no_room_for_what_is_copied,
     a_shard_is_copied_frozen_and_handed_over,
     a_move_waits_for_its_source_when_the_target_is_raised,
     a_move_waits_for_its_target_when_the_source_is_raised,
