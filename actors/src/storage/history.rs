@@ -6,22 +6,29 @@
 
 use std::fs::{self, File};
 use std::io::{Error, ErrorKind, IoSliceMut};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
+use drachma_config::NodeLimits;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::lsm::{Priority, RowDevice, RowFile, StorageTask};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::process::{Resource, getrlimit};
 
 use super::fatal::{AbortOnPanic, fail};
 use super::files::{self, Layout, Steps};
 use super::{LogEvent, StorageError, private};
 use crate::{factory, memory, panics};
+
+/// Counts open files: each holds a clone, so it is no longer counted however it is closed.
+type OpenCount = Arc<()>;
+
+/// There is one count for the process, because the limit of open files applies to the process.
+static OPEN: LazyLock<OpenCount> = LazyLock::new(Arc::default);
 
 /// The history files of a data directory.
 #[derive(Clone)]
@@ -29,11 +36,16 @@ pub(super) struct HistoryFiles {
     layout: Layout,
     /// Set when the history is no longer needed.
     closed: Arc<AtomicBool>,
+    open: &'static OpenCount,
+    /// Maximum finished files that stay open. Further ones are synced at once, so that they can be closed.
+    most_open: usize,
 }
 
 impl HistoryFiles {
     pub(super) fn new(layout: Layout) -> HistoryFiles {
-        HistoryFiles { layout, closed: Arc::default() }
+        let limit = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
+        let (open, most_open) = (LazyLock::force(&OPEN), NodeLimits::unsynced_files(limit));
+        HistoryFiles { layout, closed: Arc::default(), open, most_open }
     }
 
     /// Creates the directory, and removes files left by an earlier process.
@@ -50,16 +62,13 @@ impl HistoryFiles {
     }
 }
 
-/// If file descriptors exceed this number, written data is synced at once, so that the file can be closed.
-const MANY_OPEN: i32 = 1_000;
-
 /// A file of the history. It is deleted when the last reference is dropped.
 pub(super) struct Written {
     layout: Layout,
     path: PathBuf,
     number: u64,
     /// Kept open until it is durable, because an I/O error might not be reported to a file that is opened again.
-    unsynced: Mutex<Option<(File, Steps)>>,
+    unsynced: Mutex<Option<(File, Steps, OpenCount)>>,
     /// Its name in the last snapshot, which serves if its own name is lost.
     linked: Mutex<Option<PathBuf>>,
     is_suspect: bool,
@@ -136,7 +145,7 @@ impl RowDevice for HistoryFiles {
         let file = with_directory(&self.layout, || private::options().append(true).create_new(true).open(&path));
         let file = file.map_err(StorageError::io(&path))?;
         let mut written = Written::new(&self.layout, path, number);
-        written.unsynced = Mutex::new(Some((file, Steps::default())));
+        written.unsynced = Mutex::new(Some((file, Steps::default(), Arc::clone(self.open))));
         Ok(written)
     }
 
@@ -145,7 +154,7 @@ impl RowDevice for HistoryFiles {
         let open = unsynced.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut();
         let written = match open.filter(|_| !self.closed.load(Ordering::Relaxed)) {
             None => Err(Error::from(ErrorKind::Interrupted)),
-            Some((file, steps)) => steps.write(file, bytes),
+            Some((file, steps, _)) => steps.write(file, bytes),
         };
         written.map_err(StorageError::io(path))
     }
@@ -153,7 +162,8 @@ impl RowDevice for HistoryFiles {
     fn finish(&mut self, file: &mut Written) -> Result<(), StorageError> {
         let Written { path, unsynced, .. } = file;
         let open = unsynced.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if let Some((file, _)) = open.take_if(|(file, _)| file.as_raw_fd() >= MANY_OPEN) {
+        // One reference is the count itself.
+        if let Some((file, ..)) = open.take_if(|_| Arc::strong_count(self.open) - 1 > self.most_open) {
             file.sync_all().map_err(StorageError::io(path))?;
         }
         Ok(())
@@ -183,7 +193,7 @@ impl RowFile for Written {
     fn link(&self, name: &Path) -> std::io::Result<u64> {
         let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
         let mut written = 0;
-        if let Some((file, steps)) = &*unsynced {
+        if let Some((file, steps, _)) = &*unsynced {
             file.sync_all()?;
             written = steps.unsynced() as u64;
         }
@@ -324,4 +334,42 @@ pub(super) fn start(
     let queues =
         [start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?, start("decode")?];
     Ok(HistoryHandle { queues, closed: files.closed.clone(), threads: Arc::new(Mutex::new(threads)) })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, LazyLock};
+
+    use drachma_protocol::lsm::{RowDevice, RowFile};
+
+    use super::{HistoryFiles, Layout, OpenCount, Written};
+
+    #[test]
+    fn finished_files_beyond_the_limit_are_synced_and_closed() {
+        // A separate count, because other tests have open files too.
+        static OWN: LazyLock<OpenCount> = LazyLock::new(Arc::default);
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout::new(directory.path());
+        let mut history = HistoryFiles { open: LazyLock::force(&OWN), most_open: 2, ..HistoryFiles::new(layout) };
+        history.clear().unwrap();
+        let mut write = || {
+            let mut file = history.create().unwrap();
+            history.append(&mut file, b"rows").unwrap();
+            history.finish(&mut file).unwrap();
+            file
+        };
+        let is_open = |file: &Written| file.unsynced.lock().unwrap().is_some();
+
+        let [linked, dropped, closed] = [write(), write(), write()];
+        assert_eq!([&linked, &dropped, &closed].map(is_open), [true, true, false]);
+        let mut bytes = [0; 4];
+        closed.read(0, &mut bytes);
+        assert_eq!(&bytes, b"rows");
+
+        // Linking a file and dropping one each make room for another.
+        linked.link(&directory.path().join("linked")).unwrap();
+        drop(dropped);
+        let later = [write(), write(), write()];
+        assert_eq!(later.each_ref().map(is_open), [true, true, false]);
+    }
 }

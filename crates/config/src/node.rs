@@ -225,11 +225,17 @@ impl NodeLimits {
         }
     }
 
+    /// Maximum history files that stay open until a snapshot syncs them, if the process may have `files` open files.
+    pub fn unsynced_files(files: usize) -> usize {
+        (files / 16).min(1_000)
+    }
+
     /// Reduces the number of connections so that the process can always open files on disk, given that it may have
     /// `files` open files. `peers` of them are for connections to and from other nodes.
     pub fn within(self, files: usize, peers: usize, serves_http: bool) -> NodeLimits {
-        const FILES: usize = 256;
-        let room = files.saturating_sub(FILES + peers);
+        const OTHER_FILES: usize = 192;
+        let reserve = (OTHER_FILES + NodeLimits::unsynced_files(files)).max(256);
+        let room = files.saturating_sub(reserve + peers);
         let http_connections = if serves_http { self.http_connections.min(room / 4) } else { 0 };
         // Half as many again for the API's own connections to the nodes.
         let room = room - http_connections * 3 / 2;
@@ -262,10 +268,12 @@ mod tests {
             (clients, before_hello)
         };
         assert_eq!(limits(usize::MAX, 24), (12_000, 1_024));
-        assert_eq!(limits(4_096, 0), (2_640, 480));
+        assert_eq!(limits(16_384, 24), (12_000, 1_024));
+        assert_eq!(limits(4_096, 0), (2_508, 456));
         assert_eq!(limits(1_024, 24), (512, 93));
         assert_eq!(limits(100, 24), (0, 0));
         let NodeLimits { clients, http_connections, .. } = NodeLimits::default().within(4_096, 0, true);
-        assert_eq!((clients, http_connections), (1_650, 960));
+        assert_eq!((clients, http_connections), (1_568, 912));
+        assert_eq!([1_024, 4_096, 65_536].map(NodeLimits::unsynced_files), [64, 256, 1_000]);
     }
 }
