@@ -42,6 +42,12 @@ pub(super) type Source = ((NodeId, Date), ClusterMap, Vec<String>);
 /// The offset, length and SHA-256 of a block.
 type Extent = (u64, u64, Bytes);
 
+/// The maximum size of an encoded block or head that begins at this offset. A head grows with the blocks before it, so a fixed limit
+/// would cap the history, and none would let a small forged file claim any amount of memory. The format stores the size in 32 bits.
+fn limit(offset: u64) -> u32 {
+    u32::try_from(offset.saturating_add(OBJECT_LIMIT as u64)).unwrap_or(u32::MAX)
+}
+
 /// A salvage file that is being written or read.
 pub(super) struct SalvageFile {
     file: File,
@@ -60,7 +66,8 @@ impl SalvageFile {
     }
 
     fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
-        let content = chain::pack(value).map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
+        let content = chain::pack_within(value, limit(self.length))
+            .map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
         let bytes = Envelope { level: STREAM, is_encrypted: false, content }.seal();
         let (offset, length) = (self.length, bytes.len() as u64);
         self.file.write_all_at(&bytes, offset).map_err(at(&self.path))?;
@@ -92,7 +99,8 @@ impl SalvageFile {
         let (end, mut length) = (file.length.saturating_sub(8), [0; 8]);
         length.copy_from_slice(&file.bytes(end, 8)?);
         let length = u64::from_be_bytes(length);
-        let (source, salvages): (Source, _) = file.unseal(&file.bytes(end.saturating_sub(length), length)?)?;
+        let offset = end.saturating_sub(length);
+        let (source, salvages): (Source, _) = file.unseal(offset, &file.bytes(offset, length)?)?;
         source.1.check().map_err(|what| file.flawed(Flaw::Invalid(what)))?;
         Ok((SalvageFile { salvages, ..file }, source))
     }
@@ -102,11 +110,13 @@ impl SalvageFile {
         let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
         let (offset, length, hash) = extent.ok_or_else(|| self.flawed(Flaw::Invalid("a block is missing")))?;
         let bytes = self.bytes(*offset, *length)?;
-        if chain::hash_of(&bytes) == *hash { self.unseal(&bytes) } else { Err(self.flawed(Flaw::Checksum)) }
+        if chain::hash_of(&bytes) == *hash { self.unseal(*offset, &bytes) } else { Err(self.flawed(Flaw::Checksum)) }
     }
 
     fn bytes(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
-        if length > OBJECT_LIMIT as u64 || offset.saturating_add(length) > self.length {
+        // LZ4 makes some data a little longer.
+        let most = u64::from(limit(offset)) * 9 / 8;
+        if length > most || offset.saturating_add(length) > self.length {
             return Err(self.flawed(Flaw::Invalid("it is truncated, or not a salvage file")));
         }
         let mut bytes = vec![0; length as usize];
@@ -114,12 +124,53 @@ impl SalvageFile {
         Ok(bytes.into())
     }
 
-    fn unseal<T: Decode>(&self, bytes: &Bytes) -> Result<T, Failure> {
-        Envelope::open(bytes).and_then(|it| chain::unpack(&it.content)).map_err(|flaw| self.flawed(flaw))
+    fn unseal<T: Decode>(&self, offset: u64, bytes: &Bytes) -> Result<T, Failure> {
+        Envelope::open(bytes)
+            .and_then(|it| chain::unpack_within(&it.content, limit(offset)))
+            .map_err(|flaw| self.flawed(flaw))
     }
 
     fn flawed(&self, flaw: Flaw) -> Failure {
         Failure::failed(format!("{} {flaw}", self.path.display()))
             .hint("copy it again, or repeat `drachma recover collect` for that node with this release")
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use drachma_protocol::ids::ClusterId;
+    use drachma_protocol::message::changes::StreamOrigin;
+    use drachma_protocol::placement::layout::Layout;
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    #[test]
+    fn the_head_of_a_large_file_may_exceed_the_limits_of_arrays_and_objects() {
+        // Long hashes stand in for millions of blocks. They repeat too far apart for LZ4 to shorten them.
+        let noise = Bytes::from_iter((0..24 * 1024u64).flat_map(|it| xxh3_64(&it.to_be_bytes()).to_be_bytes()));
+        let hashes = noise.chunks(192).map(|it| noise.slice_ref(it)).cycle();
+        let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| (offset, 1, hash)).collect();
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
+        let salvages = vec![(Salvage { cluster: ClusterId(1), origin, replica: None, contents: None }, blocks)];
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        // The blocks are a hole in a sparse file.
+        let length = OBJECT_LIMIT as u64;
+        let file = SalvageFile { length, salvages: salvages.clone(), ..SalvageFile::new(file, &path) };
+        file.seal(((NodeId(1), Date(0)), ClusterMap::default(), Vec::new())).unwrap();
+        let (file, _) = SalvageFile::open(&path).unwrap();
+        assert!(file.length > 2 * length && file.salvages == salvages);
+    }
+
+    #[test]
+    fn a_small_file_cannot_claim_a_large_head() {
+        let content = chain::pack_within(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
+        let head = Envelope { level: STREAM, is_encrypted: false, content }.seal();
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        for (length, flaw) in [(head.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {
+            std::fs::write(&path, [&head[..], &length.to_be_bytes()[..]].concat()).unwrap();
+            assert!(SalvageFile::open(&path).is_err_and(|it| it.message.contains(flaw)), "{flaw}");
+        }
     }
 }

@@ -13,7 +13,7 @@ use crate::message::cut::Check;
 use crate::model::{Change, Key, KeyParts};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
-use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_slice, to_vec, wire_enum, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_vec, wire_enum, wire_struct};
 
 use super::{Replay, ReplayError, Window};
 
@@ -99,8 +99,16 @@ pub fn hash_of(object: &[u8]) -> Bytes {
 /// # Errors
 /// If it is too large to be read again.
 pub fn pack(value: &impl Encode) -> Result<Bytes, Flaw> {
+    pack_within(value, PART_LIMIT as u32)
+}
+
+/// As [`pack`], for a value whose encoding may have up to `limit` bytes.
+///
+/// # Errors
+/// If it has more.
+pub fn pack_within(value: &impl Encode, limit: u32) -> Result<Bytes, Flaw> {
     let bytes = to_vec(value);
-    if bytes.len() > PART_LIMIT {
+    if bytes.len() > limit as usize {
         return Err(Flaw::Invalid("a part is too large"));
     }
     // The compressor's buffer is as large as its input.
@@ -112,10 +120,18 @@ pub fn pack(value: &impl Encode) -> Result<Bytes, Flaw> {
 /// # Errors
 /// If the bytes are not such a value.
 pub fn unpack<T: Decode>(bytes: &[u8]) -> Result<T, Flaw> {
-    let size = bytes.first_chunk().map(|size| u32::from_le_bytes(*size) as usize);
-    let plain = size.filter(|size| *size <= PART_LIMIT);
+    unpack_within(bytes, PART_LIMIT as u32)
+}
+
+/// The reverse of [`pack_within`].
+///
+/// # Errors
+/// If the bytes are not such a value.
+pub fn unpack_within<T: Decode>(bytes: &[u8], limit: u32) -> Result<T, Flaw> {
+    let size = bytes.first_chunk().map(|size| u32::from_le_bytes(*size));
+    let plain = size.filter(|size| *size <= limit);
     let plain = plain.and_then(|_| lz4_flex::block::decompress_size_prepended(bytes).ok());
-    Ok(from_slice(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
+    Ok(from_stored(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
 }
 
 /// The content of object 0.
