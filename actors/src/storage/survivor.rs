@@ -13,6 +13,7 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::recover::{Collector, ReplicaLog};
 
+use super::fatal::fail;
 use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::{Identity, LogReader, StorageError, open};
@@ -97,6 +98,9 @@ impl Survivor {
     /// Applies the whole log of a replica to its snapshot, or all of it before the first step that panics (hazard B18) or meets a
     /// hole. `reached` gets the part that is done, from 0 to 1.
     ///
+    /// Damaged indexes are rebuilt in temporary files of the directory. If these cannot be written, the process ends: the state is
+    /// still good, and must not be left out of the recovery.
+    ///
     /// # Errors
     /// If the snapshot or the log cannot be read.
     pub fn replay(&mut self, replica: &ReplicaLog, mut reached: impl FnMut(f64)) -> Result<Collector, StorageError> {
@@ -104,6 +108,7 @@ impl Survivor {
         let log = Layout::new(&self.path).log();
         let start = self.log.groups().get(&group).map_or(Slot(0), |log| log.start());
         let (mut stop, mut is_at_hole) = (None, false);
+        let mut device = HistoryFiles::new(Layout::new(&self.path));
         // A panic or a lost row leaves the state half changed, so the replay begins again, and then stops before that step.
         'replay: loop {
             let mut collector = Collector::new(self.load(group, start)?, chosen, stop);
@@ -115,7 +120,14 @@ impl Survivor {
                     break;
                 }
                 for entry in entries {
-                    let has_failed = collector.wants().is_some() && !panics::survives(|| collector.apply(entry));
+                    let mut written = Ok(());
+                    let has_failed = collector.wants().is_some()
+                        && !panics::survives(|| written = collector.apply(entry, &mut device));
+                    if let Err(error) = written {
+                        // An exit would leave its files on a disk that may be full.
+                        drop(collector);
+                        fail(&error);
+                    }
                     if !has_failed && !collector.is_at_hole() {
                         continue;
                     }

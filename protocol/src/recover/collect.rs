@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::salvage::{KeyTable, LostRows, Remains, Stage};
-use crate::lsm::file::MemoryDevice;
+use crate::lsm::RowDevice;
 use crate::message::changes::{PAGE_BYTES, StreamOrigin};
 use crate::message::moves::HistoryCursor;
 use crate::model::{Account, Change, Changed, Key, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value};
@@ -241,7 +241,7 @@ impl BeforeTail {
     }
 }
 
-/// Applies the rest of a replica's log to its snapshot, without writing a file.
+/// Applies the rest of a replica's log to its snapshot. It writes no file, except to replace a damaged index.
 pub struct Collector {
     ledger: Ledger,
     chosen: Slot,
@@ -251,8 +251,6 @@ pub struct Collector {
     is_at_hole: bool,
     /// Above the timestamps of all rows in files.
     files_end: Timestamp,
-    /// Takes the indexes that are rebuilt.
-    device: MemoryDevice,
     before: Option<BeforeTail>,
     /// The changes of keys in the tail, and for each shard and queue the number of its next one.
     key_changes: Vec<Change>,
@@ -264,9 +262,9 @@ impl Collector {
     pub fn new(ledger: Ledger, chosen: Slot, stop: Option<Step>) -> Collector {
         let (step, key_changes, seen) = (Step { slot: ledger.applied(), done: 0 }, Vec::new(), BTreeMap::new());
         let chosen = stop.map_or(chosen, |stop| chosen.min(stop.slot));
-        let (files_end, device) = (ledger.timeline().next().timestamp, MemoryDevice::default());
+        let files_end = ledger.timeline().next().timestamp;
         let (has_stopped, is_at_hole, before) = (false, false, None);
-        Collector { ledger, chosen, stop, step, has_stopped, is_at_hole, files_end, device, before, key_changes, seen }
+        Collector { ledger, chosen, stop, step, has_stopped, is_at_hole, files_end, before, key_changes, seen }
     }
 
     /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::wants), or its stop is the step at
@@ -296,12 +294,16 @@ impl Collector {
         self.step
     }
 
-    /// Applies the next entry, chosen or not.
+    /// Applies the next entry, chosen or not. `device` takes the indexes that are rebuilt, which may not fit into memory: one
+    /// damaged page replaces all runs of ids. Their files are deleted with the collector.
+    ///
+    /// # Errors
+    /// Those of `device`. The entry is then half applied, so drop the collector.
     ///
     /// # Panics
     /// If the entry panics every replica. Begin again with its [`step`](Collector::step) as the stop: the commands before that
     /// may have been acknowledged, and nothing after it may be applied without it (hazard B18).
-    pub fn apply(&mut self, entry: Bytes) {
+    pub fn apply<D: RowDevice>(&mut self, entry: Bytes, device: &mut D) -> Result<(), D::Error> {
         assert!(!self.has_stopped, "no entry is skipped");
         if self.before.is_none() && self.step.slot >= self.chosen {
             self.before = Some(BeforeTail::of(&self.ledger));
@@ -314,7 +316,7 @@ impl Collector {
         let mut outputs = Vec::new();
         self.has_stopped = is_at_stop(self.step);
         if self.has_stopped {
-            return;
+            return Ok(());
         }
         let stop = self.stop;
         self.ledger.begin(self.step.slot, entry);
@@ -325,30 +327,31 @@ impl Collector {
             self.note_key_changes();
             if is_finished {
                 self.step = Step { slot: self.step.slot.next(), done: 0 };
-                return;
+                return Ok(());
             }
             self.has_stopped = stop == Some(self.step);
             if self.has_stopped {
-                return;
+                return Ok(());
             }
-            if self.ledger.is_reading() && !self.read_pages() {
-                return self.stop_at_hole();
+            if self.ledger.is_reading() && !self.read_pages(device)? {
+                self.stop_at_hole();
+                return Ok(());
             }
         }
     }
 
     /// Reads the pages that the entry waits for, or rebuilds their index. Returns false if they are lost.
-    fn read_pages(&mut self) -> bool {
+    fn read_pages<D: RowDevice>(&mut self, device: &mut D) -> Result<bool, D::Error> {
         if self.ledger.files().awaited().is_none() {
             // The task of reading pages comes first. Rows are not flushed.
-            self.ledger.next_task().iter().for_each(|task| _ = task.carry_out(&mut self.device));
+            self.ledger.next_task().iter().try_for_each(|task| task.carry_out(device))?;
         }
         while self.ledger.files().awaited().is_some() {
-            let Some(task) = self.ledger.repairs().next_rebuild() else { return false };
-            _ = task.carry_out(&mut self.device);
+            let Some(task) = self.ledger.repairs().next_rebuild() else { return Ok(false) };
+            task.carry_out(device)?;
             self.ledger.collect_finished();
         }
-        true
+        Ok(true)
     }
 
     /// Runs after each step of the tail, because a later step may drop the changes.

@@ -12,6 +12,7 @@ use super::phases::{pend, post, void};
 use super::terms::{force, freeze, limit};
 use super::*;
 use crate::ids::{ClusterId, Incarnation, NodeId, ShardId};
+use crate::lsm::MemoryDevice;
 use crate::message::changes::StreamOrigin;
 use crate::message::command::Forget;
 use crate::message::moves::MoveCommand;
@@ -40,9 +41,10 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
     let first = to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) });
     let (chosen, mut blocks) = (Slot(chosen as u64), Vec::new());
     let mut collector = Collector::new(Ledger::new(3, &genesis), chosen, stop);
+    let mut device = MemoryDevice::default();
     for entry in [&first].into_iter().chain(&world.log[1..length]) {
         if collector.wants().is_some() {
-            collector.apply(entry.clone().into());
+            collector.apply(entry.clone().into(), &mut device).unwrap();
         }
     }
     let contents = collector.finish(|block| from_slice(&to_vec(block)).map(|block| blocks.push(block))).unwrap();

@@ -6,6 +6,7 @@ use drachma_formats::date;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, ClusterId, GroupId, ShardId, Slot, TxnId};
 use drachma_protocol::ledger::{Ledger, QueryState, Restore};
+use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::{ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::command::Command;
@@ -135,7 +136,8 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salva
         Remains::Nothing => return Vec::new(),
     };
     let (mut collector, mut blocks) = (Collector::new(empty(&group.genesis), Slot(chosen as u64), None), Vec::new());
-    group.log[..length].iter().for_each(|entry| collector.apply(entry.clone()));
+    let mut device = MemoryDevice::default();
+    let Ok(()) = group.log[..length].iter().try_for_each(|entry| collector.apply(entry.clone(), &mut device));
     let Ok(contents) = collector.finish(|block| {
         blocks.push(block.clone());
         Ok::<(), std::convert::Infallible>(())

@@ -10,7 +10,7 @@ use std::error::Error;
 use bytes::Bytes;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
-use drachma_protocol::lsm::readable;
+use drachma_protocol::lsm::{MemoryDevice, readable};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::recover::{
@@ -270,8 +270,9 @@ impl Remains {
                 Collector::new(ledger, recovered.chosen, None)
             }
         };
+        let mut device = MemoryDevice::default();
         while let Some(entry) = collector.wants().and_then(|slot| log.get(slot.0 as usize)) {
-            collector.apply(entry.clone());
+            let Ok(()) = collector.apply(entry.clone(), &mut device);
         }
         Ok((Some(collector.finish(store(&mut blocks))?), blocks))
     }

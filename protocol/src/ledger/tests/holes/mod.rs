@@ -11,7 +11,7 @@ use super::*;
 use crate::ids::{Incarnation, NodeId};
 use crate::ledger::snapshot::Log;
 use crate::ledger::{Export, Pass};
-use crate::lsm::{Part, Priority, RowFile};
+use crate::lsm::{MemoryFile, Part, Priority, RowDevice, RowFile};
 use crate::message::PaxosMessage;
 use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsQuestion, RowsQuestion};
 use crate::message::client::{Call, Response, Why};
@@ -21,6 +21,7 @@ use crate::message::operator::{OperatorCall, PageCall};
 use crate::message::paxos::{ChosenEntries, FetchRows, HistoryRows};
 use crate::message::report::{PostingsPass, ReportCall, ReportPass, ReportQuestion};
 use crate::model::{By, ChangeFilter, Grouping, Member, Operation, RecordFilter};
+use crate::recover::Collector;
 use crate::role::Input;
 use crate::time::{Dated, Time, Timestamp};
 
@@ -298,6 +299,41 @@ fn d25_runs_are_rebuilt_from_all_rows_or_not_yet() {
         group.run(1_000);
         group.assert_healed(&world);
     }
+}
+
+#[test]
+fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
+    struct Full;
+    impl RowDevice for Full {
+        type Error = ();
+        type File = MemoryFile;
+
+        fn create(&mut self) -> Result<MemoryFile, ()> {
+            Err(())
+        }
+
+        fn append(&mut self, _: &mut MemoryFile, _: &[u8]) -> Result<(), ()> {
+            Err(())
+        }
+    }
+    let (mut world, mut disk) = (world(), Disk::default());
+    let mut ledger = world.ledger.clone();
+    world.one(transfers(&Vec::from_iter((0..ROWS).map(payment))));
+    while let Some(task) = ledger.next_task() {
+        task.carry_out(&mut disk).unwrap();
+        ledger.collect_finished();
+    }
+    let runs = |ledger: &Ledger| {
+        Vec::from_iter(ledger.files().layout().into_iter().filter(|it| is_run(it.1.part)).map(|it| it.1.number))
+    };
+    let (old, retry) = (runs(&ledger), world.log.last().unwrap());
+    disk.files[&old[0]].overwrite(&[]);
+    assert_eq!(Collector::new(ledger.clone(), Slot(0), None).apply(retry.clone().into(), &mut Full), Err(()));
+    let mut collector = Collector::new(ledger, Slot(0), None);
+    collector.apply(retry.clone().into(), &mut disk).unwrap();
+    assert_eq!(collector.ledger().view().totals(), world.ledger.view().totals());
+    let new = runs(collector.ledger());
+    assert!(!new.is_empty() && new.iter().all(|number| !old.contains(number) && disk.files.contains_key(number)));
 }
 
 #[test]
