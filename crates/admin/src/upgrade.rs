@@ -143,10 +143,18 @@ async fn check_keys(admin: &Admin, survey: &Survey) -> Result<(), Error> {
     let cursor = admin.client.cursor_at(cut, timeout).await.map_err(search_error)?;
     let mark = if cursor.needs_proof() { cut } else { Timestamp(0) };
     for (shard, _) in old {
-        let question = KeysQuestion { shard, from: Key::new(Key::RESERVED), mark };
-        let page = admin.client.shard_keys(question, timeout).await.map_err(search_error)?;
-        if let Some(key) = page.rows.into_iter().map(|(key, _)| key).chain(page.next).next().filter(Key::is_reserved) {
-            return Err(Error::UpgradeReservedKey(key));
+        // A shard orders its keys by the hashes of their parts, so reserved ones may be anywhere.
+        let mut from = None;
+        loop {
+            let page =
+                admin.client.shard_keys(KeysQuestion { shard, from, mark }, timeout).await.map_err(search_error)?;
+            if let Some(key) = page.rows.into_iter().map(|(key, _)| key).find(Key::is_reserved) {
+                return Err(Error::UpgradeReservedKey(key));
+            }
+            from = page.next;
+            if from.is_none() {
+                break;
+            }
         }
     }
     Ok(())
@@ -190,7 +198,7 @@ pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Resul
         survey.check_limits()?;
         if !has_checked_keys && survey.target() >= SECOND {
             check_keys(admin, &survey).await?;
-            has_checked_keys = true;
+            (deadline, has_checked_keys) = (Instant::now() + limit, true);
         }
         let (target, mut obstacle, mut is_done) = (survey.target(), None, true);
         for (group, known) in survey.groups {

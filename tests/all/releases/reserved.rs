@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use drachma_protocol::model::Key;
 use serde_json::json;
 
 use super::{DATA, ROOT, Release};
@@ -24,6 +25,15 @@ fn r20_no_planted_chart_survives_the_upgrade() {
 
     rig.says(0, "backup saved");
     rig.expect(0, "restore saved --prepare new.toml", "1 of the reserved keys");
+
+    // More than a page of other keys comes right before the planted one, in the same one of 64 shards.
+    let hash = |key: &[u8]| Key::new(key.to_vec()).unwrap().part_hash();
+    let (start, planted) = (hash(Key::RESERVED), Key::of_ledger(978, "chart").part_hash());
+    let is_before = |hash: u64| (start..planted).contains(&hash) && hash % 64 == planted % 64;
+    let part = (0..1_000_000).map(|n| format!("part-{n}")).find(|part| is_before(hash(part.as_bytes()))).unwrap();
+    let puts = [0, 1, 2, 3].map(|n| json!({"put": {"key": format!("{part}/{n}"), "value": "x".repeat(250_000)}}));
+    rig.scratch.file("others.json", &json!({"operations": puts}).to_string());
+    rig.says(0, "txn others.json");
 
     let refusal = rig.says(1, "upgrade finish");
     let hex = refusal.split('"').nth(1).expect("the key as a file has it");
