@@ -1,7 +1,8 @@
 //! Merges the rows of all salvages in the order of their timestamps.
 //!
 //! A block is only read when the merge reaches its first row. So memory grows with the accounts, the open holds and the keys of
-//! one shard, but not with the history.
+//! one shard. Of the history, it keeps the ids of damaged shards since the last moment that is known exactly: all of them if a group
+//! went back, or if a shard has no source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
