@@ -12,6 +12,7 @@ use drachma_types::model::{
     Transfer, TxnName, Value,
 };
 use drachma_types::placement::layout::Layout;
+use drachma_types::stream::Window;
 use drachma_types::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
@@ -248,6 +249,20 @@ fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> Part {
         rows,
         lost,
     })
+}
+
+#[tokio::test]
+async fn values_of_one_timestamp_that_exceed_a_part_become_a_gap_in_the_keys() {
+    let value = Value::new(vec![7; 256 * 1024]).unwrap();
+    for (count, trimmed) in [(190, None), (200, Some(Timestamp(5)))] {
+        let puts = (0..count).map(|n| put(5, (Key::new(format!("large/{n}")).unwrap(), value.clone())));
+        let rows = [paid(5, 1, 1)].into_iter().chain(puts).collect();
+        let (_directory, backup) = written(&[Window { until: Timestamp(6), rows, ..Window::default() }.into()]).await;
+        let window = backup.windows(FIRST).next().await.unwrap().unwrap();
+        assert_eq!((window.trimmed, &window.rows[0]), (trimmed, &paid(5, 1, 1)));
+        assert_eq!(window.rows.len(), if trimmed.is_some() { 1 } else { 1 + count });
+        assert_eq!(backup.last.tip.next_scan().is_some(), trimmed.is_some());
+    }
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::ids::{ClusterId, ShardId};
 use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
 use crate::message::command::FORMAT;
 use crate::message::cut::Check;
-use crate::model::{Change, Key, KeyParts};
+use crate::model::{Change, Changed, Key, KeyParts};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_vec, wire_enum, wire_struct};
@@ -199,8 +199,20 @@ impl Stretch {
 }
 
 impl From<Window> for Part {
+    /// The rows of one timestamp cannot be divided, and may have more values than fit into a part: a transaction that appends a byte to
+    /// large values records all of them. Those become a gap in the keys, which a scan closes. Otherwise the backup would end here.
     fn from(Window { until, complete, trimmed, rows, lost, .. }: Window) -> Part {
-        Part::Changes(Stretch { until, complete, trimmed, rows, lost })
+        let is_large = rows.iter().map(Change::bytes).sum::<usize>() > PART_LIMIT / 2;
+        let mut part = Part::Changes(Stretch { until, complete, trimmed, rows, lost });
+        if is_large
+            && part.encoded_len() > PART_LIMIT
+            && let Part::Changes(stretch) = &mut part
+        {
+            let keys = stretch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_)));
+            (stretch.trimmed, stretch.lost) =
+                (trimmed.max(keys.map(|row| row.at.timestamp).max()), KeyParts::default());
+        }
+        part
     }
 }
 
