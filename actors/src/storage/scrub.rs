@@ -33,8 +33,8 @@ pub(super) struct ScrubFiles<F> {
     inventory: F,
     /// Whether this process is the directory's node.
     is_running: bool,
-    /// When it last began to read each group's snapshot.
-    begun: BTreeMap<GroupId, Instant>,
+    /// When it last began to check each group's snapshot.
+    pub(super) begun: BTreeMap<GroupId, Instant>,
     /// The reason for the last [`Busy`].
     pub(super) error: Option<StorageError>,
 }
@@ -47,6 +47,21 @@ impl<F> ScrubFiles<F> {
     fn busy(&mut self, error: StorageError) -> Busy {
         self.error = Some(error);
         Busy
+    }
+}
+
+impl<F: FnMut() -> Option<Inventory>> ScrubFiles<F> {
+    /// Lets a scrubber take a step on these files.
+    pub(super) fn step(&mut self, scrubber: &mut Scrubber, now: Date) -> Option<Finding> {
+        let (begun, checked) = (self.begun.clone(), scrubber.status(now).log.bytes);
+        let finding = scrubber.step(now, self);
+        let is_of_snapshot = matches!(finding, Some(Finding { file: DataFile::Snapshot(..), .. }));
+        // The pass over the history reads snapshots, too, to list their files. A check that is under way must keep its earlier time,
+        // or damage that it has seen before a repair would be blamed on the new file.
+        if !is_of_snapshot && scrubber.status(now).log.bytes == checked {
+            self.begun = begun;
+        }
+        finding
     }
 }
 
@@ -187,7 +202,7 @@ impl ScrubHandle {
                 Err(RecvTimeoutError::Timeout) => {}
             }
             let now = self.now();
-            if let Some(finding) = scrubber.step(now, &mut files) {
+            if let Some(finding) = files.step(&mut scrubber, now) {
                 logged.retain(|_, at| now.since(*at) < WARN_EVERY);
                 if logged.len() < LOGGED_LIMIT && !logged.contains_key(&finding.file) {
                     logged.insert(finding.file, now);

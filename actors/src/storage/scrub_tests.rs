@@ -98,6 +98,26 @@ fn paths(findings: Vec<(PathBuf, Flaw)>) -> BTreeSet<PathBuf> {
 }
 
 #[test]
+fn listing_the_history_does_not_change_when_the_check_of_a_snapshot_began() {
+    let directory = Directory::formatted();
+    let (log, _ledger) = with_snapshot(&directory);
+    let mut files = Hooked::new(&directory, &log, |_, _| Ok(())).files;
+    // From minute 1 on, the log has a pass every 30 minutes, and the history every 105.
+    let mut scrubber = Scrubber::new(Span(3 * HOUR + HOUR / 2), Date(0), None);
+    let mut run_until = |minutes: u64| {
+        let end = Date(minutes * HOUR / 60);
+        while scrubber.deadline() < end {
+            let now = scrubber.deadline();
+            assert_eq!(files.step(&mut scrubber, now), None);
+        }
+        (files.begun[&G1], scrubber.status(end).history.bytes)
+    };
+    let (before, listed, checked) = (run_until(100), run_until(115), run_until(125));
+    assert!(listed.1 > before.1 && listed.0 == before.0, "{before:?}, {listed:?}");
+    assert!(checked.0 > before.0);
+}
+
+#[test]
 fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_stopped_node() {
     let directory = Directory::formatted();
     let (log, _ledger) = with_snapshot(&directory);
