@@ -648,7 +648,7 @@ mod tests {
 
     #[test]
     fn a_file_of_millions_of_pages_is_opened_and_scrubbed() {
-        // A message may not have so many numbers in an array.
+        // The array of page ends exceeds the limit for arrays in messages.
         let pages = written(&vec![&b""[..]; (1 << 21) + 1], false);
         let (file, start) = (pages.file(), *pages.ends().last().unwrap());
         assert!(Pages::open::<u64>(file.clone()).is_some_and(|(again, _)| again.ends() == pages.ends()));
