@@ -105,6 +105,7 @@ pub fn moment(timestamp: Timestamp) -> String {
 fn advice(flaw: &Flaw) -> &'static str {
     match flaw {
         Flaw::Level(_) => "use a newer release",
+        Flaw::Large(_) => "use such a machine, or put it back from a copy if it was replaced",
         _ => "put it back from a copy, or start a new backup in another location",
     }
 }

@@ -44,7 +44,7 @@ impl Backup {
             let number = before.number + 1;
             let (link, ..) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
             for packed in &link.parts {
-                if let Part::Changes(stretch) = Part::unpack(packed).map_err(|flaw| self.store.flawed(number, flaw))? {
+                if let Part::Changes(stretch) = self.store.unpack(number, packed)? {
                     own.add(&stretch.rows);
                 }
             }

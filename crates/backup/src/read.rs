@@ -12,16 +12,10 @@ use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use crate::Error;
-use crate::store::{Activity, Store};
+use crate::store::{Activity, Store, machine_memory};
 
 /// An estimate of the memory for an account in the books.
 const ACCOUNT_BYTES: u64 = 256;
-
-/// The size of the machine's memory, if the system tells it.
-pub(crate) fn machine_memory() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
-}
 
 /// A place in the chain, after an object.
 #[derive(Clone)]
@@ -250,7 +244,7 @@ impl Parts<'_> {
         loop {
             let number = self.object.number;
             if let Some(packed) = self.packed.next() {
-                let part = Part::unpack(&packed).map_err(|flaw| store.flawed(number, flaw))?;
+                let part = store.unpack(number, &packed)?;
                 self.tip.pass(&part, founding.origin.layout.shards()).map_err(|flaw| store.flawed(number, flaw))?;
                 let rows = if let Part::Changes(stretch) = &part { stretch.rows.len() } else { 0 };
                 store.activity.send_modify(|it| (it.changes, it.position) = (it.changes + rows as u64, self.tip.end));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
 use drachma_types::format::FIRST;
-use drachma_types::stream::chain::{Envelope, Flaw, OBJECT_LIMIT};
+use drachma_types::stream::chain::{self, Envelope, Flaw, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT, Part};
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_types::wire::hex::from_hex;
@@ -29,6 +29,12 @@ use crate::{Error, bucket, files};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The pause before a failed request is repeated.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
+/// The memory that a machine must have for each byte of a large part. Decoding a forged one can take an estimated half of that.
+const MEMORY_PER_BYTE: u64 = 128;
+/// The memory of a machine whose system does not tell it.
+const ASSUMED_MEMORY: u64 = 16 << 30;
+/// The bytes by which an object may exceed its largest part: it has smaller ones, too.
+const BESIDE_PART: u64 = OBJECT_LIMIT as u64 - PART_LIMIT as u64;
 
 /// What a command has done so far, for progress lines and metrics.
 #[derive(Clone, Debug, Default)]
@@ -62,10 +68,18 @@ pub(crate) struct Store {
     /// The format level of new objects: the highest that was read, or that their contents need. So an older version can use the
     /// backup for as long as possible, and levels never fall.
     pub(crate) level: Arc<AtomicU8>,
+    /// The size of the machine's memory, in bytes.
+    pub(crate) memory: u64,
     objects: Arc<dyn ObjectStore>,
     /// `None` for a bucket. `object_store` only reads a directory: its files would be open to other users, and need hard links.
     directory: Option<PathBuf>,
     key: Option<Arc<LessSafeKey>>,
+}
+
+/// The size of the machine's memory, if the system tells it.
+pub(crate) fn machine_memory() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// Random bytes from the operating system.
@@ -126,6 +140,7 @@ impl Store {
             activity: watch::Sender::default(),
             patience: Duration::ZERO,
             level: Arc::new(FIRST.into()),
+            memory: machine_memory().unwrap_or(ASSUMED_MEMORY),
             objects,
             directory,
             key,
@@ -146,6 +161,23 @@ impl Store {
 
     pub(crate) fn flawed(&self, number: u64, flaw: impl Into<Flaw>) -> Error {
         Error::Object { object: self.place(number), flaw: flaw.into() }
+    }
+
+    /// Checks that this machine can decode a part of this size. The rows of one timestamp cannot be divided, and grow with the number of
+    /// groups. So a fixed limit would end a large cluster's backup, and none would let a forged object take any amount of memory.
+    fn admit(&self, bytes: u64) -> Result<(), Flaw> {
+        if bytes > LARGEST_PART.into() {
+            return Err(Flaw::Invalid("it is too large"));
+        }
+        let needed = bytes * MEMORY_PER_BYTE;
+        let fits = bytes <= PART_LIMIT.into() || needed <= self.memory;
+        if fits { Ok(()) } else { Err(Flaw::Large(needed.div_ceil(1 << 30))) }
+    }
+
+    /// A packed part of an object.
+    pub(crate) fn unpack(&self, number: u64, packed: &[u8]) -> Result<Part, Error> {
+        let part = self.admit(chain::unpacked_len(packed).into()).and_then(|()| chain::unpack(packed, LARGEST_PART));
+        part.map_err(|flaw| self.flawed(number, flaw))
     }
 
     /// Reports what the command is waiting for.
@@ -229,8 +261,10 @@ impl Store {
     pub(crate) async fn get(&self, number: u64) -> Result<Option<Bytes>, Error> {
         let found = self.retry(self.place(number), || async {
             match self.objects.get(&name(number)).await {
-                Ok(object) if object.meta.size > OBJECT_LIMIT as u64 => Ok(Err(Flaw::Invalid("it is too large"))),
-                Ok(object) => Ok(Ok(Some(object.bytes().await?))),
+                Ok(object) => match self.admit(object.meta.size.saturating_sub(BESIDE_PART)) {
+                    Ok(()) => Ok(Ok(Some(object.bytes().await?))),
+                    Err(flaw) => Ok(Err(flaw)),
+                },
                 Err(object_store::Error::NotFound { .. }) => Ok(Ok(None)),
                 Err(error) => Err(error),
             }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use drachma_types::format::SECOND;
 use drachma_types::ids::{AccountId, ClusterId, TransferId, TxnId};
 use drachma_types::message::changes::{ShardKeys, StreamOrigin};
 use drachma_types::message::command::FORMAT;
@@ -12,6 +14,7 @@ use drachma_types::model::{
     Transfer, TxnName, Value,
 };
 use drachma_types::placement::layout::Layout;
+use drachma_types::rng::Rng;
 use drachma_types::stream::Window;
 use drachma_types::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
 use drachma_types::time::{Date, Moment, Timestamp};
@@ -119,7 +122,6 @@ async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
     fs::remove_file(&second).unwrap();
     assert!(complaint(&directory).await.contains("000000000002 is missing"));
     assert!(matches!(writer(&directory).await, Err(Error::Missing(_))), "no writer continues beyond a hole");
-    assert!(Part::unpack(&[0xff; 8]).is_err(), "4 GiB are not allocated");
 }
 
 #[tokio::test]
@@ -182,7 +184,7 @@ async fn a_forged_founding_does_not_exhaust_the_memory() {
     let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
     let fits = |memory| crate::read::fits(largest.origin().accounts, Some(memory));
     assert!(matches!(fits(64 << 30), Err(Error::TooLarge(_))) && fits(1 << 40).is_ok());
-    assert!(crate::read::machine_memory().is_some() || !cfg!(target_os = "linux"));
+    assert!(crate::store::machine_memory().is_some() || !cfg!(target_os = "linux"));
 }
 
 #[tokio::test]
@@ -263,6 +265,35 @@ async fn values_of_one_timestamp_that_exceed_a_part_become_a_gap_in_the_keys() {
         assert_eq!(window.rows.len(), if trimmed.is_some() { 1 } else { 1 + count });
         assert_eq!(backup.last.tip.next_scan().is_some(), trimmed.is_some());
     }
+}
+
+#[tokio::test]
+async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_memory_for_it() {
+    // LZ4 looks back 64 KiB, so it cannot shorten the object.
+    let mut rng = Rng::new(1);
+    let record = Bytes::from_iter((0..1 << 20).map(|_| rng.next_u64() as u8));
+    let rows = Vec::from_iter((1..=70).map(|id| {
+        let (id, record) = (paid(5, id, 1).txn, Some(record.clone()));
+        let decided = Decided { id, outcome: Outcome::Committed, digest: None, blame: None, record };
+        row(5, id.id.0, Changed::Outcome(decided.into()))
+    }));
+    let window = Window { until: Timestamp(6), rows: rows.clone(), ..Window::default() };
+    let (directory, mut backup) = written(&[window.into()]).await;
+    let level = Envelope::open(&fs::read(object(&directory, 1)).unwrap().into()).unwrap().level;
+    assert_eq!(level, SECOND, "0.2.0 cannot read it");
+
+    // The first refuses the object, and the second its part.
+    for (gib, needed) in [(4, 7), (8, 9)] {
+        backup.store.memory = gib << 30;
+        let refused = backup.windows(FIRST).next().await.err();
+        assert!(matches!(refused, Some(Error::Object { flaw: Flaw::Large(it), .. }) if it == needed), "{refused:?}");
+    }
+    backup.store.memory = 9 << 30;
+    assert!(backup.windows(FIRST).next().await.unwrap().unwrap().rows == rows);
+
+    backup.store.memory = u64::MAX;
+    let forged = backup.store.unpack(1, &[0xff; 8]).unwrap_err().to_string();
+    assert!(forged.contains("is invalid: it is too large"), "4 GiB are not allocated: {forged}");
 }
 
 #[tokio::test]

@@ -14,7 +14,9 @@ use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
 use drachma_types::model::Change;
-use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, Tip, hash_of};
+use drachma_types::stream::chain::{
+    BackupFounding, KeyState, Link, PART_LIMIT, Packed, Part, Tip, hash_of, unpacked_len,
+};
 use drachma_types::time::{Date, Timestamp};
 
 use crate::patrol::Patrol;
@@ -173,6 +175,11 @@ impl Backup {
     /// Stores the next object, unless another writer has (hazard B13). Returns its size.
     pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &Tip) -> Result<Option<usize>, Error> {
         let (number, previous) = (self.last.number + 1, self.last.hash.clone());
+        // Version 0.2.0 would take a larger part or object for a damaged one.
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        if bytes > PART_LIMIT as usize || parts.iter().any(|part| unpacked_len(part) > PART_LIMIT) {
+            self.store.level.fetch_max(SECOND, Relaxed);
+        }
         let bytes = self.store.seal(&Link { backup: self.founding.id, number, previous, tip: tip.clone(), parts })?;
         if !self.store.create(number, &bytes).await? {
             return Ok(None);

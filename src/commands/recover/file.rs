@@ -66,7 +66,7 @@ impl SalvageFile {
     }
 
     fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
-        let content = chain::pack_within(value, limit(self.length))
+        let content = chain::pack(value, limit(self.length))
             .map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
         let bytes = Envelope { level: STREAM, is_encrypted: false, content }.seal();
         let (offset, length) = (self.length, bytes.len() as u64);
@@ -125,9 +125,7 @@ impl SalvageFile {
     }
 
     fn unseal<T: Decode>(&self, offset: u64, bytes: &Bytes) -> Result<T, Failure> {
-        Envelope::open(bytes)
-            .and_then(|it| chain::unpack_within(&it.content, limit(offset)))
-            .map_err(|flaw| self.flawed(flaw))
+        Envelope::open(bytes).and_then(|it| chain::unpack(&it.content, limit(offset))).map_err(|flaw| self.flawed(flaw))
     }
 
     fn flawed(&self, flaw: Flaw) -> Failure {
@@ -165,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_small_file_cannot_claim_a_large_head() {
-        let content = chain::pack_within(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
+        let content = chain::pack(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
         let head = Envelope { level: STREAM, is_encrypted: false, content }.seal();
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         for (length, flaw) in [(head.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {

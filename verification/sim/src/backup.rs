@@ -5,7 +5,9 @@ use drachma_protocol::format::STREAM;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::model::Change;
 use drachma_protocol::stream::Replay;
-use drachma_protocol::stream::chain::{BackupFounding, Envelope, Flaw, Link, Packed, Part, Tip, hash_of};
+use drachma_protocol::stream::chain::{
+    BackupFounding, Envelope, Flaw, Link, PART_LIMIT, Packed, Part, Tip, hash_of, unpack,
+};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
 
@@ -57,7 +59,7 @@ impl Backup {
         for (previous, object) in self.objects.iter().zip(&self.objects[1..]) {
             let link: Link = unseal(object)?;
             for packed in &link.parts {
-                let part = Part::unpack(packed)?;
+                let part = unpack(packed, PART_LIMIT)?;
                 tip.pass(&part, founding.origin.layout.shards())?;
                 parts.push(part);
             }

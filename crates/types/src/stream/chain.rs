@@ -18,9 +18,12 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_v
 use super::{Replay, ReplayError, Window};
 
 const MAGIC: &[u8; 8] = b"DRACHMAB";
-/// The maximum size of an encoded [`Part`], in bytes.
-const PART_LIMIT: usize = 48 << 20;
-/// The maximum size of an object, in bytes.
+/// The size of an encoded [`Part`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp can exceed it, and their
+/// object then has format level 2.
+pub const PART_LIMIT: u32 = 48 << 20;
+/// The size that no part exceeds. The format stores sizes in 32 bits, and LZ4 makes some data a little longer.
+pub const LARGEST_PART: u32 = 3 << 30;
+/// The size of an object that every reader accepts, in bytes.
 pub const OBJECT_LIMIT: usize = 64 << 20;
 /// The first timestamp in a backup. The opening accounts, at 0, follow from the founding.
 pub const FIRST: Timestamp = Timestamp(1);
@@ -34,6 +37,9 @@ pub enum Flaw {
     /// A newer release wrote it (hazard B27).
     #[error("has format level {0}, but this build only reads up to level {FORMAT}")]
     Level(u8),
+    /// Reading it needs a machine with at least this many GiB of memory.
+    #[error("is too large for this machine: reading it needs at least {0} GiB of memory")]
+    Large(u64),
     /// It has another founding.
     #[error("belongs to another backup")]
     Foreign,
@@ -97,16 +103,8 @@ pub fn hash_of(object: &[u8]) -> Bytes {
 /// The encoding of a value, compressed with LZ4.
 ///
 /// # Errors
-/// If it is too large to be read again.
-pub fn pack(value: &impl Encode) -> Result<Bytes, Flaw> {
-    pack_within(value, PART_LIMIT as u32)
-}
-
-/// As [`pack`], for a value whose encoding may have up to `limit` bytes.
-///
-/// # Errors
-/// If it has more.
-pub fn pack_within(value: &impl Encode, limit: u32) -> Result<Bytes, Flaw> {
+/// If the encoding has more than `limit` bytes.
+pub fn pack(value: &impl Encode, limit: u32) -> Result<Bytes, Flaw> {
     let bytes = to_vec(value);
     if bytes.len() > limit as usize {
         return Err(Flaw::Invalid("a part is too large"));
@@ -115,22 +113,18 @@ pub fn pack_within(value: &impl Encode, limit: u32) -> Result<Bytes, Flaw> {
     Ok(Bytes::copy_from_slice(&lz4_flex::block::compress_prepend_size(&bytes)))
 }
 
+/// The size of the encoding that [packed](pack) bytes claim to have; 0 if they are too short to say.
+pub fn unpacked_len(bytes: &[u8]) -> u32 {
+    bytes.first_chunk().map_or(0, |size| u32::from_le_bytes(*size))
+}
+
 /// The reverse of [`pack`].
 ///
 /// # Errors
-/// If the bytes are not such a value.
-pub fn unpack<T: Decode>(bytes: &[u8]) -> Result<T, Flaw> {
-    unpack_within(bytes, PART_LIMIT as u32)
-}
-
-/// The reverse of [`pack_within`].
-///
-/// # Errors
-/// If the bytes are not such a value.
-pub fn unpack_within<T: Decode>(bytes: &[u8], limit: u32) -> Result<T, Flaw> {
-    let size = bytes.first_chunk().map(|size| u32::from_le_bytes(*size));
-    let plain = size.filter(|size| *size <= limit);
-    let plain = plain.and_then(|_| lz4_flex::block::decompress_size_prepended(bytes).ok());
+/// If the bytes are not such a value, or its encoding has more than `limit` bytes.
+pub fn unpack<T: Decode>(bytes: &[u8], limit: u32) -> Result<T, Flaw> {
+    let plain =
+        (unpacked_len(bytes) <= limit).then(|| lz4_flex::block::decompress_size_prepended(bytes).ok()).flatten();
     Ok(from_stored(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
 }
 
@@ -200,12 +194,12 @@ impl Stretch {
 
 impl From<Window> for Part {
     /// The rows of one timestamp cannot be divided, and may have more values than fit into a part: a transaction that appends a byte to
-    /// large values records all of them. Those become a gap in the keys, which a scan closes. Otherwise the backup would end here.
+    /// large values records all of them. Those become a gap in the keys, which a scan closes. The ledger's rows stay, whatever their size.
     fn from(Window { until, complete, trimmed, rows, lost, .. }: Window) -> Part {
-        let is_large = rows.iter().map(Change::bytes).sum::<usize>() > PART_LIMIT / 2;
+        let is_large = rows.iter().map(Change::bytes).sum::<usize>() > PART_LIMIT as usize / 2;
         let mut part = Part::Changes(Stretch { until, complete, trimmed, rows, lost });
         if is_large
-            && part.encoded_len() > PART_LIMIT
+            && part.encoded_len() > PART_LIMIT as usize
             && let Part::Changes(stretch) = &mut part
         {
             let keys = stretch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_)));
@@ -220,17 +214,9 @@ impl Part {
     /// Its encoding, compressed with LZ4.
     ///
     /// # Errors
-    /// If it is too large to be read again.
+    /// If it exceeds [`LARGEST_PART`].
     pub fn pack(&self) -> Result<Bytes, Flaw> {
-        pack(self)
-    }
-
-    /// The reverse of [`pack`](Part::pack).
-    ///
-    /// # Errors
-    /// If the bytes are not a part.
-    pub fn unpack(bytes: &[u8]) -> Result<Part, Flaw> {
-        unpack(bytes)
+        pack(self, LARGEST_PART)
     }
 
     /// The transactions of it that are below a cut; `None` if a replay up to that cut ends before it. `since` is the end of the

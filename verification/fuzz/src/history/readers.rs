@@ -19,7 +19,7 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::recover::{Block, Collector, Merge, MergeError, Merged, Repair, ReplicaLog, Salvage};
-use drachma_protocol::stream::chain::{FIRST, Part, Tip};
+use drachma_protocol::stream::chain::{FIRST, PART_LIMIT, Part, Tip, unpack};
 use drachma_protocol::stream::{Question, Reader, Replay, Step, Verifier};
 use drachma_protocol::time::{Date, Dated, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
@@ -165,7 +165,7 @@ impl Backup {
     fn verified(origin: StreamOrigin, parts: Vec<Part>) -> Backup {
         let (mut verifier, mut tip, mut decided) = (Verifier::new(&origin), Tip::EMPTY, Vec::new());
         let verify = |part: Part| {
-            let part = part.pack().and_then(|bytes| Part::unpack(&bytes)).expect("a part is stored");
+            let part: Part = part.pack().and_then(|bytes| unpack(&bytes, PART_LIMIT)).expect("a part is stored");
             tip.pass(&part, origin.layout.shards()).expect("it continues the backup");
             verifier.apply(&part, &tip, &mut decided).expect("the backup is verified");
             (part, tip.clone())
