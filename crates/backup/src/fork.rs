@@ -83,9 +83,9 @@ impl Backup {
             }
         };
         changes.stop_at(Some(part.end));
-        let mut trace = Trace::default();
+        let (mut trace, mut timeouts) = (Trace::default(), 0);
         loop {
-            match self.streamed(changes.next(TIMEOUT).await)? {
+            match self.next_window(&mut changes, &mut timeouts).await? {
                 Some(Some(window)) => trace.add(&window.rows),
                 Some(None) => return Ok(trace),
                 None => {}

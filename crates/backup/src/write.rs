@@ -14,6 +14,7 @@ use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
 use drachma_types::model::Change;
+use drachma_types::stream::Window;
 use drachma_types::stream::chain::{
     BackupFounding, KeyState, Link, PART_LIMIT, Packed, Part, Tip, hash_of, unpacked_len,
 };
@@ -317,11 +318,9 @@ impl<'a> Run<'a> {
 
     /// Adds the next window. Returns whether the stream can spare a break.
     async fn read(&mut self) -> Result<bool, Error> {
-        // A timeout drops the unfinished window, so a slow one needs more time at each attempt.
-        let timeout = TIMEOUT.map(|it| it * (1 << self.timeouts.min(8)));
-        self.timeouts = self.timeouts.saturating_add(1);
-        let Some(window) = self.backup.streamed(self.changes.next(timeout).await)?.flatten() else { return Ok(false) };
-        self.timeouts = 0;
+        let Some(window) = self.backup.next_window(&mut self.changes, &mut self.timeouts).await?.flatten() else {
+            return Ok(false);
+        };
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
@@ -409,6 +408,19 @@ impl Backup {
                     .after(newest));
             }
         }
+    }
+
+    /// The stream's next window, or its end; `None` if the request must be repeated. `timeouts` counts those repetitions: each drops the
+    /// unfinished window, so a slow one needs more time at each attempt.
+    pub(crate) async fn next_window(
+        &self,
+        changes: &mut Changes,
+        timeouts: &mut u32,
+    ) -> Result<Option<Option<Window>>, Error> {
+        let timeout = TIMEOUT.map(|it| it * (1 << (*timeouts).min(8)));
+        let answer = self.streamed(changes.next(timeout).await)?;
+        *timeouts = if answer.is_some() { 0 } else { timeouts.saturating_add(1) };
+        Ok(answer)
     }
 
     /// The answer of the stream; `None` if the request must be repeated.
