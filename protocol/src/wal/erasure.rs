@@ -2,17 +2,19 @@
 //!
 //! A value leaves a group's state with an entry, and that entry stays in the log until a snapshot without the value replaces it. So a log
 //! that deletes each entry within the [`grace`] period also deletes each outdated snapshot. The entries' own dates say when that is due:
-//! restarts postpone nothing, and a log without entries causes no work.
+//! restarts postpone nothing unless the entries are [undated](UNDATED), and a log without entries causes no work.
 
 use std::collections::BTreeMap;
 
 use super::entry;
 use super::record::Record;
+use crate::message::command::Entry;
 use crate::time::{Date, Span};
 use crate::wire::codec::Reader;
 
 const DAY: Span = Span::from_millis(86_400_000);
-/// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, go with the later ones.
+/// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, age from the first step
+/// of erasure since the node's start that sees them.
 const UNDATED: Date = Date(946_684_800_000_000);
 /// The rounds in a grace period. An idle log needs three, and a witness one more.
 const ROUNDS: u64 = 16;
@@ -31,26 +33,44 @@ pub fn is_due(since: Date, now: Date, period: Span) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Ages {
     oldest: BTreeMap<u32, Date>,
+    /// The last segment with [undated](UNDATED) entries. A leader's first one does not count: it has no values, and every group begins
+    /// with one.
+    undated: Option<u32>,
+    /// They share one date, because a new segment may repeat them.
+    undated_since: Option<Date>,
     round: Date,
 }
 
 impl Ages {
     /// Notes the entries of a record in a segment.
     pub(crate) fn note(&mut self, segment: u32, record: &Record) {
-        let dates = record.entries().iter().filter_map(|bytes| Some(entry::head(&mut Reader::new(bytes)).ok()?.1));
-        if let Some(date) = dates.filter(|date| *date >= UNDATED).min() {
-            self.oldest.entry(segment).and_modify(|oldest| *oldest = date.min(*oldest)).or_insert(date);
+        for bytes in record.entries() {
+            match entry::head(&mut Reader::new(bytes)) {
+                Ok((_, date, _)) if date >= UNDATED => {
+                    self.oldest.entry(segment).and_modify(|oldest| *oldest = date.min(*oldest)).or_insert(date);
+                }
+                Ok(_) if Entry::leader(bytes).is_none() => self.undated = self.undated.max(Some(segment)),
+                _ => {}
+            }
         }
+    }
+
+    /// Dates the undated entries. They are not younger than any `now`, so a clock that was ahead postpones nothing.
+    pub(crate) fn date(&mut self, now: Date) {
+        self.undated_since = self.undated.map(|_| self.undated_since.map_or(now, |since| since.min(now)));
     }
 
     /// Forgets the segments before `first`, which are deleted.
     pub(crate) fn release(&mut self, first: u32) {
         self.oldest.retain(|segment, _| *segment >= first);
+        if self.undated < Some(first) {
+            (self.undated, self.undated_since) = (None, None);
+        }
     }
 
     /// The date of the oldest entry.
     pub(crate) fn oldest(&self) -> Option<Date> {
-        self.oldest.values().min().copied()
+        self.oldest.values().copied().chain(self.undated_since).min()
     }
 
     /// Begins a round, unless the last one was recent. The clock may have been set back since.

@@ -63,9 +63,21 @@ fn a_group_that_takes_no_snapshot_stalls_erasure_without_filling_the_disk() {
 }
 
 #[test]
-fn an_entry_from_before_the_clocks_agreed_has_no_age() {
+fn an_entry_from_before_the_clocks_agreed_ages_from_the_first_step_that_sees_it() {
     let mut log = Log::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(HOUR))]);
-    assert_eq!((step(&mut log, 0, G2), log.0.oldest_entry()), (Vec::new(), None));
+    assert_eq!(step(&mut log, 1000, G1), Vec::new(), "the node's clock is still ahead");
+    for hours in 0..100 {
+        let asked = step(&mut log, hours, G1);
+        assert_eq!(asked, if hours == 13 { vec![G1] } else { Vec::new() }, "after {hours} hours");
+        assert_eq!(has(&log, &entry(HOUR)), hours < 14, "after {hours} hours");
+        assert_eq!(log.0.oldest_entry(), (hours < 14).then_some(Date(EPOCH)));
+    }
+}
+
+#[test]
+fn a_log_that_must_hurry_asks_for_snapshots_without_an_old_entry() {
+    let mut log = Log::new(OWNER, true);
+    log.commit(G1, &[accept(0, entry(EPOCH))]);
     assert_eq!(log.0.erase(Date(EPOCH), WEEK, true), Ok(vec![G1]));
 }
