@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use super::entry;
 use super::record::Record;
-use crate::message::command::Entry;
 use crate::time::{Date, Span};
 use crate::wire::codec::Reader;
 
@@ -49,7 +48,7 @@ impl Ages {
                 Ok((_, date, _)) if date >= UNDATED => {
                     self.oldest.entry(segment).and_modify(|oldest| *oldest = date.min(*oldest)).or_insert(date);
                 }
-                Ok(_) if Entry::leader(bytes).is_none() => self.undated = self.undated.max(Some(segment)),
+                Ok(_) if entry::leader(bytes).is_none() => self.undated = self.undated.max(Some(segment)),
                 _ => {}
             }
         }

@@ -50,7 +50,7 @@ pub fn head(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError
 }
 
 /// The ballot in a leader's first entry; `None` for any other entry.
-pub(crate) fn leader(bytes: &[u8]) -> Option<Ballot> {
+pub fn leader(bytes: &[u8]) -> Option<Ballot> {
     leader_start(bytes).map(|(ballot, _)| ballot)
 }
 
