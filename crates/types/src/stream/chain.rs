@@ -194,7 +194,7 @@ impl Stretch {
 
 impl From<Window> for Part {
     /// The rows of one timestamp cannot be divided, and may have more values than fit into a part: a transaction that appends a byte to
-    /// large values records all of them. Those become a gap in the keys, which a scan closes. The ledger's rows stay, whatever their size.
+    /// large values records all of them. Those become a gap in the keys, which a scan closes. The ledger's rows stay, in a larger part.
     fn from(Window { until, complete, trimmed, rows, lost, .. }: Window) -> Part {
         let is_large = rows.iter().map(Change::bytes).sum::<usize>() > PART_LIMIT as usize / 2;
         let mut part = Part::Changes(Stretch { until, complete, trimmed, rows, lost });
