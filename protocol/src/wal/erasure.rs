@@ -2,7 +2,7 @@
 //!
 //! A value leaves a group's state with an entry, and that entry stays in the log until a snapshot without the value replaces it. So a log
 //! that deletes each entry within the [`grace`] period also deletes each outdated snapshot. The entries' own dates say when that is due:
-//! restarts postpone nothing unless the entries are [undated](UNDATED), and a log without entries causes no work.
+//! restarts postpone nothing, and a log without entries causes no work.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::wire::codec::Reader;
 
 const DAY: Span = Span::from_millis(86_400_000);
 /// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, age from the first step
-/// of erasure since the node's start that sees them.
+/// of erasure that sees them. A restart loses that age, so they are due at once after it.
 const UNDATED: Date = Date(946_684_800_000_000);
 /// The rounds in a grace period. An idle log needs three, and a witness one more.
 const ROUNDS: u64 = 16;
@@ -23,9 +23,14 @@ pub fn grace(period: Span) -> Span {
     period.min(DAY)
 }
 
-/// Whether something should be deleted now, if it may stay for the grace period from a date on. Half of that is for the snapshots.
+/// How much of the grace period passes before erasure begins. The other half is for the snapshots.
+fn wait(period: Span) -> Span {
+    Span(grace(period).0 / 2)
+}
+
+/// Whether something should be deleted now, if it may stay for the grace period from a date on.
 pub fn is_due(since: Date, now: Date, period: Span) -> bool {
-    now.since(since).0 > grace(period).0 / 2
+    now.since(since) > wait(period)
 }
 
 /// The date of the oldest entry in each segment that has any, and that of the last round of erasure.
@@ -37,6 +42,8 @@ pub(crate) struct Ages {
     undated: Option<u32>,
     /// They share one date, because a new segment may repeat them.
     undated_since: Option<Date>,
+    /// Whether some of them are from before the node's start.
+    is_age_lost: bool,
     round: Date,
 }
 
@@ -54,16 +61,24 @@ impl Ages {
         }
     }
 
+    /// Marks the entries that were noted so far as those from before the node's start.
+    pub(crate) fn recovered(self) -> Ages {
+        Ages { is_age_lost: self.undated.is_some(), ..self }
+    }
+
     /// Dates the undated entries. They are not younger than any `now`, so a clock that was ahead postpones nothing.
-    pub(crate) fn date(&mut self, now: Date) {
-        self.undated_since = self.undated.map(|_| self.undated_since.map_or(now, |since| since.min(now)));
+    pub(crate) fn date(&mut self, now: Date, period: Span) {
+        // Just due, and no older: the snapshots get their half of the grace period before the node reports a stall.
+        let age = if self.is_age_lost { wait(period).0 + 1 } else { 0 };
+        let latest = Date(now.0.saturating_sub(age));
+        self.undated_since = self.undated.map(|_| self.undated_since.map_or(latest, |since| since.min(latest)));
     }
 
     /// Forgets the segments before `first`, which are deleted.
     pub(crate) fn release(&mut self, first: u32) {
         self.oldest.retain(|segment, _| *segment >= first);
         if self.undated < Some(first) {
-            (self.undated, self.undated_since) = (None, None);
+            (self.undated, self.undated_since, self.is_age_lost) = (None, None, false);
         }
     }
 

@@ -600,7 +600,7 @@ impl Recoverer {
             promised: BTreeSet::new(),
             based: self.based,
             ends: self.ends,
-            ages: self.ages,
+            ages: self.ages.recovered(),
         };
         Ok(Recovery {
             appender,

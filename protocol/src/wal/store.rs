@@ -628,7 +628,7 @@ impl<D: Device> Store<D> {
     /// # Errors
     /// If the device fails.
     pub fn erase(&mut self, now: Date, period: Span, hurries: bool) -> Result<Vec<GroupId>, D::Error> {
-        self.appender.ages.date(now);
+        self.appender.ages.date(now, period);
         let is_old = |store: &Self| store.oldest_entry().is_some_and(|oldest| is_due(oldest, now, period));
         if !(hurries || is_old(self)) || !self.appender.ages.begin_round(now, period) {
             return Ok(Vec::new());

@@ -79,6 +79,21 @@ fn an_entry_from_before_the_clocks_agreed_ages_from_the_first_step_that_sees_it(
 }
 
 #[test]
+fn restarts_do_not_postpone_the_erasure_of_an_entry_from_before_the_clocks_agreed() {
+    let mut log = Log::new(OWNER, true);
+    log.commit(G1, &[accept(0, entry(HOUR))]);
+    let mut rounds = Vec::new();
+    for hours in 0..100 {
+        log = Log::open(log.stop()).0;
+        rounds.extend(step(&mut log, hours, G1).iter().map(|_| hours));
+        assert_eq!(has(&log, &entry(HOUR)), hours == 0, "after {hours} hours");
+        // An earlier date would have the node report a stall before it has had time for a snapshot.
+        assert_eq!(log.0.oldest_entry(), (hours == 0).then_some(Date(EPOCH - 12 * HOUR - 1)));
+    }
+    assert_eq!(rounds, [0]);
+}
+
+#[test]
 fn a_log_that_must_hurry_asks_for_snapshots_without_an_old_entry() {
     let mut log = Log::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(EPOCH))]);
