@@ -89,10 +89,16 @@ pub(crate) fn seed(test: &str) -> u64 {
 
 /// Polls until a condition holds.
 #[track_caller]
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
+    until_within(PATIENCE, what, holds);
+}
+
+/// As [`until`], for something that needs longer.
+#[track_caller]
+pub(crate) fn until_within(patience: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + patience;
     while !holds() {
-        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+        assert!(Instant::now() < end, "{what}: not in {patience:?}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
