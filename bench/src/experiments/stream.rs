@@ -177,7 +177,8 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
         let load = bench.load(&options.load(rate)?).await?;
         sleep(options.duration).await;
         let reached = finish(name, load).await?;
-        rate.get_or_insert(reached.div_ceil(2));
+        // A stall may last for all of a short run, and 0 is not a valid rate.
+        rate.get_or_insert(reached.div_ceil(2).max(1));
     }
     let load = bench.load(&options.load(rate)?).await?;
     // Its beginning is enough: the rest puts the same load on the cluster.
