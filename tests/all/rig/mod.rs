@@ -89,16 +89,10 @@ pub(crate) fn seed(test: &str) -> u64 {
 
 /// Polls until a condition holds.
 #[track_caller]
-pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
-    until_within(PATIENCE, what, holds);
-}
-
-/// As [`until`], for something that needs longer.
-#[track_caller]
-pub(crate) fn until_within(patience: Duration, what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + patience;
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < end, "{what}: not in {patience:?}");
+        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -11,18 +11,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::http::api::Api;
-use crate::rig::{PATIENCE, Rig, Running, command_as, skip, until_within};
+use crate::rig::{Rig, Running, command_as, skip, until};
 
 /// The load has its own ledger, so that it changes none of the stored answers.
 pub(super) const LEDGER: &str = "LOAD";
 const LEDGER_NUMBER: u32 = 7;
 /// The pause between two rounds, which keeps the number of small history files within bounds.
 const PACE: Duration = Duration::from_millis(400);
-/// Low enough that the shard is being copied most of the time.
+/// Low enough that the shard is being copied most of the time. With small tables a piece has 1 KiB, and at this rate each waits for
+/// the one before. So a late move takes 2,000 commits in a row, and only a quiet machine ends it in time.
 const MOVE_RATE: &str = "1MiB";
-/// With small tables a piece has 1 KiB, and at this rate each waits for the one before. So a late move takes 2,000 commits in a row,
-/// and a busy machine does 20 a second.
-const MOVE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// A thread that repeats a round of requests.
 struct Worker {
@@ -52,9 +50,9 @@ impl Worker {
         Worker { name: name.to_owned(), rounds, is_over, thread: Some(thread) }
     }
 
-    fn await_round(&self, patience: Duration) {
+    fn await_round(&self) {
         let before = self.rounds.load(Ordering::SeqCst);
-        until_within(patience, &format!("{} ends a round", self.name), || {
+        until(&format!("{} ends a round", self.name), || {
             assert!(!self.thread.as_ref().unwrap().is_finished(), "{} has failed", self.name);
             self.rounds.load(Ordering::SeqCst) > before
         });
@@ -202,8 +200,7 @@ impl Load {
 
     /// Waits until each client and the mover have ended another round.
     pub(super) fn await_progress(&self) {
-        self.clients.iter().for_each(|client| client.await_round(PATIENCE));
-        self.mover.iter().for_each(|mover| mover.await_round(MOVE_PATIENCE));
+        self.clients.iter().chain(&self.mover).for_each(Worker::await_round);
     }
 
     /// Calls a function while no request and no move is in progress.
