@@ -90,10 +90,10 @@ step_slow-tests() {
   RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --lib --test all --test measures -- --ignored --skip releases::record --skip releases::upgrade --skip every_fault_of_the_matrix_heals --skip memory::d18
 }
 
-# The gate's share of them: those in tests/all/cluster. The example is left out, because it needs a build of its own.
+# The gate's share of them: those in tests/cluster. The example is left out, because it needs a build of its own.
 step_slow-clusters() {
   build_debug
-  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --test all cluster:: -- --ignored --skip cluster::example
+  RUST_TEST_THREADS=$(nproc) cargo test --workspace --quiet --no-fail-fast --test cluster  -- --ignored --skip cluster::example
 }
 
 step_docs() {

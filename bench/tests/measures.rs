@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-#[path = "../../tests/all/rig/skip.rs"]
+#[path = "../../tests/support/skip.rs"]
 mod skip;
 
 use std::io::{BufRead, BufReader};

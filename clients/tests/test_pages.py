@@ -39,7 +39,7 @@ def test_a_page_prints_what_it_shows_and_a_second_run_moves_nothing(
 
 @pytest.mark.parametrize(("language", "passed"), [("python", "1 passed"), ("ts", "pass 1"), ("go", "--- PASS")])
 def test_an_application_starts_and_stops_its_own_node(language: str, passed: str, tmp_path: Path) -> None:
-    """`tests/all/cluster/application.rs` has the page's Rust code."""
+    """`tests/cluster/application.rs` has the page's Rust code."""
     source = blocks("docs/guides/test-an-application.md", language)
     project, temporary = tmp_path / "project", tmp_path / "temporary"
     project.mkdir()

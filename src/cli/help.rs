@@ -53,7 +53,7 @@ pub(super) const TOOLS: &str = "Test tools";
 
 /// As many names as fit in 80 columns of `-h`.
 const NAMES_PER_ROW: usize = 6;
-/// The first steps. `tests/all/cluster/first_steps.rs` runs them.
+/// The first steps. `tests/cluster/first_steps.rs` runs them.
 const EXAMPLE: &str = "  drachma up --single --detach         # start one node, whose accounts 1 to 9000 have 10 each
   drachma transfer 1 2 5 --name first  # pay 5; a name never pays twice
   drachma balance 2                    # prints 15";

@@ -5,9 +5,9 @@ use std::path::Path;
 use clap::{Arg, Command};
 
 /// The variable that makes [`check`] write pages instead of comparing them.
-const UPDATE: &str = "DRACHMA_UPDATE_DOCS";
+const UPDATE: &str = "UPDATE_GOLDEN";
 
-/// Compares a page in `docs/reference` with this title and text. If `DRACHMA_UPDATE_DOCS` is set, writes it instead.
+/// Compares a page in `docs/reference` with this title and text. If `UPDATE_GOLDEN` is set, writes it instead.
 ///
 /// # Panics
 /// If the page differs, or cannot be written.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes data.tar.gz: a stopped cluster of Drachma 0.2.0 with rows that its own readers cannot get past, a backup and a cursor from
-# before them, and the requests. Later versions refuse such requests, so only 0.2.0 can write it. See tests/all/releases/misleading.rs.
+# before them, and the requests. Later versions refuse such requests, so only 0.2.0 can write it. See tests/cluster/releases/misleading.rs.
 #
 # Usage: record.sh PATH-OF-DRACHMA-0.2.0 [PORT]
 # shellcheck source=tests/recording.sh

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes data.tar.gz: a stopped cluster of Drachma 0.2.0 with a value in the key of a ledger's chart. Later versions keep it out, so
-# only 0.2.0 can write it. See tests/all/releases/reserved.rs.
+# only 0.2.0 can write it. See tests/cluster/releases/reserved.rs.
 #
 # Usage: record.sh PATH-OF-DRACHMA-0.2.0 [PORT]
 # shellcheck source=tests/recording.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the drivers of one version of the clients, for the upgrade in tests/all/releases/upgrade/.
+# Builds the drivers of one version of the clients, for the upgrade in tests/cluster/releases/upgrade/.
 #
 #   build.sh DIRECTORY
 #

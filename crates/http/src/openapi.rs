@@ -225,11 +225,11 @@ fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) 
 fn the_openapi_document_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
     let text = serde_json::to_string_pretty(&document()).unwrap() + "\n";
-    if std::env::var_os("DRACHMA_UPDATE_DOCS").is_some() {
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(path, &text).unwrap();
     }
     let is_current = std::fs::read_to_string(path).unwrap() == text;
-    assert!(is_current, "run `DRACHMA_UPDATE_DOCS=1 cargo test --workspace --lib openapi`, and review the diff");
+    assert!(is_current, "run `UPDATE_GOLDEN=1 cargo test --workspace --lib openapi`, and review the diff");
 }
 
 #[test]

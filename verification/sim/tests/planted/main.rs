@@ -8,5 +8,5 @@ mod hunt;
 mod model;
 mod page;
 mod shrinking;
-#[path = "../../../../tests/all/rig/skip.rs"]
+#[path = "../../../../tests/support/skip.rs"]
 mod skip;

@@ -1,0 +1,433 @@
+//! `drachma backup` of real processes, to a directory and to an S3 server.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use drachma::local::{data, ports};
+use drachma_client::{ChangeCursor, Status, Timestamp};
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::disks::{Mounted, mount};
+use super::supervised::has_namespaces;
+use crate::support::company::Company;
+use crate::support::{PATIENCE, Rig, Running, configuration, skip, text, transfer, until};
+
+impl Rig {
+    /// Pays 1 from each of these accounts of g1 to one of g2.
+    fn pay_across(&self, accounts: std::ops::Range<u128>) {
+        let transfers = Vec::from_iter(accounts.map(|account| transfer(account, account, account + 1000, 1)));
+        let answers = self.block_on(self.client.transfers(&transfers, Some(PATIENCE)));
+        assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
+    }
+
+    fn backup_json(&self, arguments: &str) -> Value {
+        let said = self.says(0, &format!("backup {arguments} --output json"));
+        serde_json::from_str(said.lines().next().unwrap()).unwrap()
+    }
+}
+
+/// The response to a request without a body; empty if the server is not there.
+fn request(port: u16, line: &str) -> String {
+    let mut response = String::new();
+    if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) {
+        // A server that is still starting may accept a connection, and never respond.
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(3))).unwrap();
+        let _ = write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
+        let _ = stream.read_to_string(&mut response);
+    }
+    response
+}
+
+/// A metric of the backup that serves them on this port; 0 if it does not respond.
+fn metric(port: u16, name: &str) -> f64 {
+    let page = request(port, "GET /metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix(&format!("drachma_backup_{name} ")));
+    value.map_or(0.0, |value| value.parse().unwrap())
+}
+
+/// A command of the rig, run by another program.
+fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
+    let (inner, mut command) = (rig.command(&Vec::from_iter(line.split(' '))), Command::new(program[0]));
+    command.args(&program[1..]).arg(inner.get_program()).args(inner.get_args()).args(["--timeout", "30s"]);
+    command.current_dir(&rig.scratch.0).stdin(Stdio::null());
+    command
+}
+
+#[test]
+fn b12_a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
+    let rig = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
+    let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
+    let (port, [log, first, aside]) =
+        (taken.ports[0], ["log", "b/changes/000000000001", "aside"].map(|it| rig.scratch.0.join(it)));
+    let said = || fs::read_to_string(&log).unwrap();
+    let start = |program: &[&str], line: &str| {
+        let file = File::create(&log).unwrap();
+        Running(under(&rig, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap())
+    };
+    let (mut paid, follow) = (0, format!("backup b --follow --metrics 127.0.0.1:{port}"));
+    let mut pay = || {
+        paid += 1;
+        rig.pay_across(paid..paid + 1);
+        paid as u64
+    };
+    let mut stop = |mut follower: Running, process: Pid, signal| {
+        let paid = pay();
+        kill_process(process, signal).unwrap();
+        assert_eq!(follower.status(), Some(0), "{}", said());
+        let verified = rig.backup_json("verify b");
+        assert_eq!(verified["transactions"], paid);
+        assert!(said().contains(verified["hash"].as_str().unwrap()), "{}", said());
+    };
+    let has_stored = || until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
+
+    let follower = start(&["env"], &follow);
+    has_stored();
+    fs::rename(&first, &aside).unwrap();
+    // The cluster is idle, so no write notices it.
+    until("the object is missed", || said().contains("000000000001 is missing"));
+    assert!(metric(port, "age_seconds") >= 5.0);
+    fs::rename(&aside, &first).unwrap();
+    until("the backup is current again", || said().contains("there again") && metric(port, "age_seconds") < 5.0);
+    let process = Pid::from_child(&follower.0);
+    stop(follower, process, Signal::INT);
+
+    if has_namespaces() {
+        // The tests may run under `nohup`.
+        let unshare = ["env", "--default-signal=HUP", "unshare", "-pf", "--kill-child"];
+        let first_process = |unshare: &Running| crate::run::children(unshare.0.id())[0];
+        let follower = start(&unshare, &follow);
+        has_stored();
+        let process = first_process(&follower);
+        stop(follower, process, Signal::TERM);
+        // These leave the signals to the system.
+        for (line, signal, status) in [
+            ("changes --follow", Signal::TERM, 143),
+            ("changes --follow", Signal::HUP, 129),
+            ("log n1 --follow", Signal::INT, 130),
+        ] {
+            let mut command = start(&unshare, line);
+            until("the command prints", || !said().is_empty());
+            kill_process(first_process(&command), signal).unwrap();
+            assert_eq!(command.status(), Some(status), "{line}");
+        }
+    }
+    files_with_books_are_private(&rig);
+}
+
+fn files_with_books_are_private(rig: &Rig) {
+    let permissive = ["sh", "-c", r#"umask 0 && exec "$@""#, "sh"];
+    rig.scratch.file("rows.csv", "from,to,amount\n1,2,1\n");
+    rig.scratch.file("page.html", "");
+    let nested = ["new", "new/b", "new/b/founding", "new/b/changes", "new/b/changes/000000000001"];
+    for (line, paths) in [
+        ("backup new/b", &nested[..]),
+        ("export out", &["out", "out/transfers.csv", "out/export.json"]),
+        ("transfer 1 2 1 --id ff --session session", &["session"]),
+        ("log all --txn ff --html page.html", &["page.html"]),
+        ("reshard export plan", &["plan"]),
+        ("run rows.csv --run-id r --history history", &["history"]),
+    ] {
+        let output = under(rig, &permissive, line).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        for path in paths {
+            assert_eq!(rig.scratch.0.join(path).metadata().unwrap().permissions().mode() & 0o077, 0, "{path}");
+        }
+    }
+}
+
+#[test]
+fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
+    let mut rig = Rig::small("backup");
+    rig.scratch.file("key", &"0f".repeat(32));
+    rig.scratch.file("wrong", &"f0".repeat(32));
+    rig.pay_across(1..101);
+    rig.says(0, "put greeting hello");
+    rig.says(0, "transfer 500 1500 3 --pending");
+    rig.says(1, "transfer 501 1501 11");
+    rig.says(0, "ledger define EUR --number 978 --scale 2");
+    rig.says(0, "account create a b --ledger EUR --rule none");
+    rig.says(0, "transfer a b 1.00 --ledger EUR --name order-1");
+    rig.says(0, "backup b --key key");
+    let leader = rig.await_leader(GroupId(1), None);
+    rig.cluster.kill(leader).unwrap();
+    rig.pay_across(101..151);
+    let (last, verified) = (rig.backup_json("b --key key"), rig.backup_json("verify b --key key"));
+    assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
+    let sums = verified["ledgers"].as_array().unwrap().iter().find(|it| it["ledger"] == 1).unwrap();
+    assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
+
+    rig.expect(2, "backup verify b", "is encrypted");
+    rig.expect(2, "backup verify b --key wrong", "another key");
+    rig.expect(2, "backup b --key wrong", "another key");
+    rig.expect(2, "backup verify nowhere", "there is no backup");
+    rig.says(0, "backup other --key key");
+    let [first, foreign] = ["b", "other"].map(|it| rig.scratch.0.join(it).join("changes/000000000001"));
+    let mut bytes = fs::read(&first).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&first, bytes).unwrap();
+    rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
+    rig.expect(1, "backup b --key key", "b/changes/000000000001 is damaged");
+    fs::copy(foreign, &first).unwrap();
+    rig.expect(1, "backup verify b --key key", "belongs to another backup");
+    fs::remove_file(&first).unwrap();
+    rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is missing");
+    rig.expect(1, "backup b --key key", "is missing");
+}
+
+#[test]
+fn b13_two_writers_make_one_chain_and_another_cluster_is_refused() {
+    let rig = Rig::small("backup-writers");
+    rig.pay_across(1..101);
+    let writers = [(); 3].map(|()| rig.spawn("backup b --timeout 30s"));
+    rig.pay_across(101..201);
+    for writer in writers {
+        let output = writer.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    }
+    rig.says(0, "backup b");
+    let verified = rig.backup_json("verify b");
+    assert_eq!((&verified["transactions"], &verified["checks"]), (&200.into(), &4.into()));
+
+    let other = Rig::start("backup-other", &configuration(1, &[&[1], &[1]]));
+    other.expect(2, &format!("backup {}", rig.scratch.path("b")), "has a backup of cluster");
+    b14_every_object_and_its_name_are_synced(&other);
+    a_full_store_keeps_what_it_has(&other);
+}
+
+fn b14_every_object_and_its_name_are_synced(rig: &Rig) {
+    let strace = || {
+        let mut command = Command::new("strace");
+        command
+            .args(["-f", "-y", "-o", "calls", "-e", "trace=fsync,fdatasync,link,linkat"])
+            .current_dir(&rig.scratch.0);
+        command
+    };
+    if !strace().arg("true").output().is_ok_and(|it| it.status.success()) {
+        return skip("tracing the syncs of a backup needs strace, and the right to use it");
+    }
+    let backup = rig.command(&["backup", "new/synced", "--timeout", "30s"]);
+    let output = strace().arg(backup.get_program()).args(backup.get_args()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let calls = fs::read_to_string(rig.scratch.0.join("calls")).unwrap();
+    let mut lines = calls.lines();
+    for (call, path) in [
+        ("sync(", "/new>"),
+        ("sync(", "/founding#"),
+        ("link", "/founding\""),
+        ("sync(", "/synced>"),
+        ("sync(", "/000000000001#"),
+        ("link", "/000000000001\""),
+        ("sync(", "/changes>"),
+    ] {
+        assert!(lines.any(|line| line.contains(call) && line.contains(path)), "{call} {path}, in this order:\n{calls}");
+    }
+
+    // As on FAT, and on many SMB and FUSE mounts.
+    for error in ["EPERM", "EOPNOTSUPP"] {
+        let inject = format!("--inject=link,linkat:error={error}");
+        let output = under(rig, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(fs::read_to_string(rig.scratch.0.join("calls")).unwrap().contains("INJECTED"));
+    }
+    assert_eq!(rig.backup_json("verify share")["checks"], 2);
+}
+
+fn a_full_store_keeps_what_it_has(rig: &Rig) {
+    let directory = rig.scratch.0.join("small");
+    fs::create_dir(&directory).unwrap();
+    if !mount("size=256k", &directory) {
+        return skip("mounting a small file system for a full store needs root");
+    }
+    let _mounted = Mounted(directory.clone());
+    let before = rig.backup_json("small/b");
+    assert!(fs::write(directory.join("filler"), vec![1; 1 << 20]).is_err());
+    rig.pay_across(1..11);
+    let output = rig.cli(&["backup", "small/b", "--timeout", "30s"]);
+    assert!(output.status.code() == Some(3) && text(&output.stderr).contains("No space left"), "{output:?}");
+    assert_eq!(rig.backup_json("verify small/b")["hash"], before["hash"]);
+    fs::remove_file(directory.join("filler")).unwrap();
+    rig.says(0, "backup small/b");
+    assert_eq!(rig.backup_json("verify small/b")["transactions"], 10);
+}
+
+#[test]
+fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
+    let rig = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
+    rig.says(0, "mput a 1 b 2 c 3");
+    rig.says(0, "backup b");
+    rig.says(0, "del a");
+    rig.says(0, "put b 4");
+    rig.says(0, "backup b");
+    // The last check has compared the scanned keys with the cluster's.
+    let verified = rig.backup_json("verify b");
+    let periods = verified["periods"].as_array().unwrap();
+    assert!(periods.len() > 1, "{verified}");
+    assert_eq!(periods.last().unwrap()["to"], verified["cursor"]);
+    rig.expect(0, "backup verify b", "--without-keys");
+
+    let from: ChangeCursor = periods.last().unwrap()["from"].as_str().unwrap().parse().unwrap();
+    let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
+    rig.expect(2, &format!("restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
+    rig.says(0, &format!("restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
+    a_restore_outlasts_its_own_death_and_that_of_a_leader(&rig);
+}
+
+fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
+    old.pay_across(1..101);
+    old.says(0, "backup b");
+    old.scratch.file("shape.toml", &configuration(4, &[&[1, 2, 3], &[4]]));
+    let words = ["--config", "shape.toml", "restore", "b", "--without-keys", "--prepare", "new.toml"];
+    let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut new = Rig::start("backup-restored", &fs::read_to_string(old.scratch.0.join("new.toml")).unwrap());
+
+    // Without g2, no run can finish.
+    new.cluster.kill(NodeId(4)).unwrap();
+    let (leader, line) = (new.leader(1), format!("restore {} --without-keys --timeout 30s", old.scratch.path("b")));
+    let applied = || match new.ask(leader, 1, OperatorCall::Shards(NoArguments {})) {
+        OperatorAnswer::Shards(page) => page.applied,
+        other => panic!("{other:?}"),
+    };
+    let begin = || {
+        let (before, run) = (applied(), Running(new.spawn(&line)));
+        until("the restore has reached g1", || applied() > before);
+        run
+    };
+    drop(begin());
+    let mut run = begin();
+    new.cluster.kill(leader).unwrap();
+    new.await_leader(GroupId(1), Some(leader));
+    new.start_all();
+    let mut said = String::new();
+    run.0.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    assert!(run.0.wait().unwrap().success(), "{said}");
+
+    for line in ["balance 1", "balance 1100"] {
+        assert_eq!(new.says(0, line), old.says(0, line));
+    }
+    new.expect(1, "get b", "does not exist");
+    new.says(0, "audit");
+}
+
+#[test]
+fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
+    let mut rig = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
+    let (disk, copy) = (data::directory(rig.cluster.data(), NodeId(1)), rig.scratch.0.join("copy"));
+    rig.pay_across(1..11);
+    rig.says(0, "backup early");
+    rig.cluster.stop_all().unwrap();
+    assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
+    rig.start_all();
+    rig.pay_across(11..21);
+
+    let (objects, log) = (rig.scratch.0.join("b/changes"), rig.scratch.0.join("backup.log"));
+    let mut follow = rig.command(&["backup", "b", "--follow", "--timeout", "30s"]);
+    let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    until("the first object is stored", || objects.join("000000000001").exists());
+    let said = || fs::read_to_string(&log).unwrap();
+    let waits = said().matches("waiting for").count();
+    rig.cluster.stop_all().unwrap();
+    until("the backup waits", || said().matches("waiting for").count() > waits);
+    fs::remove_dir_all(&disk).unwrap();
+    fs::rename(&copy, &disk).unwrap();
+    rig.start_all();
+    // Now the cluster is beyond the end of the backup.
+    rig.pay_across(21..41);
+
+    until("the continuous backup ends", || follower.0.try_wait().unwrap().is_some());
+    assert!(said().contains("old disks"), "{}", said());
+    rig.expect(2, "backup b", "old disks");
+    assert_eq!(rig.backup_json("verify b")["transactions"], 20);
+    // This one has nothing that was lost.
+    rig.says(0, "backup early");
+    assert_eq!(rig.backup_json("verify early")["transactions"], 30);
+}
+
+/// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.
+fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<Running> {
+    let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \
+                   -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
+                   -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3.cert.file=tls.pem -s3.key.file=tls.pem";
+    let names = ["master", "volume", "filer", "s3"].map(|it| [format!("-{it}.port"), format!("-{it}.port.grpc")]);
+    let names = names.into_iter().flatten().chain(["-s3.port.https".to_owned()]);
+    let ports = names.zip(ports).map(|(name, port)| format!("{name}={port}"));
+    let mut command = Command::new("weed");
+    command.args(options.split(' ')).args(ports).envs(S3_USER).current_dir(directory);
+    command.stdout(Stdio::null()).stderr(File::create(directory.join("log"))?).spawn().map(Running)
+}
+
+const S3_USER: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "test")];
+
+#[test]
+fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
+    if let Err(error) = Command::new("weed").arg("version").output() {
+        return skip(&format!("cannot run weed, the S3 server of SeaweedFS: {error}"));
+    }
+    let rig = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
+    let (taken, directory) =
+        (ports::take(10, drachma::id::random().unwrap() as u64).unwrap(), rig.scratch.0.join("s3"));
+    let ports = &taken.ports;
+    fs::create_dir(&directory).unwrap();
+    let company = Company::new();
+    fs::write(directory.join("tls.pem"), company.issue(&["127.0.0.1"])).unwrap();
+    let server = seaweed(&directory, ports).unwrap();
+    until("the bucket exists", || {
+        let response = request(ports[4], "POST /buckets/bucket/");
+        response.contains(" 201 ") || response.contains("already exists")
+    });
+    until("S3 responds", || !request(ports[6], "GET /").is_empty());
+    let backup = |arguments: &[&str]| {
+        let mut command = rig.command(&["backup", "--output", "json", "--timeout", "30s"]);
+        command.args(arguments).envs(S3_USER).env("AWS_ALLOW_HTTP", "true");
+        command.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", ports[6])).env("NO_PROXY", "127.0.0.1");
+        command
+    };
+    let metric = |name: &str| metric(ports[9], name);
+    rig.pay_across(1..101);
+    let log = rig.scratch.0.join("backup.log");
+    let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[9])]);
+    let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    let mut said = || {
+        let said = fs::read_to_string(&log).unwrap();
+        assert_eq!(follower.0.try_wait().unwrap(), None, "{said}");
+        said
+    };
+    until("the first object is stored", || (said(), metric("changes_total")).1 >= 100.0);
+
+    drop(server);
+    let stored = metric("changes_total");
+    rig.pay_across(101..201);
+    until("the backup waits", || said().contains("waiting for the store"));
+    assert!(metric("age_seconds") > 1.0);
+    let _server = seaweed(&directory, ports).unwrap();
+    until("the backup continues", || (said(), metric("changes_total")).1 >= stored + 100.0);
+
+    let mut profile = rig.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);
+    let settings = format!(
+        "[profile books]\naws_access_key_id = test\naws_secret_access_key = test\nendpoint_url = https://127.0.0.1:{}\n",
+        ports[8]
+    );
+    profile.env_clear().env("AWS_PROFILE", "books").env("AWS_CONFIG_FILE", rig.scratch.file("aws", &settings));
+    let output = profile.env("AWS_CA_BUNDLE", rig.scratch.file("other.pem", Company::new().root())).output().unwrap();
+    assert!(text(&output.stderr).contains("certificate"), "{output:?}");
+    let output = profile.env("AWS_CA_BUNDLE", rig.scratch.file("ca.pem", company.root())).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["transactions"], 200);
+
+    request(ports[4], "DELETE /buckets/bucket/ledger/changes/000000000001");
+    until("the object is missed", || said().contains("000000000001 is missing"));
+    drop(follower);
+    for (name, port) in ["master", "volume", "filer", "s3"].iter().zip(ports.iter().skip(1).step_by(2)) {
+        // No option moves these sockets.
+        let _ = fs::remove_file(format!("/tmp/seaweedfs-{name}-grpc-{port}.sock"));
+    }
+}

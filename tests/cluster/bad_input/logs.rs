@@ -1,0 +1,69 @@
+//! Foreign logs, and damage to the only copy of a log.
+
+use std::path::Path;
+
+use drachma_client::Status;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+
+use crate::support::{PATIENCE, Rig, configuration, content, transfer, until};
+
+const N1: NodeId = NodeId(1);
+
+/// A single node that was shut down gracefully after some transfers.
+fn stopped(name: &str) -> Rig {
+    let mut rig = Rig::start(name, &configuration(1, &[&[1], &[1]]));
+    let transfers: Vec<_> = (1..=40).map(|n| transfer(n, n, n + 980, 1)).collect();
+    let answers = rig.block_on(rig.client.transfers(&transfers, Some(PATIENCE)));
+    assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
+    // With the next entries, the log records that these are chosen.
+    assert_eq!(rig.block_on(rig.client.transfer(transfer(41, 41, 1021, 1), Some(PATIENCE))).status, Status::Committed);
+    until("the node has the files of level 2", || rig.cluster.data().join("n1/summary").exists());
+    rig.cluster.stop_all().unwrap();
+    rig
+}
+
+fn write(path: &Path, bytes: impl AsRef<[u8]>) {
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
+    // Same cluster, same node, same groups; only the directory's random id differs.
+    let (one, other) = (stopped("mine"), stopped("foreign"));
+    let [own, foreign] = [&one, &other].map(|rig| rig.cluster.data().join("n1"));
+    std::fs::remove_dir_all(own.join("log")).unwrap();
+    for name in ["log", "summary"] {
+        std::fs::rename(foreign.join(name), own.join(name)).unwrap();
+    }
+    let files = || {
+        let mut files = content(&own);
+        // Every start writes the lock, and deletes temporary files.
+        files.retain(|path, _| {
+            !(path.ends_with("lock") || path.ends_with("log/unfinished") || path.starts_with(own.join("history")))
+        });
+        files
+    };
+    let (before, start) = (files(), ["node", "--id", "n1", "--config", "data/cluster.toml", "--data", "data"]);
+    one.scratch.refused(&start, 2, &["data/n1/log/0000000", "damaged at offset 16", "belongs to"]);
+    assert!(files() == before, "the directory was changed");
+}
+
+#[test]
+fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
+    let mut rig = stopped("restored");
+    let segments = content(&rig.cluster.data().join("n1/log"));
+    let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
+    used.iter().for_each(|(path, _)| write(path, "From: me\nTo: you\n"));
+    rig.cluster.start(N1).unwrap();
+    until("the replica names its lost entries", || {
+        let status = rig.try_ask(N1, GroupId(1), OperatorCall::ReplicaStatus(NoArguments {}));
+        let Some(OperatorAnswer::ReplicaStatus(status)) = status else { return false };
+        status.damage.holes.iter().any(|hole| hole.is_lost && hole.what == "log entries")
+    });
+    rig.cluster.stop_all().unwrap();
+    used.iter().for_each(|(path, bytes)| write(path, bytes));
+    rig.start_node(N1);
+    let answer = rig.block_on(rig.client.transfer(transfer(7, 7, 987, 1), Some(PATIENCE)));
+    assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
+}

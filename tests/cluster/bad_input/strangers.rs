@@ -1,0 +1,161 @@
+//! Callers that claim to be a node, and servers that do. Without TLS, each of these attacks once worked.
+
+use std::io::Read;
+use std::net::TcpListener;
+
+use bytes::Bytes;
+use drachma_client::{Client, ClientError, Options};
+use drachma_protocol::ids::{Attempt, Ballot, GroupId, Incarnation, NodeId, ReplicaId, Slot, Term, TxnId};
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart, Resolve, Verdict};
+use drachma_protocol::message::hello::{Hello, Refusal, Welcome};
+use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
+use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
+use drachma_protocol::time::{Date, LogTime, Moment};
+use drachma_protocol::wire::codec::to_vec;
+use drachma_protocol::wire::frame::{self, Kind};
+use drachma_tls::{Credentials, files};
+
+use crate::support::company::{Company, unchecked};
+use crate::support::{Heard, Line, Rig, Scratch, client_hello, hello_frame, raw_frame, transfer, until};
+
+fn entry(content: Content) -> Bytes {
+    to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
+}
+
+/// Messages in the name of the leader of `ballot`, to a replica whose log ends at `slot`.
+fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
+    let (last, incarnation) = (Ballot { round: u64::MAX, ..ballot }, Incarnation(0xe711));
+    let (accepted, length, chosen, reached) = (ballot, slot, Slot(slot.0 + 1), Some(slot));
+    let learn = |entry| PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries: vec![entry], chosen });
+    let start = LeaderStart { ballot: Ballot::default(), members: None, capacity: Capacity::default() };
+    let forged = entry(Content::Commands(Vec::new()));
+    let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, question: 0 };
+    let (higher, succession, acknowledged) = (Ballot { round: 1_000, ..ballot }, Vec::new(), Vec::new());
+    let heartbeat =
+        Heartbeat { ballot: higher, round: 1, length, chosen: slot, succession, acknowledged, kept: Slot(0) };
+    let paxos = [
+        ("the last ballot", PaxosMessage::Prepare(prepare)),
+        ("an entry that cannot be applied", learn(entry(Content::LeaderStart(start)))),
+        ("an entry that was not chosen", learn(forged.clone())),
+        ("an entry under the leader's ballot", PaxosMessage::Accept(Accept { ballot, slot, chosen, entry: forged })),
+        ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached })),
+        ("the heartbeat of a false leader", PaxosMessage::Heartbeat(heartbeat)),
+    ];
+    let (txn, attempt) =
+        (TxnId::from(&transfer(7, 1001, 1, 1_000_000)), Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 });
+    let commit = Resolve { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), values: Vec::new() };
+    let paxos = paxos.into_iter().map(|(what, message)| (what, Message::Paxos(message)));
+    paxos.chain([("another group's commit", Message::Txn(TxnMessage::Resolve(commit)))]).collect()
+}
+
+/// A Hello and a message for g1 in one write, and the message for a group that does not exist, which the node counts.
+fn attack(hello: &Hello, from: NodeId, to: NodeId, message: &Message) -> Vec<u8> {
+    let role = match message {
+        Message::Txn(_) => RoleKind::Participant,
+        Message::Paxos(PaxosMessage::Refused(_)) => RoleKind::Leader,
+        _ => RoleKind::Replica,
+    };
+    let mut out = hello_frame(hello);
+    for group in [GroupId(1), GroupId(9)] {
+        let from = match message {
+            Message::Txn(_) => Address { node: from, group: GroupId(2), role: RoleKind::Coordinator },
+            _ => Address { node: from, group, role: RoleKind::Leader },
+        };
+        peer::encode(&mut out, frame::NEWEST, from, Address { node: to, group, role }, message);
+    }
+    out
+}
+
+#[test]
+fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
+    let mut rig = Rig::secure("forged", &[]);
+    let (before, leader) = (rig.settled(), rig.leader(1));
+    let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
+    let (victim, other) = (followers[0], followers[1]);
+    let status = || rig.replica(victim, 1);
+    let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
+    let foreign = Company::new().issue(&[&format!("{leader}.node.drachma"), "node.drachma"]);
+    let plain = || Line::open(&rig.address(victim));
+    let ballot = Ballot { replica: ReplicaId(leader.0.into()), ..status().promise };
+    let forgeries = forgeries(ballot, status().length);
+    for (what, message) in &forgeries {
+        let callers = [
+            (plain(), Some("requires TLS")),
+            (plain().with_tls(unchecked(&authority, None)), None),
+            (plain().with_tls(unchecked(&authority, Some(&foreign))), None),
+            (rig.line_as("owner", victim), Some("has the certificate of a user")),
+            (rig.line_as(&other.to_string(), victim), Some("has the certificate of n")),
+        ];
+        for (mut line, expected) in callers {
+            line.say(&attack(&rig.hello_of(leader), leader, victim, message));
+            match (line.hear(), expected) {
+                (Heard::Goodbye(word), Some(text)) if word.refusal == Refusal::Stranger && word.text.contains(text) => {
+                }
+                (Heard::Closed, None) => {}
+                wrong => panic!("{what}: {wrong:?}"),
+            }
+        }
+        let mut user = rig.line_as("owner", victim);
+        user.say(&attack(&client_hello(), leader, victim, message));
+        assert!(matches!(user.hear(), Heard::Welcome));
+        assert_eq!(user.refusal(), Refusal::Malformed, "{what}, after a client's Hello");
+    }
+    assert_eq!(rig.count(victim, "peer_messages_misrouted"), 0);
+    assert!(status().promise.round < 1_000);
+    assert!(rig.log(victim).contains("audit: refused a connection"));
+
+    // With the right certificate the same bytes arrive.
+    let mut genuine = rig.line_as(&leader.to_string(), victim);
+    genuine.say(&attack(&rig.hello_of(leader), leader, victim, &forgeries[0].1));
+    until("the message arrives", || rig.count(victim, "peer_messages_misrouted") == 1);
+    assert_eq!(rig.settled(), before);
+    rig.assert_unharmed();
+}
+
+/// Plays n1 for one caller, with this identity. Returns the number of bytes that the caller has entrusted to it.
+fn play_node(listener: &TcpListener, identity: &str) -> usize {
+    let tls = rustls::ServerConnection::new(Credentials::parse(identity).unwrap().server()).unwrap();
+    let mut stream = rustls::StreamOwned::new(tls, listener.accept().unwrap().0);
+    let welcome = Welcome { version: 1, cluster: drachma_protocol::ids::ClusterId(1), node: NodeId(1) };
+    let mut received = Vec::new();
+    let _ = std::io::Write::write_all(&mut stream, &raw_frame(Kind::Welcome as u16, 0, &to_vec(&welcome)));
+    let _ = stream.read_to_end(&mut received);
+    received.len()
+}
+
+#[test]
+fn a_client_sends_no_request_to_a_rogue_node() {
+    let (scratch, company) = (Scratch::new("rogue"), Company::new());
+    let file = scratch.0.join("user.pem");
+    files::write(&file, &format!("Domain: example.com\n{}", company.issue(&["a.user.example.com"]))).unwrap();
+    let names = ["n1.node.example.com", "node.example.com"];
+    let only_client = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    for (identity, expected) in [
+        (Company::new().issue(&names), "not from a CA in the identity file"),
+        (company.issue(&["b.user.example.com"]), "not valid for name"),
+        (company.issue(&["*.example.com", "*.node.example.com"]), "wildcards do not count"),
+        (company.issue_with(&names, |params| params.extended_key_usages = only_client), "not trusted"),
+        (company.issue(&["n2.node.example.com", "node.example.com"]), "claims to be n1"),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = Options::from(listener.local_addr().unwrap().to_string()).with_identity(&file);
+        let rogue = std::thread::spawn(move || play_node(&listener, &identity));
+        let error = runtime.block_on(Client::connect(options)).err();
+        assert!(matches!(&error, Some(ClientError::Identity(text)) if text.contains(expected)), "{error:?}");
+        assert!(rogue.join().unwrap() <= hello_frame(&client_hello()).len());
+    }
+}
+
+#[test]
+fn a_node_sends_nothing_to_another_node_at_its_peers_address() {
+    let mut rig = Rig::secure("impostor", &[]);
+    rig.cluster.kill(NodeId(1)).unwrap();
+    let listener = TcpListener::bind(rig.address(NodeId(1))).unwrap();
+    let stolen = std::fs::read_to_string(rig.identity("n2")).unwrap();
+    until("n3 reports the wrong certificate", || {
+        assert_eq!(play_node(&listener, &stolen), 0);
+        rig.log(NodeId(3)).contains("link refused")
+    });
+}

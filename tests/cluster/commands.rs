@@ -1,0 +1,481 @@
+//! Every command on a running cluster started by `drachma up --detach`.
+
+use std::collections::BTreeSet;
+use std::process::{Command, Output};
+
+use drachma::local::{LocalCluster, LocalOptions};
+use drachma_config::Settings;
+use serde_json::Value;
+
+use crate::support::{Scratch, drachma, text, until};
+
+/// A cluster started by `up`; dropping it runs `down`.
+struct Up {
+    config: String,
+    data: String,
+    // Reserves the ports.
+    _ports: LocalCluster,
+    scratch: Scratch,
+}
+
+impl Up {
+    /// Writes a configuration with free ports; starts nothing.
+    fn prepare(name: &str) -> Up {
+        let scratch = Scratch::new(name);
+        let own = scratch.0.join("config");
+        let ports = LocalCluster::create(Settings::by_range(), own.clone(), LocalOptions::embedded()).unwrap();
+        std::fs::create_dir_all(&own).unwrap();
+        // As in the other tests' clusters, so that a busy machine causes no election.
+        let (toml, timeout) = (ports.settings().to_toml(), "leader_timeout = \"250ms\"");
+        assert!(toml.contains(timeout), "{toml}");
+        std::fs::write(own.join("cluster.toml"), toml.replace(timeout, "leader_timeout = \"1s\"")).unwrap();
+        let path = |path: std::path::PathBuf| path.display().to_string();
+        let (config, data) = (path(own.join("cluster.toml")), path(scratch.0.join("data")));
+        Up { config, data, _ports: ports, scratch }
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let mut words = vec!["--config", &self.config, "--data", &self.data];
+        words.extend(line.split_whitespace());
+        if !words.contains(&"--timeout") {
+            words.extend(["--timeout", "30s"]);
+        }
+        drachma(&words)
+    }
+
+    /// The standard output of a command, which must end with this status.
+    #[track_caller]
+    fn table(&self, status: i32, line: &str) -> String {
+        let output = self.run(line);
+        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        assert_eq!(output.status.code(), Some(status), "{line}: {out}{err}");
+        out
+    }
+
+    /// The JSON objects that it prints, one per line.
+    #[track_caller]
+    fn json(&self, status: i32, line: &str) -> Vec<Value> {
+        let out = self.table(status, &format!("{line} --output json"));
+        out.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
+    }
+
+    /// The same, with the expected number of objects.
+    #[track_caller]
+    fn rows(&self, count: usize, line: &str) -> Vec<Value> {
+        let rows = self.json(0, line);
+        assert_eq!(rows.len(), count, "{line}: {rows:?}");
+        rows
+    }
+}
+
+impl Drop for Up {
+    fn drop(&mut self) {
+        let _ = self.run("down");
+    }
+}
+
+/// A column, as a set of strings.
+fn set(rows: &[Value], key: &str) -> BTreeSet<String> {
+    rows.iter().map(|row| row[key].as_str().unwrap_or_else(|| panic!("no {key}: {row}")).to_owned()).collect()
+}
+
+fn names(prefix: &str, count: usize) -> BTreeSet<String> {
+    (1..=count).map(|number| format!("{prefix}{number}")).collect()
+}
+
+#[test]
+fn every_command_works_on_a_cluster_that_up_has_started() {
+    let up = Up::prepare("commands");
+    assert_eq!(up.run("status --timeout 100ms").status.code(), Some(3), "nothing runs yet");
+    let started = up.rows(1, "up --detach");
+    assert_eq!((&started[0]["nodes"], &started[0]["groups"]), (&9.into(), &3.into()), "{started:?}");
+    assert_eq!(up.run("up --detach").status.code(), Some(2), "it runs already");
+    shows_its_state(&up);
+    moves_money(&up);
+    shows_what_was_moved(&up);
+    keeps_accounts(&up);
+    says_what_cannot_be_listed(&up);
+    shows_what_is_available(&up);
+    finds_ids(&up);
+    moves_a_leader(&up);
+    stops_and_starts_nodes(&up);
+    replaces_a_disk(&up);
+    ends_with_its_reader(&up);
+    tells_whether_a_file_was_paid(&up);
+    goes_down_and_comes_back(&up);
+}
+
+fn shows_its_state(up: &Up) {
+    let status = up.rows(9, "status");
+    assert_eq!(set(&status, "node"), names("n", 9));
+    for group in names("g", 3) {
+        let leaders = status.iter().filter(|row| row["group"] == *group && row["state"] == "leader").count();
+        assert_eq!(leaders, 1, "{group}: {status:?}");
+    }
+    let table = up.table(0, "status");
+    assert_eq!(table.lines().count(), 10, "{table}");
+    assert!(table.lines().next().is_some_and(|head| head.starts_with("group") && head.contains("applied")), "{table}");
+    shows_its_actors(up);
+    let leaders = up.rows(3, "leader");
+    assert_eq!(set(&leaders, "group"), names("g", 3));
+    let table = up.table(0, "leader");
+    assert!(leaders.iter().all(|row| table.contains(row["leader"].as_str().unwrap())), "{table}");
+    let ping = up.rows(9, "ping");
+    let processes: BTreeSet<u64> = ping.iter().map(|row| row["process"].as_u64().unwrap()).collect();
+    assert_eq!((set(&ping, "node"), set(&ping, "state")), (names("n", 9), ["up".to_owned()].into()));
+    assert_eq!(processes.len(), 9, "each node is a process: {ping:?}");
+    assert!(ping.iter().all(|row| row["round_trip_us"].is_u64() && row["address"].is_string()), "{ping:?}");
+    up.rows(0, "pending");
+    up.rows(0, "in-doubt");
+}
+
+/// A wrong request is an error and not an empty list.
+fn says_what_cannot_be_listed(up: &Up) {
+    for (line, status, part) in [
+        ("account history 1", 1, "account 1 was created without --history"),
+        ("account history 9001", 1, "account 9001 does not exist"),
+        ("transfer list --account 9001", 1, "account 9001 does not exist"),
+        ("transfer list --pending 9001", 1, "account 9001 does not exist"),
+        ("pending 9001", 1, "account 9001 does not exist"),
+        ("lookup a1 --at 9001", 1, "account 9001 does not exist"),
+        ("lookup a1 --at 9001 --cancel", 1, "account 9001 does not exist"),
+        ("transfer list --user-data-64 0", 2, "user data 0 means none"),
+        ("transfer list --account 1 --since 2026-11-02 --until 2026-11-01", 2, "--since must be before --until"),
+        ("log all --txn dead", 1, "is not in these logs"),
+        ("log n1 --from 1000000", 1, "no log has entries from slot 1000000 on"),
+        ("scan b/2 --to b/1", 2, "the range is empty"),
+    ] {
+        let output = up.run(&format!("{line} --output json"));
+        let said = text(&output.stderr);
+        let error: Value = serde_json::from_str(&said).unwrap_or_else(|error| panic!("{line}: {error}: {said}"));
+        assert_eq!((output.status.code(), &error["exit_status"]), (Some(status), &status.into()), "{line}: {said}");
+        assert!(error["error"].as_str().unwrap().contains(part) && output.stdout.is_empty(), "{line}: {said}");
+    }
+    up.rows(0, "transfer list --pending 1");
+}
+
+/// A reserved amount is still in the posted balance, but cannot be spent.
+fn shows_what_is_available(up: &Up) {
+    up.rows(1, "transfer 500 501 4 --pending --expires 1h --id c1");
+    up.rows(1, "transfer 500 3500 1 --pending --id c2");
+    let balance = up.run("balance 500");
+    assert_eq!((text(&balance.stdout), balance.status.code()), ("10\n".to_owned(), Some(0)), "one plain number");
+    assert!(text(&balance.stderr).starts_with("available: 5; `drachma pending 500`"), "{}", text(&balance.stderr));
+    let of = |line: &str| (up.rows(1, line)[0]["balance"].clone(), up.rows(1, line)[0]["available"].clone());
+    assert_eq!(of("balance 500"), ("10".into(), "5".into()));
+    assert_eq!(of("account show 501"), ("10".into(), "10".into()), "what comes in is not there yet");
+    let ids = |rows: &[Value]| rows.iter().map(|row| row["id"].as_str().unwrap()[30..].to_owned()).collect::<Vec<_>>();
+    let all = up.rows(2, "pending");
+    assert_eq!(ids(&all), ["c1", "c2"]);
+    assert!(all[0]["expires_at"].is_string() && all[1]["expires_at"].is_null(), "{all:?}");
+    assert_eq!(ids(&up.rows(1, "pending 3500")), ["c2"]);
+    up.rows(1, "transfer void c1 500 501");
+    up.rows(1, "transfer void c2 500 3500");
+    assert_eq!(of("balance 500"), ("10".into(), "10".into()));
+    up.rows(0, "pending");
+}
+
+/// For a script that pays salaries and checks the exit status.
+fn tells_whether_a_file_was_paid(up: &Up) {
+    let file = up.scratch.0.join("pay.csv");
+    for (status, rows) in [
+        (0, "b1,600,601,1"),
+        (1, "b2,600,601,1000"),
+        (1, "b4,600,9001,1\nb1,600,601,1"),
+        (6, "b1,600,601,2\nb3,600,601,1000"),
+    ] {
+        std::fs::write(&file, format!("id,from,to,amount\n{rows}\n")).unwrap();
+        up.table(status, &format!("run {}", file.display()));
+    }
+}
+
+/// Lists just end if their reader has gone away; the outcome of a change goes to standard error.
+fn ends_with_its_reader(up: &Up) {
+    let run = |line: &str| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
+        command.args(["--config", &up.config, "--data", &up.data, "--timeout", "30s"]).args(line.split(' '));
+        let output = command.stdout(writer).output().unwrap();
+        assert_eq!(output.status.code(), Some(0), "{line}: {}", text(&output.stderr));
+        text(&output.stderr)
+    };
+    let told = run("transfer 8999 9000 1 --id f1");
+    assert!(told.contains("committed"), "{told}");
+    for list in ["status", "account list", "transfer list --account 9000", "db", "audit", "audit --output json"] {
+        assert_eq!(run(list), "", "{list}");
+    }
+    run("log g3 --follow");
+    let back = run("transfer 9000 8999 1 --id f2 --output json");
+    assert!(back.contains("\"outcome\":\"committed\""), "{back}");
+}
+
+/// One actor per role and group, with the depth of its queue.
+fn shows_its_actors(up: &Up) {
+    let actors = up.json(0, "status --actors");
+    for number in 1..=9 {
+        let (node, group) = (format!("n{number}"), format!("g{}", (number - 1) / 3 + 1));
+        let of = actors.iter().filter(|row| row["node"] == *node && row["group"] == *group);
+        let roles: Vec<&Value> = of.collect();
+        let names: BTreeSet<&str> = roles.iter().map(|row| row["role"].as_str().unwrap()).collect();
+        assert_eq!(names, ["coordinator", "leader", "mover", "participant", "replica"].into(), "{node}: {actors:?}");
+        assert_eq!(roles.len(), 5, "{node}");
+        assert!(roles.iter().all(|row| row["depth"].is_u64() && row["handled"].as_u64() > Some(0)), "{roles:?}");
+    }
+    let table = up.table(0, "status --actors");
+    assert!(table.starts_with("node") && table.contains("participant"), "{table}");
+}
+
+fn moves_money(up: &Up) {
+    let within = up.rows(1, "transfer 1 2 3 --id a1");
+    let id = "000000000000000000000000000000a1";
+    assert_eq!((&within[0]["id"], &within[0]["outcome"]), (&id.into(), &"committed".into()), "{within:?}");
+    let again = up.rows(1, "transfer 1 2 3 --id a1");
+    assert_eq!((&again[0]["outcome"], &again[0]["replayed"]), (&"committed".into(), &true.into()), "{again:?}");
+    let other = up.json(6, "transfer 1 2 4 --id a1");
+    assert_eq!((&other[0]["outcome"], &other[0]["other_outcome"]), (&"id_conflict".into(), &"committed".into()));
+    assert!(up.table(6, "transfer 1 2 4 --id a1").contains("id_conflict"));
+    let across = up.table(0, "transfer 1 3001 4 --id a2 --level quorum");
+    assert!(across.contains("committed") && across.contains("00a2"), "{across}");
+    let rejected = up.json(1, "transfer 2 6001 100 --id a3");
+    assert_eq!((&rejected[0]["outcome"], &rejected[0]["reason"]), (&"rejected".into(), &"exceeds_credits".into()));
+    assert!(up.table(1, "transfer 2 6001 100 --id a3").contains("exceeds_credits"));
+    assert_eq!(up.table(0, "balance 1"), "3\n");
+    let several = up.rows(2, "balance 3001 1");
+    assert_eq!((&several[0]["balance"], &several[1]["balance"]), (&"14".into(), &"3".into()), "{several:?}");
+    assert!(text(&up.run("balance 1 9001").stderr).contains("account 9001 does not exist"));
+    let point = text(&up.run("transfer 1 2 1.50").stderr);
+    assert!(point.contains("in the ledger's smallest unit, without a point or comma"), "{point}");
+    assert_eq!(up.rows(1, "balance 3001")[0]["balance"], "14");
+    assert_eq!(up.table(1, "balance 9001"), "");
+
+    assert_eq!(up.rows(1, "lookup a2 --at 1")[0]["outcome"], "committed");
+    let unknown = up.json(1, "lookup a9 --at 1");
+    assert_eq!(unknown[0]["outcome"], "not_found");
+    assert_eq!(up.json(1, "lookup a9 --at 1 --cancel")[0]["reason"], "cancelled");
+    assert!(up.table(1, "transfer 1 2 1 --id a9").contains("cancelled"));
+    assert!(up.table(0, "lookup a2 --at 1 --cancel").contains("committed"));
+    // At any other account the id is unknown: a cancel there would seem to show that no money had moved.
+    for line in ["lookup a2 --at 3001", "lookup a2 --at 3001 --cancel", "lookup a2 --at 6001 --cancel"] {
+        let refused = up.run(line);
+        let said = text(&refused.stderr);
+        assert!(said.contains("has committed") && said.contains("--at 1"), "{line}: {said}");
+        assert_eq!(refused.status.code(), Some(2), "{line}");
+    }
+}
+
+/// The outcome can be found by the id alone.
+fn finds_ids(up: &Up) {
+    let found = |status: i32, id: &str| {
+        let told = |row: &Value| {
+            ["debit", "credit", "amount", "outcome"].map(|name| row[name].as_str().unwrap_or_default().to_owned())
+        };
+        up.json(status, &format!("lookup {id}")).iter().map(told).collect::<Vec<_>>()
+    };
+    assert_eq!(found(0, "a1"), [["1", "2", "3", "committed"]]);
+    assert_eq!(found(0, "a2"), [["1", "3001", "4", "committed"]], "both groups have it");
+    assert_eq!(found(1, "a3"), [["2", "", "", "rejected"]]);
+    assert_eq!(found(1, "a9"), [["1", "", "", "rejected"]], "cancelled");
+    assert_eq!(found(1, "aa"), [["", "", "", "not_found"]]);
+    for (id, debit) in [("d1", 500), ("d2", 3500)] {
+        up.rows(1, &format!("transfer {debit} 501 2 --pending --id {id}"));
+        assert_eq!(found(0, id), [[&debit.to_string(), "501", "2", "pending"]]);
+    }
+    up.rows(1, "transfer void d1 500 501");
+    up.rows(1, "transfer post d2 3500 501 --amount 1 --id d3");
+    assert_eq!((found(0, "d1")[0][3].as_str(), found(0, "d2")[0][3].as_str()), ("voided", "posted"));
+    assert_eq!(found(0, "d3"), [["3500", "501", "1", "committed"]]);
+    // A payment and its fee in one transaction: neither has an id that the user knows.
+    let file = up.scratch.0.join("fee.txn");
+    let transfer = |credit, amount| {
+        format!("[[operations]]\ntransfer = {{ debit = 500, credit = {credit}, amount = {amount} }}\n")
+    };
+    std::fs::write(&file, transfer(3500, 3) + &transfer(501, 1)).unwrap();
+    up.table(0, &format!("txn {} --id d4", file.display()));
+    let mut both = found(0, "d4");
+    both.sort();
+    assert_eq!(both, [["500", "3500", "3", "committed"], ["500", "501", "1", "committed"]]);
+    let statement = up.rows(2, "transfer list --account 500");
+    assert!(statement.iter().all(|row| row["transaction"].as_str().unwrap().ends_with("d4")), "{statement:?}");
+}
+
+fn shows_what_was_moved(up: &Up) {
+    // A follower learns a little later that an entry is chosen; the audit waits for that.
+    let audit = up.rows(1, "audit");
+    assert_eq!((&audit[0]["verdict"], &audit[0]["replicas"]), (&"clean".into(), &9.into()), "{audit:?}");
+    assert!(up.table(0, "audit").contains("clean"));
+
+    let db = up.rows(3, "db");
+    assert_eq!((&db[0]["account"], &db[0]["replicas"]["n2"]), (&"1".into(), &"3".into()), "{db:?}");
+    assert_eq!((&db[2]["account"], &db[2]["replicas"]["n5"]), (&"3001".into(), &"14".into()), "{db:?}");
+    assert_eq!(up.rows(1, "db n4")[0]["replicas"].as_object().unwrap().len(), 1);
+    let table = up.table(0, "db g1");
+    assert_eq!(table.lines().count(), 3, "{table}");
+
+    for node in 4..=6 {
+        let rows = up.rows(1, &format!("committed n{node}"));
+        assert_eq!((&rows[0]["sides"], &rows[0]["amount"]), (&"credit".into(), &"4".into()), "{rows:?}");
+    }
+    assert_eq!(up.rows(6, "committed g1")[0]["id"], "000000000000000000000000000000a1");
+    assert!(up.table(0, "committed n1").contains("00a2"));
+
+    let words = |rows: &[Value]| rows.iter().map(|row| row["record"].as_str().unwrap().to_owned()).collect::<Vec<_>>();
+    let log = up.rows(4, "log n1 --txn a1");
+    assert_eq!(words(&log), ["start", "update", "update", "commit"]);
+    assert_eq!((&log[1]["account"], &log[1]["balance"]), (&"1".into(), &"7".into()), "{log:?}");
+    assert_eq!(words(&up.rows(3, "log n4 --txn a2")), ["start", "update", "commit"]);
+    let aborted = up.json(0, "log n1 --txn a3");
+    assert_eq!(aborted.last().unwrap()["record"], "abort", "{aborted:?}");
+    assert_eq!(up.rows(2, "log n1 --limit 2").len(), 2);
+    let table = up.table(0, "log n1 --txn a1");
+    assert!(table.contains(", Start>") && table.contains(", Update, 1, 7>") && table.contains(", Commit>"), "{table}");
+
+    // The path of a transfer across two groups, from the logs of both, in a bundle or alone.
+    let path = up.scratch.0.join("a2.html");
+    up.table(0, &format!("log all --txn a2 --html {}", path.display()));
+    let page = std::fs::read_to_string(path).unwrap();
+    assert!(
+        page.contains(r#"["groups","g1, g2"]"#)
+            && page.contains(r#""verdict":["committed","#)
+            && page.contains("4 from 1 to 3001"),
+        "{page:.20000}"
+    );
+    up.table(1, "log all --txn dead --html nothing.html");
+
+    let performance = up.json(0, "performance");
+    let count: u64 = performance.iter().map(|row| row["count"].as_u64().unwrap()).sum();
+    assert!(count > 0 && set(&performance, "kind").contains("query"), "{performance:?}");
+    assert!(up.table(0, "performance").starts_with("node"));
+}
+
+fn keeps_accounts(up: &Up) {
+    let exists = up.json(1, "account create 5 --code 2");
+    assert_eq!(exists[0]["result"], "exists_different", "{exists:?}");
+    assert_eq!(up.json(1, "account create 5 --user-data-64 8")[0]["result"], "exists_different");
+    assert_eq!(up.rows(1, "account create 5")[0]["result"], "exists");
+    assert_eq!(up.json(1, "account create 9001")[0]["result"], "outside_all_ranges");
+    let said = text(&up.run("account create 9001").stderr);
+    assert!(said.contains("9001 is outside the configured ranges (1-9000); see [placement]"), "{said}");
+    let shown = up.rows(1, "account show 1");
+    assert_eq!((&shown[0]["debits_posted"], &shown[0]["credits_posted"]), (&"7".into(), &"10".into()), "{shown:?}");
+    assert_eq!(shown[0]["flags"][0], "debits_must_not_exceed_credits");
+    assert!(up.table(0, "account show 1").contains("debits_must_not_exceed_credits"));
+    assert_eq!(up.table(1, "account show 9001"), "");
+    up.rows(9000, "account list");
+    up.rows(9066, "account list --all");
+}
+
+fn moves_a_leader(up: &Up) {
+    let leader = up.rows(3, "leader")[0]["leader"].as_str().unwrap().to_owned();
+    let next = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).unwrap();
+    for (line, status, part) in [
+        ("leader move g9 n1", 2, "there is no group g9"),
+        ("leader move g1 n77", 2, "there is no node n77"),
+        ("leader move g1 n4", 2, "n4 has no replica of g1; its nodes are n1, n2, n3"),
+    ] {
+        let output = up.run(line);
+        let said = text(&output.stderr);
+        assert!(output.status.code() == Some(status) && said.contains(part), "{line}: {said}");
+    }
+    let moved = &up.rows(1, &format!("leader move g1 {next}"))[0];
+    assert_eq!((&moved["group"], &moved["from"], &moved["leader"]), (&"g1".into(), &leader.into(), &next.into()));
+    assert_eq!(up.rows(3, "leader")[0]["leader"], next);
+    let again = up.run(&format!("leader move g1 {next}"));
+    assert_eq!(again.status.code(), Some(0));
+    assert!(text(&again.stderr).contains(&format!("{next} already leads g1")));
+    // A node that is down cannot take over, and the leader continues.
+    let third = ["n1", "n2", "n3"].into_iter().find(|node| *node != next && moved["from"] != **node).unwrap();
+    up.table(0, &format!("fail {third}"));
+    let output = up.run(&format!("leader move g1 {third}"));
+    assert_eq!(output.status.code(), Some(3), "{}", text(&output.stdout));
+    assert!(text(&output.stderr).contains(&format!("{next} leads g1")), "{}", text(&output.stderr));
+    up.table(0, &format!("start {third}"));
+}
+
+fn stops_and_starts_nodes(up: &Up) {
+    let leader = up.rows(3, "leader")[1]["leader"].as_str().unwrap().to_owned();
+    up.table(0, &format!("stop {leader}"));
+    // The others elect another leader; the client waits for it.
+    assert_eq!(up.rows(1, "transfer 3001 3002 1 --id b1")[0]["outcome"], "committed");
+    until("the others notice that it is down", || {
+        up.rows(9, "status").iter().any(|row| row["node"] == *leader && row["state"] == "down")
+    });
+    assert_eq!(up.json(3, "ping").iter().filter(|row| row["state"] == "down").count(), 1);
+    assert_ne!(up.rows(3, "leader")[1]["leader"], *leader);
+    let db = up.json(0, "db g2");
+    assert!(db.iter().all(|row| row["replicas"][leader.as_str()] == "down"), "{db:?}");
+    assert_eq!(up.json(3, "audit --timeout 1s")[0]["verdict"], "incomplete");
+    up.table(0, &format!("start {leader}"));
+    assert_eq!(set(&up.rows(9, "ping"), "state"), ["up".to_owned()].into());
+    assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
+    // A whole group.
+    up.table(0, "fail g3");
+    until("the transfer is unavailable", || {
+        // It is unknown if g1 takes more than that second to say so.
+        let outcome = &up.json(3, "transfer 1 6001 1 --id b2 --timeout 1s")[0]["outcome"];
+        assert!(outcome == "unavailable" || outcome == "unknown", "{outcome}");
+        outcome == "unavailable"
+    });
+    up.json(3, "leader");
+    up.table(0, "start g3");
+    up.rows(3, "leader");
+}
+
+fn replaces_a_disk(up: &Up) {
+    let directory = std::path::Path::new(&up.data).join("n2");
+    up.table(0, "fail n2");
+    std::fs::remove_dir_all(&directory).unwrap();
+    let refused = up.run("start n2");
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("drachma member replace-disk n2"), "{}", text(&refused.stderr));
+    let row = &up.rows(1, "member replace-disk n2")[0];
+    assert_eq!((&row["state"], &row["replica"]), (&"admitted".into(), &"r4".into()), "{row}");
+    assert_eq!(up.rows(1, "member replace-disk n2")[0]["state"], "already a member");
+    assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
+    // The data of a node that is down is only discarded with the option for it.
+    up.table(0, "fail n2");
+    for copy in ["identity", "twins/identity"] {
+        std::fs::write(directory.join(copy), "something else").unwrap();
+    }
+    let refused = up.run("member replace-disk n2");
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("--discard"), "{}", text(&refused.stderr));
+    assert_eq!(up.rows(1, "member replace-disk n2 --discard")[0]["replica"], "r5");
+    assert!(directory.with_file_name("n2.discarded-1").join("identity").exists());
+    assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
+    assert_eq!(up.run("member replace-disk n77").status.code(), Some(2));
+    assert_eq!(up.run("member replace-disk n2 --discard").status.code(), Some(2), "it runs");
+}
+
+fn goes_down_and_comes_back(up: &Up) {
+    // Running nodes are stopped, whatever the file says now.
+    let good = std::fs::read_to_string(&up.config).unwrap();
+    std::fs::write(&up.config, good.replace("name = ", "nmae = ")).unwrap();
+    let stopped = up.rows(9, "down");
+    std::fs::write(&up.config, good).unwrap();
+    assert_eq!(set(&stopped, "node"), names("n", 9));
+    assert_eq!(up.run("ping --timeout 100ms").status.code(), Some(3));
+    assert_eq!(up.run("down").status.code(), Some(3), "nothing runs");
+    let started = up.rows(1, "up --detach");
+    assert!(started[0]["state"].as_str().unwrap().contains("existing cluster"), "{started:?}");
+    assert_eq!(up.table(0, "balance 3001"), "13\n");
+    up.rows(9, "down");
+    let refused = up.run("up --detach --fresh");
+    assert_eq!(refused.status.code(), Some(2), "nobody can be asked here");
+    assert!(text(&refused.stderr).contains("this deletes the data of n1, n2, n3"), "{}", text(&refused.stderr));
+    assert!(up.table(0, "up --detach --fresh --yes").contains("Deleted the previous cluster's data"));
+    assert_eq!(up.table(0, "balance 3001"), "10\n");
+}
+
+#[test]
+fn an_audit_without_a_still_moment_is_not_clean() {
+    use drachma_admin::audit::{Verdict, audit};
+
+    let rig = crate::support::Rig::small("not_still");
+    // With no time to wait it has one round of totals, like an audit under load that never gets two equal ones.
+    until("only the sums are missing", || {
+        let report = rig.block_on(audit(&rig.client, None, std::iter::empty(), std::time::Duration::ZERO));
+        assert_eq!(report.verdict, Verdict::Incomplete, "{report:?}");
+        report.findings == ["the groups kept changing, so their sums were not compared"]
+    });
+}

@@ -1,0 +1,80 @@
+//! Dates on real processes, one of which has a wall clock that is an hour ahead.
+
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use drachma_client::Status;
+use drachma_config::Settings;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_protocol::model::{List, ListOf, ListedRows, Pend, PendingState, Posted};
+use drachma_protocol::time::{Date, Span};
+
+use crate::support::{PATIENCE, Rig, text, transfer};
+
+const G1: GroupId = GroupId(1);
+const G2: GroupId = GroupId(2);
+/// Longer than any of this takes, and much shorter than the hour.
+const MINUTE: Span = Span::from_millis(60_000);
+
+fn now() -> Date {
+    Date(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros()).unwrap())
+}
+
+impl Rig {
+    fn rows(&self, group: GroupId, of: ListOf, until: Option<Date>) -> ListedRows {
+        let list = List { of, newest: true, since: None, until, from: None, limit: 10 };
+        self.block_on(self.client.list(group, list, Some(PATIENCE))).unwrap().rows
+    }
+
+    fn posted(&self, group: GroupId, account: u128, until: Option<Date>) -> Vec<Posted> {
+        match self.rows(group, ListOf::Account(AccountId(account)), until) {
+            ListedRows::Posted(rows) => rows,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Makes a transfer between two groups, and returns its date, which must be correct and the same in both.
+    fn dated(&self, id: u128) -> Date {
+        let before = now();
+        let answer = self.block_on(self.client.transfer(transfer(id, 1, 3001, 1), Some(PATIENCE)));
+        assert_eq!(answer.status, Status::Committed);
+        let sides = [self.posted(G1, 1, None)[0], self.posted(G2, 3001, None)[0]];
+        assert_eq!(sides.map(|row| row.transfer.id), [TransferId(id); 2], "a list waits for what was committed");
+        assert_eq!(sides[0].posted_at, sides[1].posted_at);
+        let date = sides[0].posted_at;
+        assert!(date + MINUTE > before && date < now() + MINUTE, "{date:?} instead of {before:?}");
+        date
+    }
+}
+
+#[test]
+fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
+    let clocks = "\n[chaos]\nallowed = true\nclocks.n1 = \"1h\"\n";
+    let settings = Settings::parse(&format!("{}{clocks}", Settings::by_range().to_toml()), "cluster.toml").unwrap();
+    let mut rig = Rig::start_with("dates", settings);
+    let first = rig.dated(1);
+    assert!(rig.posted(G1, 1, Some(first)).is_empty(), "the moment itself is not included");
+    rig.until("the wrong clock is named", || text(&rig.cli(&["status"]).stdout).contains("n1 +3600"));
+
+    // The timeout expires while all nodes are down.
+    let pend = Pend { transfer: transfer(2, 1, 2, 3), timeout: Some(Span::from_millis(1)) };
+    assert_eq!(rig.block_on(rig.client.pend(pend, Some(PATIENCE))).status, Status::Committed);
+    for node in rig.nodes() {
+        rig.cluster.kill(node).unwrap();
+    }
+    rig.start_all();
+    let leader = rig.await_leader(G1, None);
+    assert!(rig.dated(3) > first, "{leader} goes on");
+    let end = Instant::now() + PATIENCE;
+    loop {
+        let ListedRows::Pending(rows) = rig.rows(G1, ListOf::Pending(AccountId(1)), None) else { panic!("pending") };
+        if rows[0].state == PendingState::Expired && rows[0].ended_at >= rows[0].expires_at {
+            break;
+        }
+        assert!(Instant::now() < end, "its time is over: {rows:?}");
+    }
+
+    let refused = rig.cli(&["transfer", "1", "2", "3", "--pending", "--expires", "0s"]);
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("more than 0"), "{}", text(&refused.stderr));
+    assert_eq!(rig.members(G1)[0], NodeId(1), "the wrong clock is the first leader's");
+}

@@ -1,0 +1,147 @@
+//! A client that knows what every answer must be: a payment is a function of its number.
+
+use drachma_protocol::rng::Rng;
+use serde_json::{Value, json};
+
+use super::{Checked, End};
+use crate::http::api::{Api, Reply};
+use crate::support::{PATIENCE, Rig};
+
+const ACCOUNTS: usize = 12;
+/// Payments in a batch.
+const BATCH: usize = 200;
+
+/// The payer and the payee of a payment. Its amount is its number plus one.
+fn parties(number: usize) -> [usize; 2] {
+    [number % ACCOUNTS, (number + 1 + number / ACCOUNTS % (ACCOUNTS - 1)) % ACCOUNTS]
+}
+
+fn payment(number: usize) -> Value {
+    let [from, to] = parties(number).map(|account| format!("a{account}"));
+    let mut rng = Rng::new(number as u64);
+    // It does not shrink much in a packed page.
+    let note = [(); 8].map(|()| format!("{:032x}", rng.next_u128())).concat();
+    let transfer = json!({"ledger": "PTS", "from": from, "to": to, "amount": (number + 1).to_string()});
+    json!({"id": format!("pay:{number}"), "transfers": [transfer], "metadata": {"note": note}})
+}
+
+fn require(is_right: bool, evidence: impl FnOnce() -> String) -> Checked {
+    if is_right { Ok(()) } else { Err((End::WrongAnswer, evidence())) }
+}
+
+/// The body of a response that must be 200.
+fn body(reply: Reply) -> Checked<Value> {
+    match reply.status {
+        200 => Ok(reply.json),
+        429 | 503 => Err((End::GroupDown, reply.text)),
+        _ => Err((End::WrongAnswer, reply.text)),
+    }
+}
+
+pub(super) struct Books {
+    api: Api,
+    /// Those of the acknowledged payments. A payment that was lost and is made again gets another.
+    pub(super) dates: Vec<String>,
+    pads: usize,
+}
+
+impl Books {
+    pub(super) fn of(rig: &Rig, dates: Vec<String>) -> Books {
+        Books { api: Api::new(rig), pads: dates.len() * 1000, dates }
+    }
+
+    /// Creates the ledger and its accounts.
+    pub(super) fn open(rig: &Rig) -> Books {
+        let books = Books::of(rig, Vec::new());
+        books.api.put("/v1/ledgers/PTS", json!({"number": 7, "scale": 0})).is(201);
+        for account in 0..ACCOUNTS {
+            books.api.put(&format!("/v1/ledgers/PTS/accounts/a{account}"), json!({"rule": "none"})).is(201);
+        }
+        books
+    }
+
+    /// Adds about 64 KB to the log of each group.
+    pub(super) fn pad(&mut self) {
+        self.pads += 1;
+        let write = |part| json!({"key": format!("{part}/pad"), "put": "padding.".repeat(1_000)});
+        self.api.pay(&format!("pad:{}", self.pads), &json!({"writes": Vec::from_iter((0..8).map(write))})).is(201);
+    }
+
+    /// Sends payments until each has a final answer, which must be their record. Returns their dates.
+    fn send(&self, numbers: &[usize]) -> Checked<Vec<String>> {
+        let payments = Vec::from_iter(numbers.iter().copied().map(payment));
+        let end = std::time::Instant::now() + PATIENCE;
+        let answer = loop {
+            match body(self.api.post("/v1/batch", json!({"transactions": payments})))? {
+                answer if answer["unknown"] == 0 => break answer,
+                answer if std::time::Instant::now() > end => {
+                    return Err((End::GroupDown, format!("{:.500}", answer.to_string())));
+                }
+                _ => {}
+            }
+        };
+        let date = |(index, payment): (usize, &Value)| {
+            let (result, record) = (&answer["results"][index], &answer["results"][index]["transaction"]);
+            let is_right = result["status"] == 201 && record["metadata"] == payment["metadata"];
+            require(is_right, || format!("{} got {result}", payment["id"])).map(|()| record["at"].to_string())
+        };
+        payments.iter().enumerate().map(date).collect()
+    }
+
+    /// Makes new payments.
+    pub(super) fn pay(&mut self, count: usize) -> Checked {
+        for numbers in Vec::from_iter(self.dates.len()..self.dates.len() + count).chunks(BATCH) {
+            let dates = self.send(numbers)?;
+            self.dates.extend(dates);
+        }
+        Ok(())
+    }
+
+    /// The sum of all payments.
+    pub(super) fn turnover(&self) -> usize {
+        (1..=self.dates.len()).sum()
+    }
+
+    /// The changes of an account's balance, by their sizes.
+    fn entries(&self, account: usize) -> impl Iterator<Item = i64> {
+        let side = move |number| parties(number).iter().position(|party| *party == account);
+        (0..self.dates.len()).filter_map(move |number| Some([-1, 1][side(number)?] * (number as i64 + 1)))
+    }
+
+    /// Repeats every payment, and compares all records, statements and balances.
+    pub(super) fn check(&self) -> Checked {
+        for numbers in Vec::from_iter(0..self.dates.len()).chunks(BATCH) {
+            for (number, date) in numbers.iter().zip(self.send(numbers)?) {
+                require(date == self.dates[*number], || format!("pay:{number} was made again, at {date}"))?;
+            }
+        }
+        for account in 0..ACCOUNTS {
+            let (mut listed, mut query) = (Vec::new(), Some("limit=1000".to_owned()));
+            while let Some(asked) = query {
+                let page = body(self.api.get(&format!("/v1/ledgers/PTS/accounts/a{account}/entries?{asked}")))?;
+                let amount = |entry: &Value| entry["amount"].as_str().unwrap().parse::<i64>().unwrap();
+                listed.extend(page["data"].as_array().unwrap().iter().map(amount));
+                query = page["next"].as_str().map(|next| format!("cursor={next}"));
+            }
+            listed.sort_by_key(|amount| amount.abs());
+            require(self.entries(account).eq(listed.iter().copied()), || format!("a{account} lists {listed:?}"))?;
+        }
+        self.check_balances(&self.api)
+    }
+
+    fn check_balances(&self, api: &Api) -> Checked {
+        (0..ACCOUNTS).try_for_each(|account| {
+            let found = body(api.get(&format!("/v1/ledgers/PTS/accounts/a{account}")))?;
+            let expected = self.entries(account).sum::<i64>().to_string();
+            require(found["balance"] == expected, || format!("expected {expected}, got {found}"))
+        })
+    }
+
+    /// For a group that may wait for its last replica, but must not guess.
+    pub(super) fn check_balances_if_served(&self) -> Checked {
+        match self.check_balances(&self.api.with("Prefer", "wait=8")) {
+            Err((End::GroupDown, _)) => Ok(()),
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The matrix of disk faults: each trial damages files of three nodes, of which every unit keeps a good copy, and no operator helps.
+//!
+//! All trials start from a copy of one cluster with history files, snapshots and several log segments. `./check.sh disks` runs them.
+//! `DRACHMA_FAULTS` selects some by comma-separated parts of their names, and `DRACHMA_RANDOM_FAULTS` is the number of random ones.
+
+mod books;
+mod faults;
+mod sectors;
+mod wounds;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::time::{Duration, Instant, SystemTime};
+
+use drachma::local::data;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::rng::Rng;
+
+use crate::support::tls::TLS;
+use crate::support::{PATIENCE, Rig, Scratch, configuration, seed, setting, skip, text, until};
+use books::Books;
+use faults::{Fault, Kind, State};
+use sectors::Disk;
+use wounds::Wound;
+
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// How a trial ends. Only the first passes.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum End {
+    Healed,
+    /// A process has ended, or refuses to start.
+    NodeDown,
+    /// A request gets no final answer.
+    GroupDown,
+    WrongAnswer,
+    /// The damage stays on the disk of a cluster that calls itself healthy.
+    Unnoticed,
+    /// The cluster serves, but does not become healthy.
+    NeedsOperator,
+    /// The test itself has failed.
+    NotTried,
+}
+
+const ENDS: [(End, &str); 7] = [
+    (End::Healed, "healed"),
+    (End::NodeDown, "node down"),
+    (End::GroupDown, "group down"),
+    (End::WrongAnswer, "wrong answer"),
+    (End::Unnoticed, "harmful and unnoticed"),
+    (End::NeedsOperator, "needs an operator"),
+    (End::NotTried, "not tried"),
+];
+
+/// A failed trial, with the evidence.
+type Checked<T = ()> = Result<T, (End, String)>;
+
+/// Two groups on three nodes, whose history files have 64 rows each.
+fn settings(snapshot_every_bytes: u64) -> String {
+    configuration(3, &[&[1, 2, 3], &[1, 2, 3]])
+        + &format!(
+            "[chaos]\nallowed = true\nsmall_tables = true\n\
+             [storage]\nsegment_bytes = 1048576\nsnapshot_every_bytes = {snapshot_every_bytes}\nscrub_every = \"6s\"\n"
+        )
+}
+
+/// Runs a program that must succeed.
+fn run(command: &mut Command) {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", text(&output.stderr));
+}
+
+/// A stopped cluster, from which the trials start.
+struct Base {
+    scratch: Scratch,
+    dates: Vec<String>,
+    /// An earlier snapshot of each node.
+    snapshots: BTreeMap<NodeId, Vec<u8>>,
+}
+
+/// Starts a copy of the directories in `data`, on a `disk` if there is one. Only damage makes it take a snapshot.
+fn copy_of(data: &Path, disk: Option<&Disk>) -> Rig {
+    let scratch = Scratch::new("disks");
+    scratch.file("cluster.toml", &(settings(256 << 20) + TLS));
+    let copy = scratch.0.join("data");
+    match disk {
+        Some(disk) => std::os::unix::fs::symlink(disk.path(), &copy).unwrap(),
+        None => std::fs::create_dir(&copy).unwrap(),
+    }
+    // Unlike the standard library, it keeps hard links.
+    run(Command::new("cp").arg("-a").args(["n1", "n2", "n3", "tls"].map(|name| data.join(name))).arg(copy.join(".")));
+    Rig::resume("disks", scratch)
+}
+
+fn directory(rig: &Rig, node: NodeId) -> PathBuf {
+    data::directory(rig.cluster.data(), node)
+}
+
+impl Base {
+    fn prepare() -> Checked<Base> {
+        let mut first = Rig::with_http("disks", &settings(1 << 20));
+        let mut books = Books::open(&first);
+        let mut snapshots = BTreeMap::new();
+        for payments in [20, 480] {
+            books.pay(payments)?;
+            let applied = NODES.map(|node| first.replica(node, 1).applied.0).into_iter().max().unwrap();
+            // Until the log has recorded a new snapshot, the old one stays, and a start goes back to it.
+            while NODES.iter().any(|node| wounds::snapshot_slots(&directory(&first, *node)).min() < Some(applied)) {
+                books.pad();
+                // Or the log would grow for as long as a slow disk takes, and every start would replay it.
+                until("the snapshots are written", || {
+                    !NODES.iter().any(|node| wounds::writes_snapshot(&directory(&first, *node)))
+                });
+            }
+            if payments == 20 {
+                first.cluster.stop_all().unwrap();
+                snapshots = NODES.map(|node| (node, wounds::snapshot_bytes(&directory(&first, node)))).into();
+                first.start_all();
+            }
+        }
+        first.cluster.stop_all().unwrap();
+
+        let mut rig = copy_of(first.cluster.data(), None);
+        let mut books = Books::of(&rig, books.dates);
+        let segments = |node: NodeId| wounds::segments(&directory(&rig, node)).len();
+        // At least one full segment after every snapshot.
+        let wanted = NODES.map(|node| (node, segments(node) + 2));
+        while wanted.iter().any(|(node, count)| segments(*node) < *count) {
+            books.pay(2)?;
+            books.pad();
+        }
+        rig.cluster.stop_all().unwrap();
+        Ok(Base { scratch: rig.scratch, dates: books.dates, snapshots })
+    }
+}
+
+/// One fault, on its own cluster.
+struct Trial<'a> {
+    base: &'a Base,
+    fault: &'a Fault,
+    disk: Option<&'a Disk>,
+    rig: Rig,
+    books: Books,
+}
+
+impl Trial<'_> {
+    fn run(&mut self) -> Checked {
+        let state = self.fault.state;
+        // The elections and these payments make the files differ from their older versions.
+        (0..10).try_for_each(|_| self.books.pay(2))?;
+        match state {
+            State::Stopped | State::Late => {
+                // Nodes that stop together hand over, and the third might miss entries that the other two then lose.
+                self.rig.cluster.stop(&NODES[..1]).unwrap();
+                self.rig.cluster.stop(&NODES[1..]).unwrap();
+            }
+            State::Crashed => {
+                self.await_summaries()?;
+                self.rig.cluster.kill_all(&NODES).unwrap();
+            }
+            State::Running | State::Cold => {}
+        }
+        let strike = |(node, harm): (NodeId, _)| {
+            wounds::inflict(self.base, (node, &directory(&self.rig, node)), harm, self.disk)
+        };
+        let wounds: Vec<Wound> = NODES.into_iter().zip(&self.fault.harms).map(strike).collect();
+        if state == State::Late {
+            self.start(&NODES[..2])?;
+            self.books.check_balances_if_served()?;
+        }
+        self.start(&NODES)?;
+        if state != State::Cold {
+            self.read_everything()?;
+        }
+        self.await_healing(&wounds)?;
+
+        // The repairs must be durable, and complete.
+        self.check_processes()?;
+        self.rig.cluster.stop(&NODES).unwrap();
+        for node in NODES {
+            let directory = directory(&self.rig, node).display().to_string();
+            self.command(&format!("disk check {directory}")).map_err(|said| (End::Unnoticed, said))?;
+        }
+        self.start(&NODES)?;
+        self.books.check()?;
+        self.command("audit").map_err(|said| (End::WrongAnswer, said))?;
+        self.check_processes()
+    }
+
+    /// A majority that loses entries after its last summaries must wait, so these have to cover the payments so far.
+    fn await_summaries(&mut self) -> Checked {
+        let paid = SystemTime::now() + Duration::from_millis(100);
+        self.eventually(|it| {
+            let written = |node| directory(&it.rig, node).join("summary").metadata().and_then(|it| it.modified());
+            let are_new = NODES.into_iter().all(|node| written(node).is_ok_and(|at| at > paid));
+            if are_new { Ok(()) } else { Err((End::NotTried, "a node writes no summary".to_owned())) }
+        })
+    }
+
+    fn start(&mut self, nodes: &[NodeId]) -> Checked {
+        nodes.iter().for_each(|node| self.rig.cluster.start(*node).unwrap());
+        let Rig { cluster, runtime, .. } = &mut self.rig;
+        let ready = nodes.iter().try_for_each(|node| runtime.block_on(cluster.wait_ready(*node, PATIENCE)));
+        ready.map_err(|error| (End::NodeDown, error.to_string()))
+    }
+
+    fn check_processes(&mut self) -> Checked {
+        let ended = NODES.into_iter().find(|node| self.rig.cluster.exit_status(*node).is_some());
+        ended.map_or(Ok(()), |node| Err((End::NodeDown, self.rig.cluster.last_words(node))))
+    }
+
+    /// Returns what a command has printed, as an error unless its exit status is 0.
+    fn command(&self, line: &str) -> Result<String, String> {
+        let output = self.rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "20s"])));
+        let said = text(&output.stdout) + &text(&output.stderr);
+        if output.status.success() { Ok(said) } else { Err(format!("`{line}`: {said}")) }
+    }
+
+    /// Keeps paying until `attempt` succeeds. That reads nothing old.
+    fn eventually<T>(&mut self, attempt: impl Fn(&Self) -> Checked<T>) -> Checked<T> {
+        let end = Instant::now() + PATIENCE;
+        loop {
+            self.check_processes()?;
+            self.books.pay(1)?;
+            match attempt(self) {
+                Err(_) if Instant::now() < end => std::thread::sleep(Duration::from_millis(500)),
+                result => return result,
+            }
+        }
+    }
+
+    /// Compares the books with each damaged replica as the leader, and then with a backup.
+    fn read_everything(&mut self) -> Checked {
+        for node in &NODES[..self.fault.harms.len().max(1)] {
+            self.eventually(|it| {
+                it.command(&format!("leader move g1 {node}")).map_err(|said| (End::NeedsOperator, said))
+            })?;
+            self.books.check()?;
+        }
+        self.command("backup saved").map_err(|said| (End::GroupDown, said))?;
+        self.command("backup verify saved").map_err(|said| (End::WrongAnswer, said))?;
+        let sums = self.command("trial-balance --ledger PTS --backup saved --output json");
+        match sums.map_err(|said| (End::WrongAnswer, said))? {
+            sums if sums.contains(&format!(r#""debits":"{}""#, self.books.turnover())) => Ok(()),
+            sums => Err((End::WrongAnswer, format!("the backup has {sums}"))),
+        }
+    }
+
+    fn await_healing(&mut self, wounds: &[Wound]) -> Checked {
+        let health = |it: &Self| it.command("health --ignore disk_low").map_err(|said| (End::NeedsOperator, said));
+        // The disks come first: on a busy machine, commands take the time of the repairs, which have a low priority.
+        let closed = self.eventually(|_| match wounds.iter().find(|wound| wound.is_open()) {
+            Some(wound) => Err((End::Unnoticed, format!("{wound} is still damaged"))),
+            None => Ok(()),
+        });
+        if !matches!(closed, Ok(()) | Err((End::Unnoticed, _))) {
+            return closed;
+        }
+        self.eventually(health).and(closed)
+    }
+}
+
+/// Runs a trial. With `DRACHMA_KEEP`, one that fails keeps its files.
+fn try_fault(base: &Base, fault: &Fault) -> Checked {
+    let not_tried = |_| (End::NotTried, "see the panic above".to_owned());
+    let disk = fault.has(Kind::Unreadable).then(|| catch_unwind(Disk::mount).map_err(not_tried)).transpose()?;
+    let rig =
+        catch_unwind(AssertUnwindSafe(|| copy_of(&base.scratch.0.join("data"), disk.as_ref()))).map_err(not_tried)?;
+    let books = Books::of(&rig, base.dates.clone());
+    let mut trial = Trial { base, fault, disk: disk.as_ref(), rig, books };
+    let result = catch_unwind(AssertUnwindSafe(|| trial.run())).unwrap_or_else(|panic| Err(not_tried(panic)));
+    // An exit explains every other failure.
+    let result = result.or_else(|failure| trial.check_processes().and(Err(failure)));
+    if result.is_err() && std::env::var_os("DRACHMA_KEEP").is_some() {
+        let kept = std::env::temp_dir().join(format!("drachma-{}", fault.to_string().replace(' ', "_")));
+        drop(Command::new("cp").arg("-aT").arg(trial.rig.cluster.data().join(".")).arg(&kept).output());
+        println!("kept: {}", kept.display());
+    }
+    result
+}
+
+#[test]
+#[ignore = "takes a quarter of an hour; `./check.sh disks` runs it"]
+fn every_fault_of_the_matrix_heals() {
+    let mut rng = Rng::new(seed("every_fault_of_the_matrix_heals"));
+    let mut faults = faults::all(&mut rng, setting("DRACHMA_RANDOM_FAULTS", 20));
+    if let Ok(parts) = std::env::var("DRACHMA_FAULTS") {
+        faults.retain(|fault| parts.split(',').any(|part| fault.to_string().contains(part)));
+    }
+    if faults.iter().any(|fault| fault.has(Kind::Unreadable))
+        && let Some(why) = Disk::obstacle()
+    {
+        skip(&format!("read errors need {why}"));
+        faults.retain(|fault| !fault.has(Kind::Unreadable));
+    }
+    assert!(!faults.is_empty(), "no fault is selected");
+    let base = Base::prepare().unwrap();
+    let (left, ends) = (Mutex::new(faults.iter()), Mutex::new(Vec::new()));
+    let next = || left.lock().unwrap().next();
+    let work = || {
+        while let Some(fault) = next() {
+            let begun = Instant::now();
+            let (end, evidence) = try_fault(&base, fault).err().unwrap_or((End::Healed, String::new()));
+            let (name, seconds) = (fault.to_string(), begun.elapsed().as_secs());
+            println!("{}", format!("{name:<40} {seconds:>3} s  {} {evidence}", ENDS[end as usize].1).trim_end());
+            ends.lock().unwrap().push(end);
+        }
+    };
+    let jobs = setting("DRACHMA_JOBS", std::thread::available_parallelism().unwrap().get() as u64);
+    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    let ends = ends.into_inner().unwrap();
+    let counts = ENDS.map(|(end, name)| format!("{} {name}", ends.iter().filter(|it| **it == end).count()));
+    println!("{} trials: {}", ends.len(), counts.join(", "));
+    assert!(ends.iter().all(|end| *end == End::Healed), "not every fault has healed");
+}

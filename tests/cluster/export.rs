@@ -1,0 +1,190 @@
+//! Exports and trial balances as of a moment, from a cluster and from its backup; and the export of moved accounts.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use drachma_protocol::message::cut::Check;
+use drachma_protocol::stream::chain::{Envelope, Link, Part};
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+use serde_json::Value;
+
+use super::shell::objects;
+use crate::support::{Rig, configuration, text};
+
+/// The objects that a command prints.
+#[track_caller]
+fn rows(rig: &Rig, line: &str) -> Vec<Value> {
+    let said = rig.says(0, &format!("{line} --output json"));
+    objects(&Vec::from_iter(said.lines().filter(|it| it.starts_with('{'))).join("\n"))
+}
+
+fn files(rig: &Rig, directory: &str) -> BTreeMap<String, String> {
+    let entries = fs::read_dir(rig.scratch.0.join(directory)).unwrap().map(Result::unwrap);
+    entries.map(|it| (it.file_name().into_string().unwrap(), fs::read_to_string(it.path()).unwrap())).collect()
+}
+
+/// These columns of the rows of ledger 978.
+fn columns(file: &str, names: &str) -> Vec<String> {
+    let line = |row: &Value| Vec::from_iter(names.split(' ').map(|name| row[name].as_str().unwrap_or("-"))).join(" ");
+    objects(file).iter().filter(|row| row["ledger"] == 978).map(line).collect()
+}
+
+fn printed(rig: &Rig, line: &str) -> String {
+    let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s"])));
+    assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+    text(&output.stdout)
+}
+
+#[test]
+fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
+    let mut rig = Rig::start("export", &configuration(2, &[&[1], &[2]]));
+    for line in [
+        "ledger define EUR --number 978 --scale 2",
+        "account create bank --ledger EUR --rule none --code 2",
+        "account create alice shop --ledger EUR",
+        "transfer bank alice 50.00 --ledger EUR --name top-up --reference inv-1",
+        "transfer alice shop 15.00 --ledger EUR --hold --name card",
+        "transfer 1 1001 3",
+        "account move 1 g2",
+    ] {
+        rig.says(0, line);
+    }
+    let trial = |rig: &Rig, words: &str| {
+        ["EUR", "1"].map(|ledger| printed(rig, &format!("trial-balance --ledger {ledger} --as csv{words}")))
+    };
+    let live = trial(&rig, "");
+    assert!(
+        live[0].starts_with("code,accounts,debits,credits,balance\n") && live[0].ends_with("all,3,50.00,50.00,0.00\n")
+    );
+    let cursor = format!("--cursor {}", rows(&rig, "export then")[0]["cursor"].as_str().unwrap());
+    rig.says(0, "transfer capture card 12.00 --name paid");
+    let at = format!("--at {}", rows(&rig, "account statement shop --ledger EUR")[1]["at"].as_str().unwrap());
+
+    rig.says(0, &format!("export dated {at} --as jsonl"));
+    let dated = files(&rig, "dated");
+    let accounts = "name balance debits_pending";
+    assert_eq!(columns(&dated["accounts.jsonl"], accounts), ["alice 5000 1500", "bank -5000 0", "shop 0 0"]);
+    assert_eq!(columns(&dated["transfers.jsonl"], "name reference credit_name amount"), ["top-up inv-1 alice 5000"]);
+    assert_eq!(columns(&dated["holds.jsonl"], "name state posted"), ["card pending 0"]);
+    assert_eq!(columns(&dated["ledgers.jsonl"], "name"), ["EUR"]);
+    for moment in [&at, &cursor] {
+        assert_eq!(trial(&rig, &format!(" {moment}")), live, "{moment}");
+    }
+    rig.says(0, "backup saved");
+    let streams = ["", " --keys k", " --ledger EUR --account shop", &cursor.replace("--cursor", " --from")]
+        .map(|words| (format!("changes --backup saved{words}"), printed(&rig, &format!("changes{words}"))));
+    saves_moved_accounts(&rig);
+    refuses_bad_input(&rig, &cursor);
+    escapes_text_in_files_and_output(&rig);
+
+    for node in rig.nodes() {
+        rig.cluster.kill(node).unwrap();
+    }
+    rig.says(0, &format!("export dated-again {at} --as jsonl --backup saved"));
+    rig.says(0, &format!("export then-again {cursor} --backup saved"));
+    assert!(files(&rig, "dated-again") == dated && files(&rig, "then-again") == files(&rig, "then"));
+    assert_eq!(trial(&rig, &format!(" {at} --backup saved")), live);
+    rig.says(0, "export end --as jsonl --backup saved");
+    let end = files(&rig, "end");
+    assert_eq!(columns(&end["accounts.jsonl"], accounts), ["alice 3800 0", "bank -5000 0", "shop 1200 0"]);
+    assert_eq!(columns(&end["holds.jsonl"], "name state posted"), ["card posted 1200"]);
+    for (line, expected) in streams {
+        assert!(!expected.is_empty() && printed(&rig, &line) == expected, "{line}");
+    }
+    rig.expect(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
+    refuses_wrong_books(&rig, &at);
+}
+
+/// Adds a check that the books do not match to the last object, which stays intact.
+fn refuses_wrong_books(rig: &Rig, at: &str) {
+    let last = fs::read_dir(rig.scratch.0.join("saved/changes")).unwrap().map(|it| it.unwrap().path()).max().unwrap();
+    let envelope = Envelope::open(&fs::read(&last).unwrap().into()).unwrap();
+    let mut link: Link = from_slice(&envelope.content).unwrap();
+    link.parts.push(Part::Check(Check { cut: link.tip.end, sums: Default::default(), keys: None }).pack().unwrap());
+    fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
+    for command in ["export wrong", "trial-balance --ledger EUR"] {
+        rig.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
+    }
+}
+
+fn escapes_text_in_files_and_output(rig: &Rig) {
+    // As TOML, in CSV, and in JSON.
+    let references = [
+        (r"a\u0000b", r"a\u{0}b", r"a\u{0}b"),
+        (r"a\r\n\\.\nb", r"a\u{d}\u{a}\.\u{a}b", "a\r\n\\.\nb"),
+        (r"\u001b[2K\u009b\u202e", "\\u{1b}[2K\\u{9b}\u{202e}", "\u{1b}[2K\u{9b}\u{202e}"),
+        (r"C:\\u \\u{0}", r"C:\u \u{5c}u{0}", r"C:\u \u{5c}u{0}"),
+    ];
+    for (index, (reference, ..)) in references.iter().enumerate() {
+        for (name, operation) in [("paid", "transfer"), ("held", "pend")] {
+            let text = format!(
+                "ledger = 'EUR'\nname = '{name}-{index}'\nreference = \"{reference}\"\n\
+                 [[operations]]\n{operation} = {{ debit = 'bank', credit = 'shop', amount = '1.00' }}"
+            );
+            rig.scratch.file("text.toml", &text);
+            rig.says(0, "txn text.toml");
+        }
+    }
+    rig.says(0, "export text");
+    rig.says(0, "export text-json --as jsonl");
+    let (csv, json) = (files(rig, "text"), files(rig, "text-json"));
+    for (index, (_, in_csv, in_json)) in references.iter().enumerate() {
+        for (file, name) in [("transfers", format!("paid-{index}")), ("holds", format!("held-{index}"))] {
+            assert!(csv[&format!("{file}.csv")].contains(&format!("\",{name},{in_csv},")), "{name}");
+            let found = columns(&json[&format!("{file}.jsonl")], "name reference");
+            assert!(found.contains(&format!("{name} {in_json}")), "{found:?}");
+        }
+    }
+    let hostile = "\u{1b}[2K\u{9b}\u{202e}";
+    rig.says(0, &format!("put k/{hostile} {hostile}"));
+    for (status, line) in [
+        (0, "account statement shop --ledger EUR".to_owned()),
+        (0, "lookup paid-2".to_owned()),
+        (0, "lookup held-2 --output json".to_owned()),
+        (0, "scan k/".to_owned()),
+        (0, "log all".to_owned()),
+        (0, format!("backup b{hostile}")),
+        (2, format!("balance 1 --level {hostile}")),
+    ] {
+        let said = rig.says(status, &line);
+        assert!(said.contains("202e") && !said.contains(['\0', '\u{1b}', '\u{9b}', '\u{202e}']), "{line:?}: {said:?}");
+    }
+}
+
+fn saves_moved_accounts(rig: &Rig) {
+    assert_eq!(rows(rig, "reshard export hosts.txt")[0]["moves"], 1);
+    // As after a restore.
+    rig.says(0, "account move 1 g1");
+    rig.expect(2, "reshard export hosts.txt", "hosts.txt exists");
+    rig.expect(0, "reshard apply hosts.txt", "1 account moved");
+    rig.says(0, "reshard export hosts-again.txt");
+    let [first, second] = ["hosts.txt", "hosts-again.txt"].map(|name| fs::read(rig.scratch.0.join(name)).unwrap());
+    assert_eq!(text(&first), text(&second));
+}
+
+fn refuses_bad_input(rig: &Rig, cursor: &str) {
+    let unreached = format!("{}-7fffffffffffffff", &cursor[.."--cursor ".len() + 32]);
+    for (status, words, part) in [
+        (2, "then".to_owned(), "then exists"),
+        (2, "missing/bad".to_owned(), "cannot write missing/bad"),
+        (2, "bad --at 2200-01-01".to_owned(), "in the future"),
+        (2, format!("bad --at {} --backup saved", drachma_formats::date::now()), "outside the backup"),
+        (2, format!("bad {unreached} --backup saved"), "outside the backup"),
+        (2, format!("bad --cursor {:032x}-{:016x}", 1, 1), "another cluster"),
+        (3, format!("bad {unreached}"), "`drachma status`"),
+    ] {
+        rig.expect(status, &format!("export {words}"), part);
+    }
+
+    // This export cannot end by itself, so it is killed while it runs.
+    let left = || {
+        let names = fs::read_dir(&rig.scratch.0).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+        Vec::from_iter(names.filter(|name| name.starts_with("bad")))
+    };
+    assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
+    let mut export = rig.spawn(&format!("export bad {unreached} --timeout 10m"));
+    rig.until("the export has begun", || !left().is_empty());
+    export.kill().unwrap();
+    export.wait().unwrap();
+    assert!(left().iter().all(|it| it.starts_with("bad.partial-") && !files(rig, it).contains_key("export.json")));
+}

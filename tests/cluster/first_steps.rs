@@ -1,0 +1,243 @@
+//! What a new user meets first: `up --single`, `up --port`, the example in the help, and the usual mistakes.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Stdio;
+
+use drachma::local::{DirectoryLock, ports};
+use serde_json::Value;
+
+use crate::support::{Scratch, command, text};
+
+/// A directory in which a user runs commands. Its nodes stop when this is dropped.
+struct Desk(Scratch);
+
+impl Desk {
+    fn new(name: &str) -> Desk {
+        Desk(Scratch::new(name))
+    }
+
+    fn words(line: &str) -> Vec<&str> {
+        line.split_whitespace().chain(["--timeout", "30s"]).collect()
+    }
+
+    #[track_caller]
+    fn says(&self, line: &str) -> String {
+        let output = self.0.run(&Desk::words(line));
+        assert!(output.status.success() && !text(&output.stderr).contains("warning"), "{line}: {output:?}");
+        text(&output.stdout)
+    }
+
+    #[track_caller]
+    fn refuses(&self, line: &str, status: i32, part: &str) {
+        self.0.refused(&Desk::words(line), status, &[part]);
+    }
+
+    /// Starts the cluster, and returns the HTTP port of each node.
+    #[track_caller]
+    fn up(&self, options: &str) -> Vec<u16> {
+        let up: Value = serde_json::from_str(&self.says(&format!("up --detach --output json {options}"))).unwrap();
+        let port = |url: &Value| url.as_str().unwrap().rsplit(':').next().unwrap().parse().unwrap();
+        up["http"].as_array().unwrap().iter().map(port).collect()
+    }
+
+    /// Lets commands begin at the same moment, once each has found the data directory in use. Returns their exit statuses, and
+    /// their standard errors.
+    fn race<const N: usize>(&self, lines: [&str; N]) -> [(i32, String); N] {
+        let lock = DirectoryLock::create(self.0.0.join("data").as_path()).unwrap();
+        let waiting = lines.map(|line| {
+            let mut command = command(&self.0.0, &Desk::words(line));
+            let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+            assert!(said.any(|it| it.contains("waiting for another command")), "`{line}` has not waited");
+            (child, said)
+        });
+        drop(lock);
+        waiting.map(|(mut child, said)| (child.wait().unwrap().code().unwrap(), said.collect()))
+    }
+
+    /// The response to a request with the owner's token.
+    fn get(&self, port: u16, path: &str) -> String {
+        let token = std::fs::read_to_string(self.0.path("data/tls/owner.token")).unwrap();
+        let headers = format!(
+            "Host: localhost\r\nConnection: close\r\nPrefer: wait=30\r\nAuthorization: Bearer {}",
+            token.trim()
+        );
+        let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
+        stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+}
+
+impl Drop for Desk {
+    fn drop(&mut self) {
+        self.0.run(&["down"]);
+    }
+}
+
+/// The first of `count` ports in a row, which stay reserved while the first value exists.
+fn row_of_ports(count: usize) -> (ports::Ports, u16) {
+    let taken = ports::take(45, drachma::id::random().unwrap() as u64).unwrap();
+    let is_row = |row: &&[u16]| row.windows(2).all(|pair| pair[1] == pair[0] + 1);
+    let first = taken.ports.windows(count).find(is_row).expect("ports in a row")[0];
+    (taken, first)
+}
+
+#[test]
+fn the_example_in_the_help_works_beside_another_cluster() {
+    let (desk, other) = (Desk::new("example"), Desk::new("other"));
+    let help = text(&desk.0.run(&["--help"]).stdout);
+    let example: Vec<&str> = help.lines().take(8).filter_map(|line| line.strip_prefix("  drachma ")).collect();
+    let Some([(up, _), (transfer, _), (balance, expected)]) = example
+        .iter()
+        .map(|line| line.split_once("# "))
+        .collect::<Option<Vec<_>>>()
+        .and_then(|it| <[_; 3]>::try_from(it).ok())
+    else {
+        panic!("{help}")
+    };
+    assert!(desk.says(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
+    let [port] = other.up("--single --port 0")[..] else { panic!("one node") };
+    desk.says(transfer);
+    assert_eq!(format!("prints {}", desk.says(balance).trim()), expected);
+    assert_eq!(other.says(balance), "10\n");
+    assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
+}
+
+#[test]
+fn commands_that_start_and_stop_a_cluster_take_turns() {
+    let (desk, (_ports, port)) = (Desk::new("turns"), row_of_ports(2));
+    let up = format!("up --detach --single --port {port}");
+    let fresh = format!("{up} --fresh --yes");
+    let mut ended = desk.race([up.as_str(), &up, &fresh]);
+    ended.sort();
+    assert_eq!(ended.each_ref().map(|(status, _)| *status), [0, 2, 2], "{ended:?}");
+    assert!(ended[1..].iter().all(|(_, said)| said.contains("n1 is already running")), "{ended:?}");
+    desk.says("put a b");
+
+    // In either order, no node is left that `down` cannot find.
+    desk.says("stop n1");
+    assert_eq!(desk.race(["down", "start n1"])[0].0, 0);
+    assert!(TcpStream::connect(("127.0.0.1", port + 1)).is_err());
+    let [(started, _), (stopped, _)] = desk.race([up.as_str(), "down"]);
+    assert_eq!((started, TcpStream::connect(("127.0.0.1", port + 1)).is_ok()), (0, stopped != 0));
+}
+
+#[test]
+fn a_directory_keeps_single_and_port_until_it_is_fresh() {
+    let (desk, (_ports, port)) = (Desk::new("kept"), row_of_ports(6));
+    let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']";
+    let config = |name: &str| format!("[cluster]\nname = '{name}'\nbase_port = {}\n[tls]\n{nodes}", port + 3);
+    desk.0.file("cluster.toml", &config("shop"));
+    assert_eq!(desk.up(&format!("--single --port {port}")), [port]);
+    desk.says("put a b");
+    for line in ["stop n1", "start all", "health", "audit", "config check", "down"] {
+        desk.says(line);
+    }
+    assert_eq!(desk.up(""), [port]);
+    assert!(desk.says("node list").contains(&format!("127.0.0.1:{}", port + 1)));
+    desk.refuses("up --single", 2, "n1 is already running");
+
+    // Another cluster's configuration is not changed, though it has the same data directory.
+    desk.0.file("remote.toml", &config("remote"));
+    desk.refuses("stop n4 --config remote.toml", 2, "there is no node n4 in remote.toml\n");
+
+    desk.says("down");
+    assert_eq!(desk.up(&format!("--port {}", port + 4)), [port + 4]);
+    assert!(desk.says("get a").contains('b'));
+    desk.says("down");
+    assert_eq!(desk.up("--fresh --yes"), [port + 2, port + 1, port]);
+    desk.says("down");
+    desk.refuses("up --single", 2, "add --fresh to delete it");
+    // As on one host of that cluster.
+    std::fs::remove_dir_all(desk.0.path("data/n3")).unwrap();
+    std::fs::rename(desk.0.path("data/n2"), desk.0.path("n2")).unwrap();
+    desk.refuses("up --single", 2, "has a cluster of several nodes");
+    std::fs::rename(desk.0.path("n2"), desk.0.path("data/n2")).unwrap();
+    assert_eq!(desk.up("--single --fresh --yes"), [port + 2]);
+    assert!(!desk.0.0.join("data/n2").exists());
+}
+
+#[test]
+fn port_moves_every_port_of_every_node_or_changes_nothing() {
+    let (desk, (_ports, first)) = (Desk::new("moved"), row_of_ports(14));
+    let nodes = "[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']";
+    desk.0.file("cluster.toml", &format!("[tls]\n[metrics]\naddress = '127.0.0.1:7103'\n{nodes}"));
+    let port = first + 1;
+    for (offset, verb) in [(0, "serve HTTP"), (1, "listen"), (3, "serve metrics")] {
+        let _holder = TcpListener::bind(("127.0.0.1", port + offset)).unwrap();
+        desk.refuses(&format!("up --port {port}"), 2, &format!("{} is in use, so n1 cannot {verb}", port + offset));
+    }
+    desk.refuses("up --port 65535", 2, "cluster.toml with --port 65535: port 7101 would move to 65536");
+    assert!(!desk.0.0.join("data").exists());
+
+    desk.up(&format!("--port {port}"));
+    desk.says("up --join n2");
+    desk.says("down");
+    let port = port + 7;
+    assert_eq!(desk.up(&format!("--port {port}")), [port, port - 1]);
+    for node in 0..2 {
+        assert!(desk.get(port - node, "/v1/health").starts_with("HTTP/1.1 200"));
+        assert!(TcpStream::connect(("127.0.0.1", port + 1 + node)).is_ok());
+        assert!(desk.get(port + 3 + node, "/metrics").contains("drachma_"));
+    }
+    assert!((first..first + 7).all(|old| TcpListener::bind(("127.0.0.1", old)).is_ok()));
+}
+
+#[test]
+fn the_usual_mistakes_say_what_to_do() {
+    let desk = Desk::new("mistakes");
+    let port = desk.up("--single --port 0")[0];
+    desk.says("ledger define EUR --number 978 --scale 2");
+    desk.says("ledger define Points --number 7 --scale 0");
+
+    desk.says("token create shop --role poster --ledgers EUR,840 --names shop");
+    desk.says("cert user till --role poster --ledgers Points,EUR --names till");
+    let access = || std::fs::read_to_string(desk.0.path("data/tls/access.toml")).unwrap();
+    let before = access();
+    assert!(before.contains("ledgers = [978, 840]") && before.contains("ledgers = [7, 978]"), "{before}");
+
+    for command in ["token create", "cert user"] {
+        desk.refuses(&format!("{command} other --role reader --ledgers 978"), 2, "`--names all` allows every name");
+    }
+    let suggestion = "no ledger is named eur; did you mean EUR?";
+    desk.refuses("token create other --role poster --ledgers eur --names all", 2, suggestion);
+    desk.refuses("transfer a b 1.00 --ledger eur", 2, suggestion);
+    desk.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
+    desk.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
+    assert!(desk.get(port, "/v1/ledgers/eur").contains(suggestion));
+    desk.says("backup copy");
+    desk.refuses("trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
+    desk.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
+    desk.refuses("recover merge copy --suspense EUR=1", 2, "a stopped cluster cannot look up names");
+    assert!(text(&desk.0.run(&Desk::words("trial-balance")).stderr).contains("ledger 1 only"));
+
+    // With an identity, and without one.
+    for desk in [&desk, &Desk::new("elsewhere")] {
+        desk.refuses(&format!("status --endpoints 127.0.0.1:{port}"), 2, "this port serves HTTP");
+        desk.refuses(&format!("status --endpoints http://127.0.0.1:{port}"), 2, "this is a URL");
+    }
+    let response = desk.get(port + 1, "/v1/whoami");
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    let problem: Value = serde_json::from_str(body).unwrap();
+    assert!(
+        head.starts_with("HTTP/1.1 421") && head.contains(&format!("Content-Length: {}\r\n", body.len())),
+        "{head}"
+    );
+    assert!(problem["code"] == "wrong_cluster" && problem["title"] == "Wrong port", "{problem}");
+
+    desk.says("down");
+    let words =
+        ["token", "create", "other", "--role", "poster", "--ledgers", "EUR", "--names", "all", "--timeout", "100ms"];
+    desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "A number, such as 978, needs none"]);
+    assert_eq!(access(), before);
+    desk.says("token create other --role poster --ledgers 978 --names all");
+}
+
+#[test]
+fn the_page_on_testing_an_application_has_the_rust_code_that_runs_here() {
+    let (page, code) = (include_str!("../../docs/guides/test-an-application.md"), include_str!("application.rs"));
+    let code = code.split_once("\n\n").unwrap().1.replace("crate::support::BINARY", "\"drachma\"");
+    assert!(page.contains(&format!("```rust\n{code}```")), "the page and application.rs differ");
+}

@@ -1,0 +1,303 @@
+//! Floods: memory stays below the limit in `docs/reference/limits.md#memory`, and the cluster serves on.
+//!
+//! Small by default. `DRACHMA_FLOOD=full` uses 10,000 connections and 1 GiB of garbage.
+
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use drachma_client::{Client, Options, Status};
+use drachma_protocol::ids::{AccountId, DirectoryId, Epoch, GroupId, NodeId};
+use drachma_protocol::message::client::{Call, QueryCall, Request};
+use drachma_protocol::message::hello::{Caller, Hello};
+use drachma_protocol::message::operator::{AccountsCall, NoArguments, OperatorCall};
+use drachma_protocol::model::{CreateResult, List, ListOf, NewAccount, Operation};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::frame::{self, Kind};
+
+use crate::support::{BINARY, Heard, Line, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, transfer};
+
+const MIB: u64 = 1 << 20;
+/// Maximum growth of a node per connection whose client does not read: its task, its tables, and the allocator's
+/// overhead.
+const PER_CONNECTION: u64 = 16 << 10;
+/// The same with TLS, which adds keys, a certificate and a read buffer.
+pub(crate) const PER_TLS_CONNECTION: u64 = 24 << 10;
+/// Maximum growth for any input: the read buffer, incomplete frames, and the allocator's overhead.
+const GARBAGE: u64 = 32 * MIB;
+/// Responses that clients have not read, and waiting requests, doubled for the allocator's overhead.
+const UNREAD: u64 = 2 * 512 * MIB;
+
+pub(crate) fn full() -> bool {
+    std::env::var("DRACHMA_FLOOD").is_ok_and(|size| size == "full")
+}
+
+/// Resident memory of a process, in bytes.
+pub(crate) fn resident(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
+    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
+}
+
+/// Ten thousand connections need more file descriptors than the usual limit.
+pub(crate) fn raise_file_limit() {
+    let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    limit.current = limit.maximum;
+    rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).expect("a limit");
+}
+
+/// g1 on n1 to n3, g2 on n4 to n6. Each node runs on one thread, so that delays are visible.
+fn start(name: &str) -> (Rig, NodeId, u32) {
+    raise_file_limit();
+    let mut rig = Rig::start(name, &configuration(6, &[&[1, 2, 3], &[4, 5, 6]]));
+    rig.assert_serves(1);
+    let leader = rig.leader(1);
+    let pid = rig.pid(leader);
+    (rig, leader, pid)
+}
+
+/// The observations during a flood.
+#[derive(Debug, Default)]
+struct Meanwhile {
+    peak: u64,
+    transfers: u64,
+    slowest: Duration,
+}
+
+/// Runs `flood` on another thread. Meanwhile transfers are made one after the other, and memory is monitored.
+fn while_serving(rig: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwhile {
+    let over = AtomicBool::new(false);
+    let peak = AtomicU64::new(0);
+    let mut seen = Meanwhile::default();
+    let options = rig.cluster.client_options(Some(PATIENCE));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            flood();
+            over.store(true, Ordering::Release);
+        });
+        scope.spawn(|| {
+            while !over.load(Ordering::Acquire) {
+                peak.fetch_max(resident(pid), Ordering::Relaxed);
+                std::thread::sleep(Duration::from_millis(2));
+            }
+        });
+        rig.block_on(async {
+            let client = Client::connect(options).await.expect("a new client is accepted");
+            while !over.load(Ordering::Acquire) {
+                // There and back, within g1 and across groups.
+                let (debit, credit) = [(11, 12), (12, 11), (13, 1013), (1013, 13)][seen.transfers as usize % 4];
+                let began = Instant::now();
+                let answer =
+                    client.transfer(transfer(1 << 80 | u128::from(seen.transfers), debit, credit, 1), None).await;
+                assert_eq!(answer.status, Status::Committed, "{answer:?}");
+                seen.slowest = seen.slowest.max(began.elapsed());
+                seen.transfers += 1;
+            }
+        });
+    });
+    seen.peak = peak.into_inner().max(resident(pid));
+    assert!(seen.transfers > 0);
+    seen
+}
+
+#[track_caller]
+fn assert_bound(what: &str, before: u64, seen: &Meanwhile, bound: u64) {
+    let grown = seen.peak.saturating_sub(before);
+    println!(
+        "{what}: {:.1} MiB before, {:.1} MiB at most, {:.1} MiB more; the bound is {:.1} MiB more; meanwhile {} transfers, \
+         the slowest {:?}",
+        before as f64 / MIB as f64,
+        seen.peak as f64 / MIB as f64,
+        grown as f64 / MIB as f64,
+        bound as f64 / MIB as f64,
+        seen.transfers,
+        seen.slowest
+    );
+    assert!(grown <= bound, "{what}: the node has grown by {grown} bytes; {bound} were allowed");
+}
+
+/// Many requests in one write.
+fn requests(count: u64, group: u16, call: &Call) -> Vec<u8> {
+    let mut out = Vec::new();
+    for correlation in 0..count {
+        frame::encode(
+            &mut out,
+            frame::NEWEST,
+            Kind::Request,
+            correlation,
+            &Request { group: GroupId(group), call: call.clone() },
+        );
+    }
+    out
+}
+
+#[test]
+fn connections_that_never_read_cost_little_and_the_cluster_serves() {
+    let count = if full() { 10_000 } else { 1_000 };
+    let (mut rig, leader, pid) = start("connections");
+    let before = resident(pid);
+    let address = rig.address(leader);
+    let mut lines = Vec::new();
+    let asked = requests(4, 0, &Call::Operator(OperatorCall::NodeStatus(NoArguments {})));
+    let seen = while_serving(&rig, pid, || {
+        for _ in 0..count {
+            let mut line = Line::open(&address);
+            line.hello();
+            line.say(&asked);
+            lines.push(line);
+        }
+        // They stay connected, send nothing more, and never read.
+        std::thread::sleep(Duration::from_millis(500));
+    });
+    assert_bound(&format!("{count} connections"), before, &seen, 16 * MIB + count * PER_CONNECTION);
+    assert!(rig.count(leader, "clients_open") >= count, "all of them are still connected");
+    drop(lines);
+    rig.assert_unharmed();
+}
+
+#[test]
+fn garbage_takes_no_memory_and_the_cluster_serves() {
+    let total = if full() { 1024 * MIB } else { 64 * MIB };
+    let (mut rig, leader, pid) = start("garbage");
+    let before = resident(pid);
+    let address = rig.address(leader);
+    let seed = u64::from(std::process::id());
+    println!("seed {seed}");
+    let mut connections = 0u64;
+    let seen = while_serving(&rig, pid, || {
+        let mut rng = Rng::new(seed);
+        let mut garbage: Vec<u8> = (0..MIB / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let mut sent = 0;
+        while sent < total {
+            // One of three: garbage at once; garbage after Hello; and the header of the largest frame, so that the node
+            // buffers the rest.
+            let mut line = Line::open(&address);
+            let kind = connections % 3;
+            if kind != 0 {
+                line.hello();
+            }
+            let announced = if kind == 2 { (4 * MIB - 8) as u32 } else { rng.next_u64() as u32 };
+            garbage[..4].copy_from_slice(&announced.to_be_bytes());
+            connections += 1;
+            for piece in std::iter::repeat_n(&garbage, 4).flat_map(|garbage| garbage.chunks(64 << 10)) {
+                match line.stream().write(piece) {
+                    Ok(count) => sent += count as u64,
+                    Err(_) => break, // Refused, and closed.
+                }
+            }
+        }
+    });
+    println!("{connections} connections");
+    assert_bound(&format!("{} MiB of garbage", total / MIB), before, &seen, GARBAGE);
+    rig.assert_unharmed();
+}
+
+#[test]
+fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
+    let count = if full() { 400 } else { 40 };
+    let (mut rig, leader, pid) = start("pages");
+    let new: Vec<NewAccount> = (0..8_000)
+        .map(|n| NewAccount { id: AccountId(100_000 + n), ledger: 1, code: 1, ..NewAccount::default() })
+        .collect();
+    let created = rig.block_on(rig.client.create_accounts(&new, Some(PATIENCE)));
+    assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)));
+    let moved: Vec<_> = (0..2_000).map(|n| transfer(1 << 90 | n, 20 + n % 2, 21 - n % 2, 1)).collect();
+    let answers = rig.block_on(rig.client.transfers(&moved, Some(PATIENCE)));
+    assert!(answers.iter().all(|answer| answer.status == Status::Committed));
+    let before = resident(pid);
+    let address = rig.address(leader);
+    // Requests of some thirty bytes whose responses have thousands of rows, thousands of times in one write.
+    let page = AccountsCall { from: 0, limit: u32::MAX, changed: false, reserved: true };
+    let of = ListOf::Code(moved[0].code);
+    let list = List { of, newest: true, since: None, until: None, from: None, limit: u32::MAX };
+    let (confirmed, deadline) = (true, Span::from_millis(10_000));
+    let lists = QueryCall { operations: vec![Operation::List(list); 7], confirmed, deadline, epoch: Epoch(1) };
+    for (what, call) in [("pages", Call::Operator(OperatorCall::Accounts(page))), ("lists", Call::Query(lists))] {
+        let asked = requests(5_000, 1, &call);
+        let seen = while_serving(&rig, pid, || ask_and_never_read(&address, &asked, count));
+        assert_bound(&format!("{count} x 5000 {what}"), before, &seen, UNREAD);
+    }
+    rig.assert_unharmed();
+}
+
+fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
+    let lines: Vec<Line> = (0..count)
+        .map(|_| {
+            let mut line = Line::open(address);
+            line.hello();
+            line.stream().set_write_timeout(Some(Duration::from_millis(200))).expect("a timeout");
+            let _ = line.stream().write(asked);
+            line
+        })
+        .collect();
+    // They are disconnected after reading nothing for long enough, which is short here.
+    std::thread::sleep(Duration::from_secs(1));
+    for line in &lines {
+        line.stream().set_read_timeout(Some(Duration::from_millis(1))).expect("a timeout");
+        let _ = line.stream().read(&mut [0; 16]);
+    }
+}
+
+/// The binary, with a limit on the number of open files.
+pub(crate) fn with_few_files(scratch: &Scratch, files: u32) -> PathBuf {
+    scratch.file("node.sh", &format!("#!/bin/sh\nulimit -n {files}\nexec '{BINARY}' \"$@\"\n"));
+    let script = scratch.0.join("node.sh");
+    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).expect("the test's own file");
+    // A process just started by another test may have inherited the open file for a moment; until then it cannot be
+    // executed.
+    while let Err(error) = Command::new(&script).arg("--version").output() {
+        assert_eq!(error.kind(), ErrorKind::ExecutableFileBusy, "{error}");
+    }
+    script
+}
+
+async fn pay(client: &Client, id: u128) -> Status {
+    client.transfer(transfer(id, 11, 12, 1), Some(PATIENCE)).await.status
+}
+
+#[test]
+fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
+    raise_file_limit();
+    let scratch = Scratch::new("few-files");
+    let script = with_few_files(&scratch, 512);
+    let mut rig = Rig::start_as(&script, "silent", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
+    assert_eq!(rig.block_on(pay(&rig.client, 1)), Status::Committed);
+    let leader = rig.leader(1);
+    let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
+
+    let address = rig.address(leader);
+    let cluster = Some(rig.cluster.settings().cluster_id());
+    let peer = Hello { cluster, caller: Caller::Peer, directory: Some(DirectoryId(1)), ..client_hello() };
+    let mut silent: Vec<Line> = (0..600).map(|_| Line::open(&address)).collect();
+    for node in followers.iter().cycle().take(600) {
+        let mut line = Line::open(&address);
+        line.say(&hello_frame(&Hello { node: Some(*node), ..peer.clone() }));
+        silent.push(line);
+    }
+    // The client that was there before has been idle for longer, so it is disconnected before the first of these.
+    let first = rig.caller(leader);
+    first.stream().set_nonblocking(true).expect("a socket");
+    while first.stream().peek(&mut [0]).is_err() {
+        let mut line = Line::open(&address);
+        line.say(&hello_frame(&client_hello()));
+        if matches!(line.hear(), Heard::Welcome) {
+            silent.push(line);
+        }
+    }
+
+    // The leader needs one of them to continue.
+    rig.cluster.kill_all(&followers).expect("killed");
+    followers.iter().for_each(|node| rig.cluster.start(*node).expect("started"));
+    let options = Options { endpoints: vec![address], ..rig.cluster.client_options(Some(PATIENCE)) };
+    rig.block_on(async {
+        let new = Client::connect(options).await.expect("a new client is accepted");
+        assert_eq!(pay(&new, 2).await, Status::Committed);
+        assert_eq!(pay(&rig.client, 3).await, Status::Committed, "the disconnected client continues");
+    });
+    assert!(rig.count(leader, "clients_gave_way") > 0);
+    drop(silent);
+}

@@ -1,0 +1,329 @@
+//! Adds and removes members, groups and nodes with every command, under load and with failures.
+
+use std::fmt::Write;
+use std::net::TcpListener;
+use std::process::Command;
+use std::time::Instant;
+
+use drachma_config::Settings;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::{MembersCall, MembersResult};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use serde_json::Value;
+
+use crate::support::load::{Load, assert_no_errors, outcomes, patient};
+use crate::support::{PATIENCE, Rig, text};
+
+const G1: GroupId = GroupId(1);
+
+/// A cluster with these groups, whose other nodes have no replicas.
+fn start(test: &str, nodes: u16, groups: &[&str]) -> Rig {
+    let mut text = "[placement]\nshards = 6\n[data_set]\naccounts = 9000\ninitial_balance = 1000\n".to_owned();
+    (1..=nodes).for_each(|node| writeln!(text, "[[node]]\nid = \"n{node}\"").unwrap());
+    for (group, members) in (1..).zip(groups) {
+        writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {:?}", members.split(' ').collect::<Vec<_>>()).unwrap();
+    }
+    Rig::start_with(test, Settings::parse(&text, "the test").unwrap())
+}
+
+impl Rig {
+    /// Some columns of the rows that a command prints, as `a b, c d`.
+    pub(super) fn columns(&self, line: &str, columns: &[&str]) -> String {
+        let said = self.says(0, &format!("{line} --output json"));
+        let rows = said.lines().filter(|line| line.starts_with('{')).map(|line| {
+            let row: Value = serde_json::from_str(line).unwrap();
+            let words = columns.iter().map(|column| row[column].to_string().replace('"', ""));
+            words.collect::<Vec<_>>().join(" ")
+        });
+        let mut rows: Vec<String> = rows.collect();
+        rows.sort();
+        rows.join(", ")
+    }
+
+    /// The members of g1.
+    fn roles(&self) -> String {
+        let all = self.columns("member list", &["group", "node", "role"]);
+        all.split(", ").filter_map(|row| row.strip_prefix("g1 ")).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Repeats a command until it says this.
+    fn await_words(&self, line: &str, part: &str) {
+        let end = Instant::now() + PATIENCE;
+        loop {
+            let said = self.says(0, line);
+            if said.contains(part) {
+                return;
+            }
+            assert!(Instant::now() < end, "{line}: no `{part}` in:\n{said}");
+        }
+    }
+
+    /// Transfers the leadership of g1 to a node, as soon as that has caught up.
+    fn await_leadership(&self, node: NodeId) {
+        let end = Instant::now() + PATIENCE;
+        while !self.cli(&["leader", "move", "g1", &node.to_string()]).status.success() {
+            assert!(Instant::now() < end, "{node} does not catch up");
+        }
+    }
+
+    /// Ends the load, which must have had no error, and checks all replicas.
+    pub(super) fn finish(&self, load: Load, replicas: u64) {
+        load.wait_committed(100);
+        let answers = load.stop();
+        assert_no_errors(&answers);
+        self.verify_replicas(&outcomes(&answers), replicas);
+    }
+}
+
+#[test]
+fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
+    let mut rig = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
+    let load = patient(&mut rig);
+    load.wait_committed(300);
+    rig.await_leadership(NodeId(1));
+    rig.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
+    assert!(!rig.roles().contains("n4"));
+    assert_eq!(rig.columns("member replace n1 n4", &["group", "result"]), "g0 changed, g1 changed, g2 changed");
+    rig.expect(0, "member replace n1 n4", "Nothing to do");
+    rig.says(0, "node remove n1");
+
+    load.wait_committed(100);
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.await_words("status", "`drachma member replace n2 n5`");
+    assert_eq!(rig.columns("node drain n2", &["group", "add", "remove"]), "g0 [n5] [n2], g1 [n5] [n2], g2 [n5] [n2]");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 3, g2 3");
+    assert_eq!(rig.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
+
+    // Only the new members are left to form a majority.
+    rig.cluster.kill(NodeId(3)).unwrap();
+    load.wait_committed(100);
+    rig.cluster.start(NodeId(3)).unwrap();
+    rig.finish(load, 6);
+}
+
+/// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
+#[test]
+fn g39_a_replaced_node_that_comes_back_has_no_say() {
+    let mut rig = start("g39_a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
+    load.wait_committed(100);
+    rig.cluster.kill(NodeId(3)).unwrap();
+    rig.says(0, "member replace n3 n4");
+    rig.cluster.start(NodeId(3)).unwrap();
+    rig.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
+    let end = Instant::now() + PATIENCE;
+    while rig.columns("status --actors", &["node", "group"]).contains("n3 g1") {
+        assert!(Instant::now() < end, "n3 keeps its replica");
+    }
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n4 voter");
+    // Under its old name, it is a new replica (hazard G35).
+    rig.says(0, "member replace n1 n3");
+    rig.finish(load, 3);
+}
+
+#[test]
+fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
+    let mut rig = start("g43_a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
+    load.wait_committed(100);
+    let (n3, data) = (NodeId(3), rig.cluster.data().to_owned());
+    let elsewhere = data.join("elsewhere");
+    rig.cluster.kill(n3).unwrap();
+    std::fs::create_dir(&elsewhere).unwrap();
+    let copied = Command::new("cp").arg("-a").args([&data.join("n3"), &elsewhere]).status();
+    assert!(copied.unwrap().success());
+    rig.start_node(n3);
+
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let (data_dir, parent) = (elsewhere.display(), std::process::id());
+    let mut copy = rig.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
+    for log in ["n1.log", "n2.log"] {
+        let has_refused = || std::fs::read_to_string(data.join(log)).unwrap().contains("two processes run as n3");
+        rig.until("both are refused", has_refused);
+    }
+    load.wait_committed(100);
+
+    copy.kill().unwrap();
+    copy.wait().unwrap();
+    rig.cluster.kill(n3).unwrap();
+    rig.cluster.start(n3).unwrap();
+    rig.runtime.block_on(rig.cluster.wait_ready(n3, PATIENCE)).unwrap();
+    // A leader that heard the copy before it was refused has dismissed n3 as an old disk. Otherwise this changes nothing.
+    rig.until("n3 votes", || rig.cli(&["member", "replace-disk", "n3", "--timeout", "30s"]).status.success());
+    rig.cluster.kill(NodeId(1)).unwrap();
+    load.wait_committed(100);
+    rig.cluster.start(NodeId(1)).unwrap();
+    rig.finish(load, 3);
+}
+
+/// Each kill comes right after the node has logged a step, so it hits the next one at some point.
+#[test]
+fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
+    let mut rig = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
+    load.wait_committed(100);
+    for (step, order) in
+        [("cluster map", "n3 n4"), ("cluster map", "n4 n3"), ("created", "n3 n4"), ("deleted", "n4 n3")]
+    {
+        // A node that is added again before it has heard of its removal keeps its replica.
+        if step == "created" {
+            let has_replica = || {
+                text(&rig.cli(&["status", "--actors", "--output", "json"]).stdout).contains(r#""node":"n4","group""#)
+            };
+            rig.until("n4 has no replica", || !has_replica());
+        }
+        let path = rig.cluster.data().join("n4.log");
+        let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
+        let before = count();
+        rig.says(0, &format!("member replace {order} --detach"));
+        rig.until(step, || count() > before);
+        rig.cluster.kill(NodeId(4)).unwrap();
+        rig.start_all();
+        rig.says(0, &format!("member replace {order}"));
+    }
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
+    rig.finish(load, 3);
+}
+
+#[test]
+fn a_group_is_relocated_under_load_and_survives_a_restart() {
+    let mut rig = start("a_group_is_relocated_under_load_and_survives_a_restart", 6, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
+    load.wait_committed(300);
+    rig.says(0, "group relocate g1 n4 n5 n6 --detach");
+    rig.says(0, "group relocate g1 n4 n5 n6");
+    assert_eq!(rig.roles(), "n4 voter, n5 voter, n6 voter");
+    load.wait_committed(100);
+    let all = rig.nodes();
+    rig.cluster.kill_all(&all).unwrap();
+    all[3..].iter().for_each(|node| rig.cluster.start(*node).unwrap());
+    rig.finish(load, 3);
+}
+
+#[test]
+fn a_read_only_member_serves_reads_and_can_become_a_voter() {
+    let mut rig = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
+    rig.says(0, "transfer 1 2 7");
+    rig.says(0, "member add g1 n2 --read-only");
+    assert_eq!(rig.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
+    rig.expect(2, "leader move g1 n2", "never leads");
+    assert_eq!(rig.columns("audit", &["verdict", "replicas"]), "clean 2");
+
+    rig.cluster.kill(NodeId(1)).unwrap();
+    rig.expect(0, "balance 2 --level any", "1007");
+    rig.expect(3, "member list", "g1 has no leader");
+    rig.cluster.start(NodeId(1)).unwrap();
+    rig.await_leader(G1, None);
+
+    rig.says(0, "group relocate g1 n2");
+    assert_eq!(rig.roles(), "n2 voter");
+    rig.expect(0, "balance 2", "1007");
+}
+
+#[test]
+fn two_replicas_and_a_witness_fail_over_in_both_directions() {
+    let mut rig = start("two_replicas_and_a_witness_fail_over_in_both_directions", 3, &["n1"]);
+    let load = patient(&mut rig);
+    load.wait_committed(100);
+    rig.says(0, "group relocate g1 n1 n2 --witness n3");
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 witness");
+    rig.expect(2, "leader move g1 n3", "never leads");
+    rig.expect(2, "db n3", "no replica with a group's state");
+    for node in [NodeId(1), NodeId(2)] {
+        rig.await_leadership(node);
+        rig.cluster.kill(node).unwrap();
+        load.wait_committed(200);
+        rig.expect(0, "status", &format!("entries for {node}"));
+        rig.cluster.start(node).unwrap();
+        rig.await_leadership(node);
+    }
+    rig.finish(load, 2);
+}
+
+#[test]
+fn groups_are_added_and_removed_under_load() {
+    let mut rig = start("groups_are_added_and_removed_under_load", 5, &["n1 n2 n3", "n1"]);
+    let load = patient(&mut rig);
+    load.wait_committed(1000);
+    let said = rig.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
+    assert!(!said.contains("fewer voters"), "{said}");
+    rig.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
+    for part in ["2 of 6 shards would move", "from the last", "Expected capacity: ", "times for HTTP", "locality_bits"]
+    {
+        assert!(said.contains(part), "no `{part}` in:\n{said}");
+    }
+    // As if it had been interrupted after the founding.
+    rig.expect(0, "group add g3 n3 n4 --witness n5 --empty", "g3 was created");
+    rig.expect(0, "group add g3 n4 n3 --witness n5", "g3 already exists");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 2, g2 2, g3 2");
+
+    load.wait_committed(100);
+    rig.expect(0, "group remove g1", "`drachma node remove n2`");
+    rig.expect(0, "group remove g1", "Nothing to do");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g2 3, g3 3");
+    rig.expect(1, "group add g1 n1", "never used again");
+    rig.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
+    rig.finish(load, 3);
+    assert_eq!(rig.says(0, "account list --output json").matches('{').count(), 9000);
+    ["status", "leader", "ping", "in-doubt", "performance", "db", "log g3 --limit 5", "committed g3", "shard list"]
+        .into_iter()
+        .for_each(|line| drop(rig.says(0, line)));
+}
+
+#[test]
+fn bad_orders_are_refused_and_change_nothing() {
+    let mut rig = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
+    rig.says(0, "leader move g1 n1");
+    rig.cluster.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
+    let shape = |rig: &Rig| rig.roles() + &rig.columns("node list", &["node", "state", "groups"]);
+    let before = shape(&rig);
+    for (status, line, part) in [
+        (2, "member add g9 n4", "there is no group g9"),
+        (2, "member add g1 n77", "there is no node n77"),
+        (2, "member replace n1 n1", "n1 is named twice"),
+        (1, "member add g1 n4", "even number of voters"),
+        (1, "member add g1 n2 --read-only", "n2 already has the role voter"),
+        (1, "member remove g1 n1 n2", "too few of its remaining voters are up"),
+        (1, "member remove g1 n1 n2 n3", "too few full replicas"),
+        (1, "member remove g1 n3 n4", "n4 is not a member of g1"),
+        (1, "member replace n3 n2", "n2 already has a replica of g1"),
+        (3, "member replace n3 n5", "n5 does not respond"),
+        (1, "node drain n2 n3", "g1 would be left short"),
+        (1, "node drain n3 --to n5", "g1 would be left short"),
+        (1, "node remove n4 n3", "n3 has a replica of g1"),
+        (1, "group add g1 n4", "g1 already exists, on n1, n2, n3"),
+        (1, "group add g2 n1 n4", "even number of voters"),
+        (1, "group add g2 n1 --witness n2,n4", "too few full replicas"),
+        (3, "group add g2 n1 n4 n5", "n5 does not respond"),
+        (1, "group remove g1", "the only group"),
+        (2, "group relocate g2 n4", "there is no group g2"),
+        (2, "node --id n1 list", "cannot be used with"),
+    ] {
+        rig.expect(status, line, part);
+    }
+    assert_eq!(shape(&rig), before);
+}
+
+/// A new voter that is down keeps the change open, so that further orders meet it.
+#[test]
+fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
+    let mut rig = start("g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
+    rig.cluster.kill(NodeId(4)).unwrap();
+    let (leader, status) = rig.block_on(rig.client.leader(G1, PATIENCE)).unwrap();
+    let after = status.members.unwrap().last;
+    let call = MembersCall { after, add: vec![NodeId(4)], remove: vec![NodeId(3)], ..MembersCall::default() };
+    let order = |rig: &Rig| match rig.try_ask(leader, G1, OperatorCall::ChangeMembers(call.clone())) {
+        Some(OperatorAnswer::ChangeMembers(done)) => done.result,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(order(&rig), MembersResult::Ordered);
+    rig.await_words("status", "adding n4, removing n3");
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
+    rig.expect(3, "performance", "g1: n4 is a learner");
+    assert_eq!(rig.columns("audit", &["verdict", "replicas"]), "clean 3");
+    rig.expect(1, "member replace n3 n5", "g1 is already adding n4, removing n3");
+    rig.expect(0, "member cancel g1", "cancelled");
+    assert_eq!(order(&rig), MembersResult::Outdated);
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
+    rig.expect(0, "member cancel g1", "Nothing to do");
+}

@@ -1,0 +1,267 @@
+//! Every fault is reported: by `health`, by `status`, in the log, and by an alert.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use drachma::local::ports::{self, Ports};
+use drachma::local::{LocalCluster, LocalOptions, data};
+use drachma_client::Client;
+use drachma_config::Settings;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
+use drachma_protocol::message::operator::OperatorCall;
+use tokio::runtime::{Builder, Runtime};
+
+use super::metrics::ask;
+use crate::support::{BINARY, PATIENCE, Scratch, configuration, drachma, skip, text};
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+/// The disk of the machine that runs the tests may be nearly full.
+const HEALTH: &str = "health --ignore disk_low";
+
+/// Three nodes with replicas of two groups, which serve metrics.
+struct Watched {
+    // Dropped in this order: nodes, their disk, files.
+    local: LocalCluster,
+    disk: Option<Disk>,
+    scratch: Scratch,
+    runtime: Runtime,
+    metrics: u16,
+    _ports: Ports,
+}
+
+impl Watched {
+    /// With `has_disk`, n3 gets a small file system of its own; `None` if that cannot be mounted.
+    fn start(test: &str, has_disk: bool) -> Option<Watched> {
+        let (scratch, taken) = (Scratch::new(test), ports::take(15, drachma::id::random().unwrap() as u64).unwrap());
+        // The nodes' metrics ports follow each other.
+        let is_unbroken = |ports: &&[u16]| ports[0] + 5 == ports[5];
+        let ports = taken.ports.windows(6).find(is_unbroken).unwrap();
+        let addresses = [N1, N2, N3].into_iter().zip(ports).map(|(node, port)| (node, format!("127.0.0.1:{port}")));
+        let metrics = ports[3];
+        let rest = "[storage]\nsegment_bytes = 1048576\n[chaos]\nallowed = true\n";
+        let settings = Settings::parse(&(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + rest), test).unwrap();
+        let settings = settings.with_ports(addresses.collect()).with_tls_dir(None);
+        let config = format!("{}\n[metrics]\naddress = \"127.0.0.1:{metrics}\"\n", settings.to_toml());
+        std::fs::write(scratch.0.join("cluster.toml"), &config).unwrap();
+        let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
+        let mut local =
+            LocalCluster::create(Settings::parse(&config, test).unwrap(), scratch.0.join("data"), options).unwrap();
+        local.format_all().unwrap();
+        let disk = if has_disk { Some(Disk::under(&local.data().join("n3"))?) } else { None };
+        local.start_all().unwrap();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let mut watched = Watched { local, disk, scratch, runtime, metrics, _ports: taken };
+        for node in [N1, N2, N3] {
+            watched.runtime.block_on(watched.local.wait_ready(node, PATIENCE)).unwrap();
+        }
+        watched.awaits(0, HEALTH, "healthy");
+        Some(watched)
+    }
+
+    /// Repeats a command line until it ends with this status, and prints `part`.
+    #[track_caller]
+    fn awaits(&self, status: i32, line: &str, part: &str) {
+        let (config, data) = (self.scratch.0.join("cluster.toml"), self.local.data());
+        let globals = ["--config", config.to_str().unwrap(), "--data", data.to_str().unwrap()];
+        until(|| {
+            let output = drachma(&[&globals[..], &line.split(' ').collect::<Vec<_>>()].concat());
+            let said = text(&output.stdout) + &text(&output.stderr);
+            let is_right = output.status.code() == Some(status) && said.contains(part);
+            if is_right {
+                Ok(())
+            } else {
+                Err(format!("{line}: {}, and not {status} with `{part}`:\n{said}", output.status))
+            }
+        });
+    }
+
+    fn page(&self, node: NodeId, path: &str) -> (u16, String) {
+        ask(SocketAddr::from(([127, 0, 0, 1], self.metrics + node.0 - 1)), &format!("GET {path} HTTP/1.1\r\n\r\n"))
+    }
+
+    /// Waits until a node exports a problem. Its log must then have warned, and Prometheus must fire `alert`.
+    #[track_caller]
+    fn reports(&self, node: NodeId, kind: &str, alert: &str) {
+        let wanted = format!("drachma_problem{{kind=\"{kind}\"");
+        let series = until(|| {
+            let (_, page) = self.page(node, "/metrics");
+            let line = page.lines().find(|line| line.starts_with(&wanted));
+            line.and_then(|line| Some(line.rsplit_once(' ')?.0.to_owned())).ok_or(format!("no {wanted} in\n{page}"))
+        });
+        until(|| {
+            let log = std::fs::read_to_string(self.local.data().join(format!("{node}.log"))).unwrap();
+            let warns = |line: &str| line.contains(kind) && (line.contains("WARN") || line.contains("ERROR"));
+            if log.lines().any(warns) { Ok(()) } else { Err(format!("no warning about {kind} in\n{log}")) }
+        });
+        fires(&self.scratch.0, &series, alert);
+    }
+
+    fn leader(&mut self) -> NodeId {
+        until(|| self.runtime.block_on(self.local.leader_of(GroupId(1))).ok_or("no leader".to_owned()))
+    }
+
+    /// Cuts the links from `from` to these nodes, and repairs all others.
+    fn cut(&self, from: NodeId, to: &[NodeId]) {
+        let links = to.iter().map(|to| LinkFaults { to: *to, cut: true, ..LinkFaults::default() }).collect();
+        let call = OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() });
+        self.runtime.block_on(async {
+            let client = Client::connect(self.local.client_options(Some(PATIENCE))).await.unwrap();
+            client.operator(from, GroupId::NONE, call, PATIENCE).await.unwrap();
+        });
+    }
+}
+
+#[track_caller]
+fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(why) => assert!(Instant::now() < end, "{why}"),
+        }
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+}
+
+/// Asserts that the project's rules fire `alert` if a series stays at 1 for two minutes.
+#[track_caller]
+fn fires(directory: &Path, series: &str, alert: &str) {
+    let test = serde_json::json!({
+        "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.yml")],
+        "tests": [{
+            "interval": "1m",
+            "input_series": [{ "series": series, "values": "1 1 1" }],
+            "promql_expr_test": [{
+                "expr": "count by (alertname) (ALERTS{alertstate=\"firing\"})",
+                "eval_time": "2m",
+                "exp_samples": [{ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 }],
+            }],
+        }],
+    });
+    let path = directory.join("alert.yml");
+    std::fs::write(&path, test.to_string()).unwrap();
+    match Command::new("promtool").args(["test", "rules"]).arg(&path).output() {
+        Ok(output) => assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr)),
+        Err(error) => skip(&format!("cannot run promtool for the alert {alert}: {error}")),
+    }
+}
+
+/// A file system of 64 MiB on a loop device.
+struct Disk(PathBuf);
+
+impl Disk {
+    /// Moves a directory onto a new disk, which needs root.
+    fn under(directory: &Path) -> Option<Disk> {
+        let script = r#"truncate -s 64M "$0.image" && mkfs.ext4 -q -d "$0" "$0.image" && mount -o loop "$0.image" "$0" &&
+            rmdir "$0/lost+found" && chmod 700 "$0""#;
+        let output = Command::new("sh").args(["-c", script]).arg(directory).output().unwrap();
+        if !output.status.success() {
+            skip(&format!("cannot mount a disk: {}", text(&output.stderr)));
+        }
+        output.status.success().then(|| Disk(directory.to_owned()))
+    }
+
+    fn run(&self, program: &str, option: &str) -> bool {
+        Command::new(program).arg(option).arg(&self.0).output().is_ok_and(|output| output.status.success())
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.run("umount", "--lazy");
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        // A process that waits for a frozen disk cannot be killed.
+        self.disk.iter().for_each(|disk| _ = disk.run("fsfreeze", "--unfreeze"));
+    }
+}
+
+#[test]
+fn lost_redundancy_and_a_lost_majority_are_reported() {
+    let mut watched = Watched::start("health-nodes", false).unwrap();
+    watched.awaits(0, "health --may-stop n2", "yes: no group depends on n2");
+    watched.awaits(1, "health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
+    watched.awaits(2, "health --may-stop n9", "there is no node n9");
+    watched.awaits(1, "transfer 1 2 11", "exceeds_credits");
+    let counted = r#"drachma_outcomes_total{outcome="rejected",reason="exceeds_credits"} 1"#;
+    assert!([N1, N2, N3].iter().any(|node| watched.page(*node, "/metrics").1.contains(counted)));
+
+    watched.local.kill(N3).unwrap();
+    watched.awaits(1, HEALTH, "2 of 3 voters, without n3");
+    watched.awaits(1, "health --may-stop n2", "still_needed");
+    watched.awaits(1, "health --may-stop n1,n2", "stop fewer of its nodes");
+    watched.awaits(0, "health --may-stop n3", "yes");
+    watched.awaits(0, "status", "hint: n3 is down");
+    let leader = watched.leader();
+    watched.reports(leader, "member_down", "DrachmaMemberDown");
+
+    watched.local.kill(N2).unwrap();
+    watched.awaits(3, "status", "g1 does not serve: no quorum");
+    watched.awaits(3, HEALTH, "unavailable");
+    watched.reports(N1, "no_quorum", "DrachmaNoQuorum");
+    for line in ["status", "status --actors", HEALTH] {
+        watched.awaits(3, line, "no quorum: 1 of 3 voters, without n2, n3");
+    }
+    assert_eq!(watched.page(N1, "/ready").0, 503);
+
+    // A new directory answers the survivor, but cannot vote.
+    let kept = data::set_aside(watched.local.data(), N2).unwrap().unwrap();
+    data::format(watched.local.settings(), watched.local.data(), N2).unwrap();
+    watched.local.start(N2).unwrap();
+    watched.reports(N1, "repeated_elections", "DrachmaRepeatedElections");
+    watched.awaits(3, HEALTH, "elections in a row have failed");
+    watched.awaits(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
+    watched.local.kill(N2).unwrap();
+    data::wipe(watched.local.data(), N2).unwrap();
+    std::fs::rename(kept, data::directory(watched.local.data(), N2)).unwrap();
+
+    watched.local.start_all().unwrap();
+    watched.awaits(0, HEALTH, "healthy");
+    until(|| {
+        if watched.page(N1, "/metrics").1.contains("kind=\"no_quorum\"") {
+            Err("it has not ended".to_owned())
+        } else {
+            Ok(())
+        }
+    });
+}
+
+#[test]
+fn a_link_that_is_broken_one_way_is_reported() {
+    let mut watched = Watched::start("health-link", false).unwrap();
+    watched.cut(N2, &[N3]);
+    // The injected fault drops frames, but does not end a connection as the timeout of TCP would.
+    watched.local.kill(N3).unwrap();
+    watched.local.start(N3).unwrap();
+    watched.reports(N2, "link_down", "DrachmaLinkDown");
+    watched.awaits(1, HEALTH, "cannot reach n3");
+    watched.awaits(1, "health --may-stop n1", "still_needed");
+    assert!(watched.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
+    watched.cut(N2, &[]);
+    watched.awaits(0, HEALTH, "healthy");
+}
+
+#[test]
+fn a_disk_that_is_small_or_hangs_is_reported_although_the_cluster_is_idle() {
+    let Some(watched) = Watched::start("health-disk", true) else { return };
+    watched.reports(N3, "disk_low", "DrachmaDiskLow");
+    watched.awaits(1, "health", "disk nearly full");
+
+    assert!(watched.disk.as_ref().unwrap().run("fsfreeze", "--freeze"));
+    watched.reports(N3, "disk_stalled", "DrachmaDiskStalled");
+    watched.awaits(0, "status", "the disk has not responded");
+    watched.awaits(1, "health --may-stop n1", "without n1, n3");
+    assert_eq!(watched.page(N3, "/ready").0, 503);
+    watched.awaits(0, "transfer 1 1001 1 --id 1", "committed");
+
+    assert!(watched.disk.as_ref().unwrap().run("fsfreeze", "--unfreeze"));
+    watched.awaits(0, HEALTH, "healthy");
+}

@@ -1,0 +1,245 @@
+//! Tokens, rights, browsers and tenants.
+
+use drachma_client::books::{AccountName, TxnName};
+use drachma_client::{CreateResult, NewAccount, Status, TxnId};
+use drachma_protocol::placement::map::ShardMap;
+use serde_json::json;
+
+use super::api::{Api, leg, one};
+use super::{checks, run, start};
+use crate::support::Rig;
+
+#[test]
+fn a_token_has_only_its_users_rights() {
+    let (rig, api) = start("http-access", &[1]);
+    api.open(&[("alice", "100.00")]);
+    run(
+        &rig,
+        &api,
+        checks![
+            h13_the_rights_are_those_of_the_token,
+            h14_a_page_in_a_browser_cannot_pay,
+            h15_stored_markup_stays_data,
+            h16_the_first_contact_is_plain_http,
+            h19_another_tenant_can_neither_use_up_a_name_nor_see_it,
+            h20_another_ledgers_manager_cannot_take_an_accounts_number,
+            h21_a_ledgers_scale_needs_no_keys_and_never_changes,
+            h27_a_retry_cannot_pay_in_another_cluster,
+            h29_a_denial_says_that_the_account_may_be_missing,
+            a_name_of_another_ledger_looks_like_one_that_does_not_exist,
+            only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up,
+        ],
+    );
+}
+
+fn h13_the_rights_are_those_of_the_token(rig: &Rig, api: &Api) {
+    let [till, reports] = rig.tokens(["till --role poster", "reports --role reader"]).map(|it| (api.as_user(&it), it));
+    let body = one("alice", "bank", "1.00");
+    reports.0.pay("h13", &body).fails(403, "denied");
+    reports.0.cancel("h13").fails(403, "denied");
+    till.0.put("/v1/ledgers/EUR/accounts/h13", json!({})).fails(403, "denied");
+    let dated = json!({"transfers": body["transfers"], "effective_at": "2020-01-01T00:00:00Z"});
+    till.0.pay("h13", &dated).fails(403, "denied");
+    till.0.get("/v1/cluster").fails(403, "denied");
+    till.0.get("/v1/whoami").is(200).has(json!({"user": "till", "roles": ["poster"], "read_only": false}));
+    till.0.pay("h13", &body).is(201);
+    api.transaction("h13").has(json!({"by": "till"}));
+    reports.0.transaction("h13").is(200).has(json!({"by": null}));
+
+    rig.says(0, &format!("token revoke {}", till.1));
+    rig.edit_access(|text| text);
+    let refused = till.0.pay("h13:revoked", &body).fails(401, "unauthenticated");
+    assert_eq!(refused.header("www-authenticate"), "Bearer");
+    api.transaction("h13:revoked").is(404);
+}
+
+fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: &Rig, api: &Api) {
+    let [new, old] =
+        rig.tokens(["new --role poster", "old --role poster --max-amount unlimited"]).map(|it| api.as_user(&it));
+    api.put("/v1/ledgers/HUGE", json!({"number": 128, "scale": 0})).is(201);
+    api.put("/v1/ledgers/HUGE/accounts/b", json!({})).is(201);
+    for name in ["a", "c", "d"] {
+        api.put(&format!("/v1/ledgers/HUGE/accounts/{name}"), json!({"rule": "none"})).is(201);
+    }
+    let leg = |from, to, amount: u128| json!({"ledger": "HUGE", "from": from, "to": to, "amount": amount.to_string()});
+    let to_and_fro = |from, to, amount| json!({"transfers": [leg(from, to, amount), leg(to, from, amount)]});
+    let (most, large) = (1 << 88, 1 << 89);
+    new.get("/v1/whoami").has(json!({"max_amount": "309485009821345068724781056"}));
+    api.pay("huge:1", &to_and_fro("a", "b", u128::MAX - 10)).fails(403, "denied").says("max_amount");
+    new.pay("huge:1", &to_and_fro("a", "b", most + 1)).fails(403, "denied");
+    new.pay("huge:1", &to_and_fro("a", "b", most)).is(201);
+
+    // These name no amount.
+    let hold = json!({"transfers": [leg("a", "b", large)], "hold": {"expires": false}});
+    new.pay("huge:hold", &hold).fails(403, "denied");
+    old.pay("huge:hold", &hold).is(201);
+    new.follow("huge:2", "huge:hold/capture", json!({"full": true})).fails(403, "denied");
+    new.follow("huge:2", "huge:hold/release", json!({})).is(201);
+    old.pay("huge:paid", &json!({"transfers": [leg("a", "b", large)]})).is(201);
+    new.follow("huge:3", "huge:paid/reverse", json!({"full": true})).fails(403, "denied");
+    let sweep = json!({"transfers": [{"ledger": "HUGE", "from": "b", "to": "a", "sweep": true}]});
+    new.pay("huge:3", &sweep).fails(403, "denied");
+
+    old.pay("huge:4", &to_and_fro("c", "d", u128::MAX)).is(201);
+    let sum = "680564733843114866966034595138435547134";
+    api.get("/v1/ledgers/HUGE/trial-balance").is(200).has(json!({"debits": sum, "credits": sum, "balance": "0"}));
+    rig.says(0, "backup huge");
+    for source in ["", " --backup huge"] {
+        rig.expect(0, &format!("trial-balance --ledger HUGE{source}"), sum);
+    }
+}
+
+fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {
+    let body = one("alice", "bank", "1.00");
+    let (cookie, basic) = (format!("token={}", rig.owner_token()), format!("Basic {}", rig.owner_token()));
+    api.without("Authorization").with("Cookie", &cookie).pay("h14", &body).fails(401, "unauthenticated");
+    api.with("Authorization", &basic).pay("h14", &body).fails(401, "unauthenticated");
+    for form in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; application/json"] {
+        api.with("Content-Type", form).pay("h14", &body).fails(415, "unsupported_media_type");
+    }
+    // Without CORS, the preflight fails.
+    let page = api.without("Authorization").with("Origin", "https://evil.example");
+    page.with("Access-Control-Request-Method", "POST").ask("OPTIONS", "/v1/transactions", "").is(405);
+    for rebound in
+        [api.with("Host", "evil.example:7100"), api.with("Host", "localhost.evil.example"), api.without("Host")]
+    {
+        rebound.pay("h14", &body).fails(421, "wrong_host");
+        ["/", "/v1/health"].iter().for_each(|path| drop(rebound.get(path).fails(421, "wrong_host")));
+    }
+    api.transaction("h14").is(404);
+}
+
+fn h15_stored_markup_stays_data(_: &Rig, api: &Api) {
+    api.open(&[("h15", "0.00")]);
+    let (metadata, key) = (json!({"<b>": "<img src=x onerror=alert(1)>\u{0}\r\n"}), "../../v1/h15?<script>");
+    let writes = json!([{"key": key, "put": "</script>"}]);
+    let body = json!({"transfers": [leg("bank", "h15", "1.00")], "reference": "=cmd|' /c'!A1", "metadata": metadata, "writes": writes});
+    api.pay("h15", &body).is(201);
+    let shown = api.with("Accept", "text/html").transaction("h15").has(json!({"metadata": metadata}));
+    assert_eq!(shown.header("content-type"), "application/json");
+    api.post("/v1/reads", json!({"keys": [{"key": key}]})).has(json!({"keys": [{"key": key, "value": "</script>"}]}));
+    api.with("Accept", "text/csv").get("/v1/ledgers/EUR/accounts/h15/entries").is(200).says(",\"'=cmd|' /c'!A1\"\r\n");
+    for path in
+        ["/problems/%3Cscript%3E", "/console/../Cargo.toml", "/console/..%2Fopenapi.json", "/v1/ledgers/EUR/../.."]
+    {
+        assert!(!api.get(path).fails(404, "not_found").text.contains("<script"));
+    }
+}
+
+fn h16_the_first_contact_is_plain_http(rig: &Rig, api: &Api) {
+    // The cluster's own connections use TLS, with certificates that no browser accepts.
+    assert!(rig.client.identity().is_some() && rig.http(rig.nodes()[0]).starts_with("http://127.0.0.1:"));
+    for path in ["/", "/v1/health", "/v1/openapi.json"] {
+        assert_eq!(api.without("Authorization").get(path).is(200).header("strict-transport-security"), "");
+    }
+}
+
+fn h19_another_tenant_can_neither_use_up_a_name_nor_see_it(rig: &Rig, api: &Api) {
+    let users =
+        ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival --keys all"];
+    let [shop, rival] = rig.tokens(users).map(|token| api.as_user(&token));
+    rig.add_users(&["rival"]);
+    let (native, name) = (rig.client_as("rival"), "shop:1".parse::<TxnName>().unwrap());
+    let map = native.map().map;
+    let txn = name.txn(&map);
+    assert!(!rig.block_on(native.settle(txn, Some(std::time::Duration::from_secs(2)))).status.is_final());
+    // This id is another one.
+    let of_keys = TxnId { id: txn.id, first: ShardMap::reserved(map.shard_of(txn.first).unwrap()) };
+    assert!(matches!(rig.block_on(native.settle(of_keys, None)).status, Status::Rejected(_)));
+    rival.cancel("shop:1").fails(403, "denied");
+
+    let body = one("alice", "bank", "1.00");
+    shop.pay("shopping:1", &body).fails(403, "denied");
+    shop.pay("shop:1", &body).is(201);
+    rival.transaction("shop:1").fails(404, "no_such_transaction");
+    rival.get("/v1/ledgers/EUR/accounts/alice").fails(403, "denied");
+    // The name is the rival's, but the ledger is not.
+    api.pay("rival:1", &body).is(201);
+    let own = json!({"transfers": [{"ledger": "JPY", "from": "bank", "to": "nobody", "amount": "1"}]});
+    rival.pay("rival:1", &own).fails(422, "idempotency_conflict").has(json!({"existing": null}));
+    rival.transaction("rival:1").fails(404, "no_such_transaction");
+    rival.get("/v1/ledgers").is(200).has(json!({"data": [{"name": "JPY"}]}));
+}
+
+fn h20_another_ledgers_manager_cannot_take_an_accounts_number(rig: &Rig, api: &Api) {
+    rig.add_users(&["squatter --role manager --ledgers 392 --names all"]);
+    let [squatter] = rig.tokens(["squatter"]).map(|token| api.as_user(&token));
+    let id = "seller:bob".parse::<AccountName>().unwrap().account(978);
+    let created = rig.block_on(rig.client_as("squatter").create_accounts(&[NewAccount::new(id, 392)], None));
+    assert_eq!(created, [Ok(CreateResult::Moved)]);
+    squatter.put(&format!("/v1/ledgers/JPY/accounts/~{}", id.0), json!({})).is(400);
+    squatter.pay("h20", &json!({"create": [{"ledger": "JPY", "name": format!("~{}", id.0)}]})).is(400);
+    squatter.put("/v1/ledgers/JPY/accounts/seller:bob", json!({})).is(201);
+    api.put("/v1/ledgers/EUR/accounts/seller:bob", json!({})).is(201).has(json!({"number": id.0.to_string()}));
+}
+
+fn h21_a_ledgers_scale_needs_no_keys_and_never_changes(rig: &Rig, api: &Api) {
+    let users = ["keyless --role poster --ledgers 978 --names all", "keyed --role poster --keys all"];
+    let [keyless, keyed] = rig.tokens(users).map(|token| api.as_user(&token));
+    keyless.post("/v1/reads", json!({"keys": [{"key": "a"}]})).fails(403, "denied");
+    keyless.pay("h21", &one("alice", "bank", "1.00")).is(201);
+    keyed.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).fails(403, "denied");
+    for (name, number, scale) in [("EUR", 978, 0), ("EUR", 979, 2), ("EURO", 978, 0)] {
+        api.put(&format!("/v1/ledgers/{name}"), json!({"number": number, "scale": scale}))
+            .fails(409, "exists_different");
+    }
+    keyless.get("/v1/ledgers/EUR").is(200).has(json!({"name": "EUR", "number": 978, "scale": 2}));
+}
+
+fn h27_a_retry_cannot_pay_in_another_cluster(rig: &Rig, api: &Api) {
+    let (other, owner) = start("http-other", &[1]);
+    owner.open(&[("alice", "100.00")]);
+    let digest = |token: String| token.parse::<drachma_tls::Token>().unwrap().digest().to_string();
+    let (shared, own) = (digest(rig.owner_token()), digest(other.owner_token()));
+    let there = owner.as_user(&rig.owner_token());
+    there.get("/v1/whoami").fails(401, "unauthenticated");
+    other.edit_access(|text| text.replace(&own, &shared));
+
+    let body = one("alice", "bank", "1.00");
+    let first = api.pay("h27", &body).is(201);
+    let cluster = first.header("drachma-cluster");
+    let refused = there.with("Drachma-Cluster", cluster).pay("h27", &body).fails(421, "wrong_cluster");
+    assert_ne!(refused.header("drachma-cluster"), cluster);
+    assert_eq!(there.balance("alice"), "100.00");
+    api.with("Drachma-Cluster", cluster).pay("h27", &body).replays(&first);
+}
+
+fn h29_a_denial_says_that_the_account_may_be_missing(rig: &Rig, api: &Api) {
+    let [bounded] = rig.tokens(["bounded --role poster --ledgers 978 --names all"]).map(|token| api.as_user(&token));
+    bounded.pay("h29", &one("alcie", "bank", "1.00")).fails(403, "denied").says("does not exist");
+    bounded.pay("h29", &one("alice", "bank", "1.00")).is(201);
+    let typo = api.pay("h29:owner", &one("alcie", "bank", "1.00"));
+    typo.fails(402, "no_such_account").has(json!({"account": "alcie", "pointer": "#/transfers/0"}));
+}
+
+fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(rig: &Rig, api: &Api) {
+    let [spy] = rig.tokens(["spy --role manager --ledgers 392 --names spy"]).map(|token| api.as_user(&token));
+    let probe = |ledger: &str, account: &str| {
+        let number = format!("~{}", account.parse::<AccountName>().unwrap().account(978).0);
+        let pay = |what: &str, body| spy.pay(&format!("spy:{account}:{what}"), &body);
+        let leg = |ledger, from, to| json!({"ledger": ledger, "from": from, "to": to, "amount": "1"});
+        let mut replies = vec![
+            spy.get(&format!("/v1/ledgers/{ledger}")),
+            spy.get(&format!("/v1/ledgers/{}", ledger.to_lowercase())),
+            spy.get(&format!("/v1/ledgers/{ledger}/trial-balance")),
+            spy.get(&format!("/v1/changes?ledger={ledger}")),
+            spy.get(&format!("/v1/events?ledger={ledger}")),
+            spy.put(&format!("/v1/ledgers/{ledger}"), json!({"number": 5, "scale": 0})),
+            pay("ledger", json!({"transfers": [leg(ledger, "a", "b")]})),
+            spy.get(&format!("/v1/ledgers/978/accounts/{account}")),
+            spy.put(&format!("/v1/ledgers/JPY/accounts/{number}"), json!({})),
+            spy.post("/v1/reads", json!({"accounts": [{"ledger": "JPY", "name": number}]})),
+            pay("to", json!({"transfers": [leg("JPY", "bank", &number)]})),
+            pay("from", json!({"transfers": [leg("JPY", &number, "bank")]})),
+            pay("if", json!({"conditions": [{"ledger": "JPY", "account": number, "at_least": "0"}]})),
+        ];
+        replies.extend(["", "/entries", "/holds"].map(|it| spy.get(&format!("/v1/ledgers/JPY/accounts/{number}{it}"))));
+        let said = replies.iter().map(|it| format!("{} {} {}", it.status, it.json["code"], it.json["detail"]));
+        let general = |text: String| {
+            text.replace(&number, "~").replace(account, "name").to_lowercase().replace(&ledger.to_lowercase(), "?")
+        };
+        Vec::from_iter(said.map(general))
+    };
+    assert_eq!(probe("EUR", "alice"), probe("XYZ", "nobody"));
+    spy.get("/v1/ledgers/jpy").fails(403, "denied").says("did you mean JPY?");
+}

@@ -1,0 +1,109 @@
+//! The API while a group has no quorum, and after all nodes have crashed.
+
+use drachma_protocol::ids::NodeId;
+use serde_json::json;
+
+use super::api::{Api, Reply, one};
+use super::start;
+use crate::support::{Rig, until};
+
+#[test]
+fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
+    let (mut rig, api) = start("http-failures", &[1, 2, 3]);
+    api.open(&[("alice", "100.00")]);
+    let [unused] = rig.tokens(["watcher --role operator"]);
+    let first = api.pay("before", &one("alice", "bank", "1.00")).is(201);
+    h1_copies_of_a_running_request_wait(&mut rig, &api);
+    let now = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
+    let poll = api.send("GET", &format!("/v1/changes?from={now}"), "");
+    rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
+    b31_a_node_that_is_cut_off_shows_nothing_as_current(&api, &now);
+    Reply::read(poll).fails(503, "unavailable");
+    h17_the_console_needs_no_quorum(&api.as_user(&unused));
+    a_request_is_charged_for_what_it_will_read(&api);
+    h2_only_outcomes_are_stored_and_for_good(&mut rig, &api, &first);
+}
+
+fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
+    api.open(&[("bob", "0.00")]);
+    let (others, body) = ([NodeId(2), NodeId(3)], one("bank", "bob", "1.00"));
+    others.iter().for_each(|node| rig.cluster.pause(*node).unwrap());
+    let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
+    // The node has had the others for at least as long as this copy waits.
+    api.with("Prefer", "wait=1").pay("h1", &body).fails(503, "unavailable");
+    for copy in &copies {
+        copy.set_nonblocking(true).unwrap();
+        assert!(copy.peek(&mut [0]).is_err(), "a copy was answered before the outcome");
+        copy.set_nonblocking(false).unwrap();
+    }
+    others.iter().for_each(|node| rig.cluster.resume(*node).unwrap());
+    let replies = copies.map(|copy| Reply::read(copy).is(201));
+    assert!(replies.iter().all(|reply| reply.text == replies[0].text));
+    assert_eq!(api.balance("bob"), "1.00");
+}
+
+/// The node cannot tell whether the others are down, or commit without it.
+fn b31_a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
+    let (hasty, changes) = (api.with("Prefer", "wait=1"), format!("changes?from={cursor}"));
+    let account =
+        ["", "?at=2020-01-01T00:00:00Z", "/entries", "/holds"].map(|it| format!("ledgers/EUR/accounts/alice{it}"));
+    let others = [
+        "ledgers",
+        "ledgers/GBP",
+        "ledgers/EUR/accounts",
+        "ledgers/EUR/accounts/nobody",
+        "transactions/before",
+        "transactions/none",
+        "transactions?reference=a&limit=1",
+        "changes?from=now",
+        &changes,
+    ];
+    let paths = account.iter().map(String::as_str).chain(others);
+    let mut sent = Vec::from_iter(paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")));
+    sent.push(hasty.send("POST", "/v1/reads", json!({"keys": [{"key": "k"}]}).to_string()));
+    sent.into_iter().for_each(|stream| drop(Reply::read(stream).fails(503, "unavailable")));
+    until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
+}
+
+fn h17_the_console_needs_no_quorum(api: &Api) {
+    api.get("/v1/whoami").is(200).has(json!({"user": "watcher"}));
+    api.without("Authorization").get("/").is(200);
+    until("the report shows the outage", || {
+        let report = api.get("/v1/cluster").is(200).json;
+        let states: Vec<bool> = report["nodes"].as_array().unwrap().iter().map(|node| node["state"] == "up").collect();
+        states == [true, false, false]
+            && report["groups"].as_array().unwrap().iter().all(|group| group["outage"].is_string())
+    });
+}
+
+fn a_request_is_charged_for_what_it_will_read(api: &Api) {
+    // Each waits, and is charged over 8 MiB of the token's 128 MiB.
+    let searches = [(); 16].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
+    searches.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let answered = || searches.iter().find(|stream| stream.peek(&mut [0]).is_ok());
+    until("a search is refused", || answered().is_some());
+    let refused = answered().unwrap();
+    refused.set_nonblocking(false).unwrap();
+    Reply::read(refused).fails(429, "overloaded");
+}
+
+fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &Reply) {
+    let (hasty, body) = (api.with("Prefer", "wait=1"), one("alice", "bank", "10.00"));
+    hasty.pay("during", &body).fails(503, "unavailable").has(json!({"id": "during"}));
+    hasty.cancel("other").fails(503, "unavailable");
+    let october = json!({"before": "2020-11-01T00:00:00Z"});
+    hasty.post("/v1/ledgers/EUR/close-period", october).fails(503, "unavailable").says("may reject late transfers");
+    // Never a partial list, and never "not found".
+    hasty.get("/v1/ledgers/EUR/accounts").fails(503, "unavailable");
+    hasty.transaction("before").fails(503, "unavailable");
+    let batch = json!({"transactions": [{"id": "during", "transfers": body["transfers"]}]});
+    hasty.post("/v1/batch", batch).is(200).has(json!({"unknown": 1, "results": [{"status": 503}]}));
+
+    rig.cluster.kill(NodeId(1)).unwrap();
+    rig.start_all();
+    until("the payment gets its outcome", || api.pay("during", &body).status != 503);
+    api.pay("during", &body).is(201);
+    api.pay("before", &one("alice", "bank", "1.00")).replays(before);
+    assert_eq!(api.balance("alice"), "89.00");
+    api.get("/v1/health").is(200);
+}

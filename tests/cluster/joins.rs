@@ -1,0 +1,327 @@
+//! Nodes that join a running cluster, get and lose replicas, and are removed.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::Stdio;
+
+use drachma::local::{data, ports};
+use drachma_actors::storage::{self, Joining};
+use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
+use drachma_protocol::message::members::ClusterCall;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterOrder, GroupFact, GroupStage};
+
+use crate::support::tls::TLS;
+use crate::support::{Detached, PATIENCE, Rig, Running, Scratch, command, configuration, text, until};
+
+const N1: NodeId = NodeId(1);
+const N3: NodeId = NodeId(3);
+const N10: NodeId = NodeId(10);
+
+/// Runs `drachma node --id n10` with these arguments as if on another machine: in its own directory, without a configuration.
+/// Waits until it serves requests.
+#[track_caller]
+fn start_elsewhere(machine: &Scratch, arguments: &[&str]) -> Running {
+    let log = machine.0.join("log");
+    let mut command = command(&machine.0, &[&["node", "--id", "n10"], arguments].concat());
+    command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
+    let mut node = Running(command.spawn().unwrap());
+    let mut line = String::new();
+    BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    assert!(line.starts_with("ready n10"), "{}", std::fs::read_to_string(log).unwrap());
+    node
+}
+
+/// Two free addresses, which stay reserved while the first value exists.
+fn addresses() -> (ports::Ports, [String; 2]) {
+    let taken = ports::take(2, drachma::id::random().unwrap() as u64).unwrap();
+    let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", taken.ports[index]));
+    (taken, addresses)
+}
+
+#[test]
+fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
+    let (mut rig, machine) = (three("join-dead", ""), Scratch::new("dead"));
+    let (seed, address) = (rig.address(N1), rig.address(N3));
+    rig.cluster.kill(N3).unwrap();
+    let join = |id| vec!["node", "--id", id, "--join", &seed, "--address", &address, "--timeout", "30s"];
+    let ways = ["`--id n3 --format`", "`drachma member replace-disk n3`", "`drachma member replace n3 n10`"];
+    machine.refused(&join("n10"), 2, &ways);
+    let formatted = machine.run(&[join("n3"), vec!["--format"]].concat());
+    assert!(formatted.status.success(), "{formatted:?}");
+    let _node = Running(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
+    assert!(run(&rig, "member replace-disk n3").contains("admitted"));
+}
+
+fn three(name: &str, more: &str) -> Rig {
+    Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more))
+}
+
+#[track_caller]
+fn run(rig: &Rig, line: &str) -> String {
+    let output = rig.cli(&[&line.split(' ').collect::<Vec<_>>()[..], &["--timeout", "30s"]].concat());
+    assert!(output.status.success(), "{line}: {}{}", text(&output.stdout), text(&output.stderr));
+    rig.block_on(rig.client.refresh_map(PATIENCE));
+    text(&output.stdout)
+}
+
+fn add_node(rig: &mut Rig, node: NodeId) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(rig.cluster.add_nodes(&[node], PATIENCE)).unwrap();
+}
+
+/// The incarnation with which a node votes in a group.
+fn incarnation(rig: &mut Rig, group: u16, node: NodeId) -> Incarnation {
+    let leader = rig.leader(group);
+    match rig.ask(leader, group, OperatorCall::LeaderStatus(NoArguments {})) {
+        OperatorAnswer::LeaderStatus(status) => status.members.unwrap().voter(node).unwrap().incarnation,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The groups of which a data directory has a replica.
+fn replicas(directory: &Path) -> usize {
+    std::fs::read_dir(directory.join("promises")).unwrap().count()
+}
+
+#[test]
+fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
+    let (mut rig, machine, (_ports, [first, second])) = (three("join", ""), Scratch::new("join-n10"), addresses());
+    // This one gets to know the new node although it is down.
+    rig.cluster.kill(N3).unwrap();
+    let seed = rig.address(N1);
+    let node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
+    rig.restart(N3);
+    until("n3 knows n10", || rig.map_of(N3).node(N10).is_some());
+    run(&rig, "member replace n3 n10");
+    until("n3 has deleted its replicas", || replicas(&data::directory(rig.cluster.data(), N3)) == 0);
+    let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
+    assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
+
+    drop(node);
+    drop(start_elsewhere(&machine, &[]));
+    // The others find it at a new address, and need it for a majority.
+    let node = start_elsewhere(&machine, &["--join", &seed, "--address", &second]);
+    until("n1 has the new address", || rig.map_of(N1).node(N10).unwrap().address == second);
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.assert_serves(1);
+    rig.restart(NodeId(2));
+
+    // Its disk is replaced.
+    drop(node);
+    std::fs::remove_dir_all(machine.0.join("data")).unwrap();
+    machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &second], 2, &["add --format"]);
+    assert!(machine.run(&["node", "--id", "n10", "--join", &seed, "--format"]).status.success());
+    let _node = start_elsewhere(&machine, &[]);
+    assert_eq!(run(&rig, "member replace-disk n10").matches("admitted").count(), 3);
+}
+
+#[test]
+fn a_node_joins_with_only_the_file_from_cert_join() {
+    let (rig, machine, (_ports, [address, _])) = (three("join-tls", TLS), Scratch::new("join-tls-n10"), addresses());
+    let seed = rig.address(N1);
+    machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &address], 2, &["requires TLS"]);
+    run(&rig, "cert join n10 --zone rack-7");
+    let (owner, file) = (rig.identity("owner").display().to_string(), machine.0.join("n10.pem"));
+    let as_owner = ["node", "--id", "n10", "--join", &seed, "--address", &address, "--identity", &owner];
+    machine.refused(&as_owner, 2, &["drachma cert join n10"]);
+    std::fs::rename(rig.identity("n10"), &file).unwrap();
+    drop(start_elsewhere(&machine, &["--join", "--identity", "n10.pem", "--address", &address]));
+    std::fs::remove_file(file).unwrap();
+    let mut node = start_elsewhere(&machine, &[]);
+    // The owner reaches it, so it has the cluster's users.
+    run(&rig, "member add g1 n10 --read-only");
+    until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
+    until("n10 has kept the zone of its join file", || rig.map_of(N1).zone(N10) == Some("rack-7"));
+    let OperatorAnswer::Founding(founding) = rig.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else { panic!() };
+    assert_eq!(founding.access, "", "only nodes get the users");
+
+    run(&rig, "member remove g1 n10");
+    run(&rig, "node remove n10");
+    assert_eq!(node.0.wait().unwrap().code(), Some(2));
+    machine.refused(&["node", "--id", "n10"], 2, &["n10 was removed from its cluster"]);
+    let refused = rig.connect_with(&machine.0.join("data/tls/n10.pem")).err();
+    assert!(refused.is_some_and(|error| error.to_string().contains("was removed")));
+}
+
+#[test]
+fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
+    let rig = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
+    let (machine, other, (_ports, [first, second])) = (Scratch::new("twice-a"), Scratch::new("twice-b"), addresses());
+    let seed = rig.address(N1);
+    // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard that.
+    let begin = |machine: &Scratch| {
+        data::format_with(rig.cluster.settings(), &rig.map_of(N1), &machine.0.join("data"), N10).unwrap();
+        Joining::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
+    };
+    let [directory, _] = [&machine, &other].map(begin);
+    let order = ClusterOrder::Join((N10, first.clone(), directory));
+    rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
+
+    let join = |id, address| ["node", "--id", id, "--join", &seed, "--address", address];
+    for id in ["n10", "n10", "n1"] {
+        other.refused(&join(id, &second), 2, &["is already a node of this cluster", "such as n11"]);
+    }
+    other.refused(
+        &join("n11", &first),
+        2,
+        &["n10 already has the address", "run `drachma node remove n10`, and repeat"],
+    );
+    other.refused(&join("n11", "10.1.1.1:7000"), 2, &["without TLS"]);
+    other.refused(&join("n11", &seed), 2, &["cannot listen"]);
+    other.refused(&["node", "--id", "n11", "--join", &seed], 2, &["needs --address"]);
+    assert!(other.content().is_empty(), "a refused node keeps nothing");
+    let _node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
+    assert_eq!(rig.map_of(N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
+}
+
+#[test]
+fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
+    let mut rig = three("g35", "");
+    add_node(&mut rig, N10);
+    rig.assert_serves(1);
+    let (old, directory) = (incarnation(&mut rig, 1, N3), data::directory(rig.cluster.data(), N3));
+    run(&rig, "member replace n3 n10");
+    until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 3);
+    assert_eq!(replicas(&directory), 0);
+    rig.assert_serves(2);
+    run(&rig, "member replace n10 n3");
+    assert_ne!(incarnation(&mut rig, 1, N3), old);
+    rig.restart(N3);
+    rig.cluster.kill(N1).unwrap();
+    rig.assert_serves(3);
+    rig.restart(N1);
+    rig.settled();
+}
+
+#[test]
+fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
+    let mut rig = three("old-disk", "");
+    add_node(&mut rig, N10);
+    rig.cluster.kill(N3).unwrap();
+    let (directory, copy) = (data::directory(rig.cluster.data(), N3), rig.scratch.0.join("copy"));
+    super::members::copy_all(&directory, &copy);
+    run(&rig, "member replace n3 n10");
+    rig.restart(N3);
+    until("n3 has deleted its replicas", || replicas(&directory) == 0);
+
+    rig.cluster.kill(N3).unwrap();
+    run(&rig, "node remove n3");
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(copy, &directory).unwrap();
+    for _ in 0..2 {
+        let output = rig.cli(&["node", "--id", "n3"]);
+        assert!(text(&output.stderr).contains("n3 was removed from its cluster"), "{}", text(&output.stderr));
+    }
+    let map = storage::cluster_map(&directory, rig.client.cluster(), N3).unwrap();
+    assert!(map.node(N3).unwrap().is_removed);
+    rig.assert_serves(1);
+}
+
+#[test]
+fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another() {
+    let (mut rig, n2) = (Rig::start("sync", &configuration(3, &[&[1], &[3]])), NodeId(2));
+    until("n3 has the members", || rig.map_of(N3).groups.iter().all(|fact| !fact.may_found()));
+    rig.cluster.kill(N3).unwrap();
+    run(&rig, "group relocate g1 n2");
+    let aside = data::directory(rig.cluster.data(), N1).join("aside");
+    until("n1 has deleted its replica", || rig.count(N1, "replicas_deleted") == 1);
+    assert!(aside.exists());
+    until("its space is free", || std::fs::read_dir(&aside).unwrap().count() == 0);
+    rig.cluster.kill(N1).unwrap();
+    rig.restart(N3);
+    until("n3 asks for help", || rig.log(N3).contains("drachma node sync n3 --from"));
+    assert_eq!(rig.map_of(N3).group(GroupId(1)).unwrap().voters, [N1]);
+    run(&rig, "node sync n3 --from n2");
+    assert_eq!(rig.map_of(N3).group(GroupId(1)).unwrap().voters, [n2]);
+    rig.assert_serves(1);
+}
+
+#[test]
+fn a_group_that_has_never_had_a_leader_is_removed() {
+    let mut rig = Rig::start("abandon", &configuration(3, &[&[1], &[1]]));
+    rig.cluster.kill(N3).unwrap();
+    let order = |rig: &Rig, order| rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
+    order(&rig, ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1, NodeId(2), N3], Vec::new())));
+    until("n2 has its replica", || rig.count(NodeId(2), "replicas_created") == 1);
+    run(&rig, "group remove g3");
+    until("n2 has deleted it", || rig.count(NodeId(2), "replicas_deleted") == 1);
+    rig.restart(N3);
+    until("n3 knows", || rig.map_of(N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
+    run(&rig, "node remove n3");
+    order(&rig, ClusterOrder::AbandonGroup(GroupId(1)));
+    rig.assert_serves(1);
+}
+
+#[test]
+fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
+    let text = configuration(3, &[&[1, 2], &[1, 2]]).replace("\"n2\"]\n", "\"n2\"]\nwitness = \"n3\"\n");
+    let mut rig = Rig::start("witness", &text);
+    let start = |rig: &Rig| match rig.ask(N3, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
+        OperatorAnswer::ReplicaStatus(status) if status.witness => status.start,
+        other => panic!("{other:?}"),
+    };
+    let mut seed = 0;
+    until("the witness drops entries", || {
+        seed += 1;
+        rig.assert_serves(seed);
+        start(&rig) > Slot(0)
+    });
+    rig.restart(N3);
+    // It is a full replica of g0.
+    let mut snapshots = std::fs::read_dir(rig.cluster.data().join("n3/snapshots")).unwrap();
+    assert!(snapshots.all(|file| file.unwrap().file_name().to_string_lossy().starts_with("g0-")));
+    let leader = rig.leader(1);
+    rig.cluster.kill(leader).unwrap();
+    rig.assert_serves(seed + 1);
+}
+
+#[test]
+fn up_and_down_know_the_nodes_that_have_joined() {
+    let (scratch, taken) = (Scratch::new("up-join"), ports::take(1, drachma::id::random().unwrap() as u64).unwrap());
+    let base = format!("[cluster]\nbase_port = {}\n", taken.ports[0]);
+    let _down = Detached(scratch.0.clone());
+    scratch.file("cluster.toml", &(configuration(1, &[&[1], &[1]]).replace("[cluster]\n", &base) + TLS));
+    let run = |line: &str| {
+        let output = scratch.run(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    run("up --detach");
+    assert_eq!(run("up --join n2 n3 --zone b").matches("joined").count(), 2);
+    run("group add g3 n2 --empty --timeout 30s");
+    run("stop n2");
+    run("start n2");
+    assert_eq!(run("down").matches("stopped").count(), 3);
+    assert!(run("up --detach").contains("3 nodes, 3 groups"));
+    let exported = run("config export");
+    assert!(exported.contains("id = \"g3\"\nnodes = [\"n2\"]") && exported.contains("id = \"n3\""), "{exported}");
+    assert_eq!(exported.matches("zone = \"b\"").count(), 2, "{exported}");
+    let refusal = |line: &str| {
+        let output = scratch.run(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(2), "{line}: {}", text(&output.stderr));
+        text(&output.stderr)
+    };
+
+    // The seeds include the nodes that have joined. Nothing here formats or starts a node that has joined elsewhere.
+    run("cert join n10");
+    let (data, machine, (_reserved, [address, _])) = (scratch.0.join("data"), Scratch::new("up-join-n10"), addresses());
+    let identity = data.join("tls/n10.pem");
+    let file = std::fs::read_to_string(&identity).unwrap();
+    assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);
+    let tenth = start_elsewhere(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
+    // Two of the three are in one zone.
+    run("group relocate g3 n2 n3 n10 --force --timeout 30s");
+    // The first answer may be `admitted`, if the change of members is not yet on enough disks.
+    until("n10 is a member", || run("member replace-disk n10").contains("already a member"));
+    assert!(!data.join("n10").exists());
+    assert!(refusal("fail n10").contains("n10 has joined on another machine"));
+    drop(tenth);
+
+    run("down");
+    std::fs::remove_dir_all(data.join("n2")).unwrap();
+    assert!(refusal("up --detach").contains("but none of n2;"));
+    assert!(run("up --detach --fresh --yes").contains("1 node, 2 groups"));
+    assert!(!data.join("n3").exists() && !data.join("n3.joined").exists());
+}

@@ -1,0 +1,219 @@
+//! Imports a journal of three years, and compares the balance sheet and the income statement of every month with hledger's.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::process::Command;
+
+use drachma_client::books::{
+    AccountType, Books, By, Create, Date, Dated, LedgerDefinition, Leg, Payment, ReportRequest, Rule,
+};
+use drachma_formats::date;
+use drachma_protocol::rng::Rng;
+use serde_json::json;
+
+use crate::support::{PATIENCE, Rig, skip, text};
+
+const MONTHS: usize = 36;
+const ENTRIES: usize = 300;
+
+/// The lines of the chart, each with four accounts. hledger knows the types by these names.
+const LINES: [(&str, &str); 8] = [
+    ("assets:bank", "asset"),
+    ("assets:loans", "asset"),
+    ("liabilities:customers", "liability"),
+    ("liabilities:tax", "liability"),
+    ("equity:owners", "equity"),
+    ("income:fees", "income"),
+    ("expenses:rent", "expense"),
+    ("expenses:wages", "expense"),
+];
+
+/// The amounts of each line and type, and the earnings, in cents by month: closing amounts for the balance sheet, and changes for the
+/// income statement.
+type Statements = BTreeMap<String, Vec<i64>>;
+
+struct Entry {
+    month: usize,
+    at: String,
+    /// The debit account, the credit account, and the cents.
+    legs: Vec<(String, String, i64)>,
+}
+
+fn first_day(month: usize) -> String {
+    format!("{}-{:02}-01", 2019 + month / 12, month % 12 + 1)
+}
+
+fn moment(text: &str) -> Date {
+    Date(date::parse(text).unwrap())
+}
+
+fn decimal(cents: i64) -> String {
+    format!("{}.{:02}", cents / 100, cents % 100)
+}
+
+fn cents(decimal: &str) -> i64 {
+    decimal.replace('.', "").parse().unwrap()
+}
+
+fn accounts() -> Vec<String> {
+    LINES.iter().flat_map(|(line, _)| (0..4).map(move |index| format!("{line}:{index}"))).collect()
+}
+
+/// In the order of booking. A fifth of the entries are late, and half are at the first or last moment of their month.
+fn journal(rng: &mut Rng) -> Vec<Entry> {
+    let (mut accounts, mut entries) = (accounts(), Vec::new());
+    for index in 0..ENTRIES {
+        let late = if rng.chance(20) { rng.below(14) as usize } else { 0 };
+        let month = (index * MONTHS / ENTRIES).saturating_sub(late);
+        let [start, end] = [month, month + 1].map(|month| moment(&first_day(month)).0);
+        let at =
+            [start, end - 1, start + rng.below(end - start), start + rng.below(end - start)][rng.below(4) as usize];
+        rng.shuffle(&mut accounts);
+        let pairs = accounts.chunks(2).take(1 + rng.below(3) as usize);
+        let legs = pairs.map(|pair| (pair[0].clone(), pair[1].clone(), 1 + rng.below(10_000_000) as i64)).collect();
+        entries.push(Entry { month, at: date::show(at), legs });
+    }
+    entries
+}
+
+/// The statements by plain arithmetic, so that the test also means something without hledger.
+fn expected(journal: &[Entry]) -> Statements {
+    let mut all = Statements::new();
+    for Entry { month, legs, .. } in journal {
+        for (account, debit) in legs.iter().flat_map(|(from, to, cents)| [(from, *cents), (to, -cents)]) {
+            let (line, kind) = *LINES.iter().find(|(line, _)| account.starts_with(line)).unwrap();
+            let amount = if matches!(kind, "asset" | "expense") { debit } else { -debit };
+            let is_change = matches!(kind, "income" | "expense");
+            let months = *month..if is_change { month + 1 } else { MONTHS };
+            for (name, amount) in [(line, amount), (kind, amount), ("earnings", if is_change { -debit } else { 0 })] {
+                let row = all.entry(name.to_owned()).or_insert_with(|| vec![0; MONTHS]);
+                row[months.clone()].iter_mut().for_each(|sum| *sum += amount);
+            }
+        }
+    }
+    all
+}
+
+fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
+    let mut file = String::new();
+    for Entry { at, legs, .. } in journal {
+        writeln!(file, "\n{}", &at[.."2019-01-01".len()]).unwrap();
+        for (from, to, cents) in legs {
+            writeln!(file, "  {from}  {0}\n  {to}  -{0}", decimal(*cents)).unwrap();
+        }
+    }
+    let (file, mut all) = (rig.scratch.file("books.journal", &file), Statements::new());
+    for report in ["balancesheetequity", "incomestatement"] {
+        let options = "--monthly --depth 2 --begin 2019-01-01 --end 2022-01-01 --output-format csv".split(' ');
+        let output = Command::new("hledger").args(["--file", &file, report]).args(options).output().ok()?;
+        assert!(output.status.success(), "{output:?}");
+        let mut kind = "";
+        for row in text(&output.stdout).replace('"', "").lines().skip(2) {
+            let (name, amounts) = row.split_once(',').unwrap();
+            let amounts = || Vec::from_iter(amounts.split(',').map(cents));
+            if let Some((line, of_line)) = LINES.iter().find(|(line, _)| *line == name) {
+                kind = of_line;
+                all.insert((*line).to_owned(), amounts());
+            } else if name.to_lowercase().starts_with("total") {
+                all.insert(kind.to_owned(), amounts());
+            } else if name == "Net:" && report == "incomestatement" {
+                all.insert("earnings".to_owned(), amounts());
+            }
+        }
+    }
+    Some(all)
+}
+
+fn of_drachma(rig: &Rig) -> Statements {
+    let (books, ledger, mut all) = (Books::new(rig.client.clone()), "USD".parse().unwrap(), Statements::new());
+    for month in 0..MONTHS {
+        let [since, until] = [month, month + 1].map(|month| Some(moment(&first_day(month))));
+        let request = ReportRequest { since, until, dates: Dated::Effective, ..ReportRequest::new(By::Chart) };
+        let report = rig.block_on(books.report(&ledger, &request, Some(PATIENCE))).unwrap();
+        let lines = report.lines.iter().map(|it| (it.label.as_str(), it.kind.unwrap(), it.figures));
+        let types = report.types.iter().map(|(kind, figures)| (kind.name(), *kind, *figures));
+        for (name, kind, it) in lines.chain(types).chain([("earnings", AccountType::Income, report.earnings.unwrap())])
+        {
+            let is_change = matches!(kind, AccountType::Income | AccountType::Expense);
+            let amount = if is_change { it.change } else { it.closing.unwrap() };
+            all.entry(name.to_owned()).or_default().push(cents(&amount.to_string()));
+        }
+    }
+    all
+}
+
+fn import(rig: &Rig, journal: &[Entry]) {
+    let (books, wait) = (Books::new(rig.client.clone()), Some(PATIENCE));
+    let usd = LedgerDefinition { name: "USD".parse().unwrap(), number: 840, scale: 2 };
+    rig.block_on(books.define(&usd, wait)).unwrap();
+    for name in accounts() {
+        let new = Create { rule: Rule::None, ..Create::new(usd.name.clone().into(), name.parse().unwrap()) };
+        rig.block_on(books.create(&new, wait)).unwrap();
+    }
+    let payment = |(index, Entry { at, legs, .. }): (usize, &Entry)| {
+        let legs = legs.iter().map(|(from, to, cents)| Leg::parse("USD", from, to, &decimal(*cents)).unwrap());
+        (format!("old:{index}").parse().unwrap(), Payment { effective_at: Some(moment(at)), ..Payment::of(legs) })
+    };
+    for some in Vec::from_iter(journal.iter().enumerate().map(payment)).chunks(20) {
+        assert!(rig.block_on(books.pay_all(some, wait)).iter().all(Result::is_ok));
+    }
+    let lines = LINES.map(|(line, kind)| json!({"label": line, "type": kind, "match": format!("{line}:*")}));
+    rig.scratch.file("chart.json", &json!({"lines": lines}).to_string());
+    rig.says(0, "ledger chart USD --set chart.json");
+}
+
+/// One node with this many groups.
+fn shape(groups: usize) -> String {
+    let groups = String::from_iter((1..=groups).map(|n| format!("[[group]]\nid = 'g{n}'\nnodes = ['n1']\n")));
+    format!("[cluster]\nname = 'journal'\n[[node]]\nid = 'n1'\n{groups}[placement]\nshards = 24\n")
+}
+
+/// The commands that replay the stream agree with the cluster's report, and know effective dates.
+fn check_commands(rig: &Rig, journal: &[Entry]) {
+    for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
+        let line = format!("report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
+        // Progress and the remark on the open period may follow, on standard error.
+        let (live, saved) = (rig.says(0, &line), rig.says(0, &format!("{line} --backup saved")));
+        let figures = live.split_once("These figures are not final").map_or(live.as_str(), |(figures, _)| figures);
+        assert!(saved.starts_with(figures), "{live}{saved}");
+    }
+    let label = "Frais\u{a0}bancaires";
+    let chart = json!({"lines": [{"label": label, "type": "expense", "match": "*"}]});
+    rig.scratch.file("french.json", &chart.to_string());
+    rig.expect(0, "report --ledger USD --as jsonl --backup saved --chart french.json", label);
+    let legs = || journal.iter().filter(|entry| entry.month < 12).flat_map(|entry| &entry.legs);
+    let total = format!(",{0},{0},0.00\n", decimal(legs().map(|leg| leg.2).sum()));
+    for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
+        let line = format!("trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
+        rig.expect(0, &line, "imported later");
+        rig.expect(0, &format!("{line} --effective"), &total);
+        let line = format!("export year-{index} --at 2020-01-01 --effective --output json{source}");
+        rig.expect(0, &line, &format!("\"transfers\":{},", legs().count()));
+    }
+}
+
+#[test]
+fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
+    let mut rig = Rig::start("journal", &shape(3));
+    let journal = journal(&mut rig.rng);
+    let expected = expected(&journal);
+    match of_hledger(&rig, &journal) {
+        Some(found) => assert_eq!(found, expected, "hledger"),
+        None => skip("there is no hledger"),
+    }
+    import(&rig, &journal);
+    assert_eq!(of_drachma(&rig), expected);
+
+    for line in ["account move assets:bank:0 income:fees:1 g3 --ledger USD", "shard move s0-s11 g2", "backup saved"] {
+        rig.says(0, line);
+    }
+    assert_eq!(of_drachma(&rig), expected, "after moves");
+    check_commands(&rig, &journal);
+
+    let (saved, shape) = (rig.scratch.path("saved"), rig.scratch.file("shape.toml", &shape(2)));
+    let output = rig.scratch.run(&["--config", &shape, "restore", &saved, "--prepare", "new.toml"]);
+    assert!(output.status.success(), "{output:?}");
+    let restored = Rig::start("journal_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
+    restored.says(0, &format!("restore {saved}"));
+    assert_eq!(of_drachma(&restored), expected, "after a restore");
+}

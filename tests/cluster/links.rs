@@ -1,0 +1,212 @@
+//! Partial partitions: broken links between leaders, and clients that reach only one node.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use drachma_client::{Client, Options, Status};
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{Call, MapCall};
+use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
+use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::wire::codec::to_vec;
+use drachma_protocol::wire::frame::Kind;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+use crate::support::tls::TLS;
+use crate::support::{Heard, Line, PATIENCE, Rig, command, configuration, raw_frame, skip, transfer, until};
+
+const CHAOS: &str = "[chaos]\nallowed = true\n";
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+
+/// Replaces the faults of a node's links.
+fn inject(rig: &Rig, node: NodeId, links: impl IntoIterator<Item = LinkFaults>) {
+    rig.ask(node, 0, OperatorCall::Faults(FaultsCall { links: links.into_iter().collect(), ..FaultsCall::default() }));
+}
+
+/// All frames are lost, and no connection shows it.
+fn silent(to: NodeId) -> LinkFaults {
+    LinkFaults { to, lost: 1_000, ..LinkFaults::default() }
+}
+
+#[test]
+fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
+    let mut rig = Rig::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
+    for (round, (is_there_broken, is_back_broken)) in (1..).zip([(true, false), (false, true), (true, true)]) {
+        let (first, second) = (rig.leader(1), rig.leader(2));
+        inject(&rig, first, is_there_broken.then(|| silent(second)));
+        inject(&rig, second, is_back_broken.then(|| silent(first)));
+        rig.assert_serves(round);
+    }
+    let moved = rig.cli(&["shard", "move", "s0", "g2", "--timeout", "30s"]);
+    assert!(moved.status.success(), "{moved:?}");
+    rig.nodes().into_iter().for_each(|node| inject(&rig, node, []));
+    rig.assert_serves(4);
+    rig.settled();
+}
+
+fn ask_for_tunnel(mut line: Line, node: NodeId) -> Line {
+    line.say(&raw_frame(Kind::Tunnel as u16, 0, &to_vec(&node)));
+    line
+}
+
+#[test]
+fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
+    let mut rig = Rig::start("tunnels", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[tls]\nmode = \"both\"\n"));
+    rig.add_users(&["gone --role reader"]);
+    let mut plain = Line::open(&rig.address(N1));
+    plain.hello();
+    assert_eq!(ask_for_tunnel(plain, N2).refusal(), Refusal::Stranger);
+    rig.cluster.kill(N3).unwrap();
+    for node in [N1, N3, NodeId(9)] {
+        assert_eq!(ask_for_tunnel(rig.caller(N1), node).refusal(), Refusal::Unreachable, "{node}");
+    }
+    let mut used = rig.caller(N1);
+    used.answer(0, Call::Map(MapCall::default()));
+    assert_eq!(ask_for_tunnel(used, N2).refusal(), Refusal::Malformed);
+
+    let mut tunnel = ask_for_tunnel(rig.caller_as("gone", N1), N2);
+    assert!(matches!(tunnel.hear(), Heard::Tunnel));
+    // Without a certificate inside, so that only n1 knows the user.
+    tunnel.hello();
+    let access = rig.cluster.tls().access();
+    drachma_tls::files::write(&access, &std::fs::read_to_string(&access).unwrap().replace("gone", "other")).unwrap();
+    assert!(matches!(tunnel.hear(), Heard::Closed), "a removed user loses the tunnel");
+}
+
+/// A network of its own, in which one port is forwarded to the cluster. The test runs there a second time.
+struct Outside {
+    /// The rig's directory.
+    directory: PathBuf,
+    /// The port. It is n1's address, although it leads elsewhere.
+    endpoint: String,
+    identity: String,
+    runtime: tokio::runtime::Runtime,
+}
+
+impl Outside {
+    const VARIABLE: &str = "DRACHMA_TEST_OUTSIDE";
+
+    /// Runs `test` outside, with the port forwarded to these nodes in turn. Returns false if the system does not allow that.
+    fn run(rig: &Rig, test: &str, user: &str, nodes: &[NodeId]) -> bool {
+        let unshare = || {
+            let mut command = Command::new("unshare");
+            command.args(["-rn", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
+            command
+        };
+        if !unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
+            skip("it needs `unshare`, `ip`, and the right to create a network namespace");
+            return false;
+        }
+        let told = format!("{}\n{}\n{}", rig.scratch.0.display(), rig.address(N1), rig.identity(user).display());
+        let mut again = unshare();
+        again
+            .arg(std::env::current_exe().unwrap())
+            .args(["--exact", &format!("links::{test}")])
+            .env(Self::VARIABLE, told);
+        let output = rig.block_on(async {
+            let listener = UnixListener::bind(rig.scratch.0.join("port")).unwrap();
+            let addresses: Vec<String> = nodes.iter().map(|node| rig.address(*node)).collect();
+            tokio::spawn(async move {
+                for address in addresses.iter().cycle() {
+                    let (mut client, _) = listener.accept().await.unwrap();
+                    let mut node = TcpStream::connect(address).await.unwrap();
+                    node.set_nodelay(true).unwrap();
+                    tokio::spawn(async move { copy_bidirectional(&mut client, &mut node).await });
+                }
+            });
+            tokio::process::Command::from(again).output().await.unwrap()
+        });
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && said.contains("1 passed"), "{said}");
+        true
+    }
+
+    /// Opens the port, if this is the second run.
+    fn here() -> Option<Outside> {
+        let told = std::env::var(Self::VARIABLE).ok()?;
+        let [directory, endpoint, identity] = told.lines().collect::<Vec<_>>()[..] else { panic!("{told}") };
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let (listener, port) =
+            (runtime.block_on(TcpListener::bind(endpoint)).unwrap(), Path::new(directory).join("port"));
+        runtime.spawn(async move {
+            loop {
+                let (mut client, _) = listener.accept().await.unwrap();
+                client.set_nodelay(true).unwrap();
+                let mut node = UnixStream::connect(&port).await.unwrap();
+                tokio::spawn(async move { copy_bidirectional(&mut client, &mut node).await });
+            }
+        });
+        Some(Outside { directory: directory.into(), endpoint: endpoint.into(), identity: identity.into(), runtime })
+    }
+
+    /// Runs a command; returns whether it succeeded, and its output.
+    fn cli(&self, line: &str) -> (bool, String) {
+        let more = ["--endpoints", &self.endpoint, "--identity", &self.identity, "--timeout", "10s"];
+        let output = command(&self.directory, &line.split(' ').chain(more).collect::<Vec<_>>()).output().unwrap();
+        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+}
+
+#[test]
+fn a_client_with_one_forwarded_port_is_served() {
+    let Some(outside) = Outside::here() else {
+        let mut rig = Rig::start("forwarded", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+        rig.add_users(&["payments --role poster --ledgers 1 --names all"]);
+        // n4 has no replica, so every request takes a tunnel.
+        if Outside::run(&rig, "a_client_with_one_forwarded_port_is_served", "payments", &[NodeId(4)]) {
+            assert!(rig.count(NodeId(4), "tunnel_bytes") > 100_000);
+            rig.assert_unharmed();
+        }
+        return;
+    };
+    outside.runtime.block_on(async {
+        let options = Options { deadline: Some(PATIENCE), ..Options::from(outside.endpoint.as_str()) };
+        let client = Client::connect(options.with_identity(&outside.identity)).await.unwrap();
+        assert_eq!(client.transfer(transfer(1, 1, 1001, 1), None).await.status, Status::Committed);
+        let foreign = drachma_client::Transfer { ledger: 2, ..transfer(2, 1, 2, 1) };
+        assert_eq!(client.transfer(foreign, None).await.status, Status::Denied, "the leader sees the user");
+        // Many times the size of a tunnel's buffers.
+        let back_and_forth = |id: u128| transfer(id << 100, 10 + id % 2, 11 - id % 2, 1);
+        let answers = client.transfers(&(2..6_000).map(back_and_forth).collect::<Vec<_>>(), None).await;
+        assert!(answers.iter().all(|answer| answer.status.is_final()));
+        assert!(client.leader(GroupId(1), PATIENCE).await.is_none(), "the user is no operator, as a node would be");
+    });
+}
+
+#[test]
+fn an_operator_behind_a_load_balancer_reaches_every_node() {
+    let Some(outside) = Outside::here() else {
+        let rig = Rig::secure("balanced", &[]);
+        Outside::run(&rig, "an_operator_behind_a_load_balancer_reaches_every_node", "owner", &[N1, N2, N3]);
+        return;
+    };
+    for line in ["transfer 1 1001 1 --id 1", "leader move g1 n3", "leader move g1 n2", "ping"] {
+        until(line, || outside.cli(line).0);
+    }
+}
+
+#[test]
+fn a_node_that_only_the_others_reach_is_not_called_down() {
+    let Some(outside) = Outside::here() else {
+        let rig = Rig::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
+        // Only n1 and n2 can tell, by following n3.
+        for group in ["g1", "g2"] {
+            until("the leader moves", || rig.cli(&["leader", "move", group, "n3"]).status.success());
+        }
+        inject(&rig, NodeId(4), [LinkFaults { to: N3, cut: true, ..LinkFaults::default() }]);
+        Outside::run(&rig, "a_node_that_only_the_others_reach_is_not_called_down", "owner", &[NodeId(4)]);
+        return;
+    };
+    let check = |line: &str| {
+        until(line, || {
+            let (_, said) = outside.cli(line);
+            let rows = || said.lines().filter(|row| row.contains("n3"));
+            rows().any(|row| row.contains("unreachable from here")) && !rows().any(|row| row.contains("down"))
+        });
+    };
+    ["status", "member list", "ping", "node list", "health"].into_iter().for_each(check);
+}

@@ -1,0 +1,190 @@
+//! Endless holds, keys and accounts for a group whose nodes each run in a cgroup of 512 MiB.
+//!
+//! It needs the right to create cgroups below its own, or below `DRACHMA_CGROUP`, and takes minutes. `./check.sh memory` runs it with a
+//! release build as `DRACHMA_NODE`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use drachma_client::Status;
+use drachma_protocol::ids::{AccountId, NodeId, TransferId};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
+use drachma_protocol::model::{Key, NewAccount, Operation, Pend, Put, Reason, Transaction, Value, VoidPending};
+
+use crate::support::{BINARY, PATIENCE, Rig, Scratch, skip, text, transfer};
+
+const LIMIT: u64 = 512 << 20;
+const CLUSTER: &str = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']\n\
+                       [data_set]\naccounts = 100\ninitial_balance = 1000000000\n[timers]\nleader_timeout = '2s'\n";
+/// With these, only the safety net is left.
+const NO_LIMITS: &str = "[limits]\naccounts = 1000000000\nholds = 1000000000\nkey_bytes = 100000000000\n";
+/// Operations in a transaction, and transactions under way.
+const SIZE: u128 = 500;
+const UNDER_WAY: u128 = 8;
+/// The rounds for which the flood continues once nothing commits.
+const REFUSED_ROUNDS: u32 = 5;
+/// The ids of releases begin here, above those of the flood.
+const RELEASES: u128 = 1 << 64;
+
+/// A cgroup for each node, which is removed when this is dropped.
+struct Cgroups(Vec<PathBuf>);
+
+impl Cgroups {
+    fn create() -> std::io::Result<Cgroups> {
+        let own = fs::read_to_string("/proc/self/cgroup")?;
+        let find =
+            |mark: &str, mount: &str| own.lines().find_map(|it| Some(format!("{mount}{}", it.split_once(mark)?.1)));
+        let own = find(":memory:", "/sys/fs/cgroup/memory").or_else(|| find("0::", "/sys/fs/cgroup"));
+        let parent = PathBuf::from(std::env::var("DRACHMA_CGROUP").ok().or(own).unwrap_or_default());
+        let mut cgroups = Cgroups(Vec::new());
+        for node in 1..=3 {
+            let path = parent.join(format!("drachma-{}-n{node}", std::process::id()));
+            fs::create_dir(&path)?;
+            cgroups.0.push(path.clone());
+            let file =
+                ["memory.max", "memory.limit_in_bytes"].map(|name| path.join(name)).into_iter().find(|it| it.exists());
+            fs::write(file.ok_or(std::io::ErrorKind::Unsupported)?, LIMIT.to_string())?;
+        }
+        Ok(cgroups)
+    }
+
+    /// A program that runs a node in its cgroup, as if that were its machine.
+    fn launcher(&self, scratch: &Scratch) -> PathBuf {
+        let node = std::env::var("DRACHMA_NODE").unwrap_or_else(|_| BINARY.to_owned());
+        let prefix = self.0[0].to_str().unwrap().trim_end_matches("n1");
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" != node ] || echo $$ >'{prefix}'\"$3\"/cgroup.procs || exit\nunset {}\nexec '{node}' \"$@\"\n",
+            drachma::local::NODES_VARIABLE
+        );
+        let path = PathBuf::from(scratch.file("node.sh", &script));
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        path
+    }
+}
+
+impl Drop for Cgroups {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|path| drop(fs::remove_dir(path)));
+    }
+}
+
+fn hold(number: u128) -> Operation {
+    Operation::Pend(Pend { transfer: transfer(number, 1 + number % 50, 51 + number % 47, 1), timeout: None })
+}
+
+fn key(number: u128) -> Key {
+    Key::new(format!("{number:x}")).unwrap()
+}
+
+fn put<const BYTES: usize>(number: u128) -> Operation {
+    Operation::Put(Put { key: key(number), value: Value::new(vec![b'x'; BYTES]).unwrap() })
+}
+
+fn account(number: u128) -> Operation {
+    Operation::Create(NewAccount::new(AccountId(number), 1))
+}
+
+fn resident(rig: &Rig, node: NodeId) -> u64 {
+    let OperatorAnswer::NodeStatus(status) = rig.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
+        panic!()
+    };
+    assert_eq!(status.memory.budget, LIMIT, "{node} has found its cgroup");
+    status.memory.resident
+}
+
+/// Floods a new cluster until nothing commits, and for a while longer. `reason` is that of the rejections, if a limit is to end it.
+fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: Option<Reason>) {
+    let mut rig = Rig::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
+    let send = |rig: &Rig, id, operations, deadline| {
+        let (client, transaction) = (rig.client.clone(), Transaction::new(TransferId(id), Vec::new(), operations));
+        rig.runtime.spawn(async move { client.transact(&transaction, Some(deadline)).await.status })
+    };
+    let commits =
+        |rig: &Rig, id, operations| rig.block_on(send(rig, id, operations, PATIENCE)).unwrap() == Status::Committed;
+    assert!(commits(&rig, 10, vec![hold(1), hold(2), put::<1>(1)]));
+    let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
+    let problems = |rig: &Rig| text(&rig.cli(&["health"]).stdout);
+    let (mut next, mut refused, mut most, began) = (1 << 20, 0, 0, Instant::now());
+    let (mut done, mut is_warned) = (Vec::new(), false);
+    // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their deadline.
+    let deadline = if reason.is_some() { PATIENCE } else { Duration::from_secs(1) };
+    while refused < REFUSED_ROUNDS {
+        assert!(began.elapsed() < 10 * PATIENCE, "{what}: nothing is refused");
+        let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
+        let sent = Vec::from_iter((0..UNDER_WAY).map(|_| {
+            next += SIZE + 1;
+            send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), deadline)
+        }));
+        let statuses = Vec::from_iter(sent.into_iter().map(|task| rig.block_on(task).unwrap()));
+        let is_rejected = |it: &Status| Some(*it) == reason.map(Status::Rejected);
+        let is_expected = |it: &Status| !it.is_final() || *it == Status::Committed || is_rejected(it);
+        assert!(statuses.iter().all(is_expected), "{what}: {statuses:?}");
+        // The last fifth of a limit takes several rounds, so the warning was seen after an earlier one.
+        assert!(is_warned || !statuses.iter().any(is_rejected), "{what}: a rejection before the warning");
+        let committed = statuses.iter().filter(|it| **it == Status::Committed).count();
+        done.extend(statuses.iter().zip(ids).filter(|(status, _)| **status == Status::Committed).map(|(_, id)| id));
+        most = rig.nodes().into_iter().map(|node| resident(&rig, node)).fold(most, u64::max);
+        let needs_report = if reason.is_some() { !is_warned } else { committed == 0 };
+        let report = if needs_report { problems(&rig) } else { String::new() };
+        is_warned |= report.contains(warning);
+        // A slow round is no refusal.
+        let is_refused =
+            if reason.is_some() { statuses.iter().all(is_rejected) } else { report.contains("memory_full") };
+        // One allocation may cross both marks of the memory, so this warning may come with the first refusal, but no later.
+        assert!(is_warned || !is_refused, "{what}: a refusal without a warning: {report}");
+        refused = if is_refused { refused + 1 } else { 0 };
+    }
+    assert!(problems(&rig).contains(warning), "{what}: {}", problems(&rig));
+    let release = |number| {
+        let Operation::Pend(Pend { transfer, .. }) = hold(number) else { unreachable!() };
+        let (id, pending) = (TransferId(RELEASES + number), transfer.id);
+        Operation::Void(VoidPending { id, pending, debit: transfer.debit, credit: transfer.credit })
+    };
+    assert!(commits(&rig, 11, vec![release(1)]) && commits(&rig, 12, vec![Operation::Delete(key(1))]), "{what}");
+    // The state must also fit when it is loaded again.
+    let leader = rig.leader(1);
+    rig.cluster.kill(leader).unwrap();
+    rig.start_node(leader);
+    assert!(commits(&rig, 13, vec![release(2)]), "{what}");
+    assert!(rig.nodes().into_iter().all(|node| rig.cluster.is_running(node)), "{what}: a node has ended");
+    let ReplicaStatus { used, holds, .. } = rig.replica(leader, 1);
+    let (accounts, holds, bytes, most) = (used.accounts, holds.open, used.key_bytes, most >> 20);
+    println!(
+        "{what}: refused at {accounts} accounts, {holds} holds, {bytes} bytes of keys; at most {most} MiB resident"
+    );
+    if matches!(operation(1), Operation::Pend(_)) {
+        // Oldest first, so that the table cannot just shrink at its end.
+        for id in done {
+            assert!(commits(&rig, RELEASES + id, (1..=SIZE).map(|it| release(id + it)).collect()), "{what}");
+        }
+        let payment = Operation::Transfer(transfer(15, 1, 2, 1));
+        assert!(commits(&rig, 14, vec![payment, hold(3)]), "{what}: payments do not resume");
+    }
+}
+
+#[test]
+#[ignore = "needs cgroups, and takes minutes: ./check.sh memory"]
+fn d18_a_flood_in_512_mib_gets_a_warning_and_then_refusals_and_ends_no_node() {
+    let cgroups = match Cgroups::create() {
+        Ok(cgroups) => cgroups,
+        Err(error) => return skip(&format!("cannot create cgroups with a memory limit ({error}); set DRACHMA_CGROUP")),
+    };
+    let scratch = Scratch::new("memory-launcher");
+    let launcher = cgroups.launcher(&scratch);
+    let only = std::env::var("DRACHMA_FLOOD_OF").ok();
+    for (what, operation, reason) in [
+        ("holds", hold as fn(u128) -> Operation, Some(Reason::HoldsLimit)),
+        ("keys", put::<1000>, Some(Reason::KeyBytesLimit)),
+        ("accounts", account, Some(Reason::AccountsLimit)),
+        ("unlimited holds", hold, None),
+        ("unlimited keys", put::<1000>, None),
+        ("unlimited small keys", put::<1>, None),
+        ("unlimited accounts", account, None),
+    ] {
+        if only.as_ref().is_none_or(|only| only == what) {
+            flood(&launcher, what, operation, reason);
+        }
+    }
+}

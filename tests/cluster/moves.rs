@@ -1,0 +1,286 @@
+//! Moves shards with every command, under load and with failures.
+
+use std::process::Child;
+
+use drachma_client::{Client, Level, Status};
+use drachma_config::Settings;
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId, TxnId};
+use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::{
+    Cursor, Key, List, ListOf, ListedRows, Outcome, Pend, PendingState, PostPending, Reason, Transfer,
+};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::load::{assert_no_errors, outcomes, patient};
+use crate::support::{PATIENCE, Rig, text, transfer};
+
+const G1: GroupId = GroupId(1);
+
+impl Rig {
+    pub(super) fn owners(&self) -> Vec<u16> {
+        self.block_on(self.client.current_map(None)).unwrap().map.owners.iter().map(|group| group.0).collect()
+    }
+
+    /// Waits until the move of a shard from g1 is as wanted.
+    fn await_move(&mut self, shard: u16, is_so: impl Fn(&MoveStatus) -> bool) {
+        self.await_moves(|moves| moves.iter().any(|status| status.shard == ShardId(shard) && is_so(status)));
+    }
+
+    /// Waits until s0 is being copied, and some shard has sent data. The shards share the rate, and any of them may go first.
+    fn await_copying(&mut self) {
+        self.await_moves(|moves| {
+            let copying = || moves.iter().filter(|status| status.phase == MovePhase::Copying);
+            copying().any(|status| status.shard == ShardId(0)) && copying().any(|status| status.bytes > 0)
+        });
+    }
+
+    /// Waits until the moves from g1 are as wanted.
+    fn await_moves(&mut self, are_so: impl Fn(&[MoveStatus]) -> bool) {
+        let end = std::time::Instant::now() + PATIENCE;
+        loop {
+            let leader = self.await_leader(G1, None);
+            let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
+            if matches!(&found, Some(OperatorAnswer::Moves(page)) if are_so(&page.moves)) {
+                return;
+            }
+            assert!(std::time::Instant::now() < end, "{found:?}");
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    }
+
+    fn kill_all(&mut self, group: GroupId) {
+        self.cluster.kill_all(&self.members(group)).unwrap();
+    }
+}
+
+/// A key of shard s0, and the part of further ones.
+pub(super) fn part_in_s0(rig: &Rig) -> String {
+    let map = rig.client.map().map;
+    (0..)
+        .map(|n| format!("k{n}"))
+        .find(|name| map.shard_of_key(&Key::new(name.clone()).unwrap()) == ShardId(0))
+        .unwrap()
+}
+
+#[test]
+fn shards_move_away_and_back_under_load_and_survive_a_restart() {
+    let mut rig = Rig::by_range("shards_move_away_and_back_under_load_and_survive_a_restart");
+    let mut expected = rig.owners();
+    let load = patient(&mut rig);
+    for line in ["s0-s2,s30 g3", "s0-s2 g2", "s0,s1 g1"] {
+        load.wait_committed(300);
+        print!("{}", rig.says(0, &format!("shard move {line}")));
+    }
+    load.wait_committed(300);
+    let answers = load.stop();
+    assert_no_errors(&answers);
+    rig.verify(&outcomes(&answers));
+
+    rig.groups().into_iter().for_each(|group| rig.kill_all(group));
+    rig.verify(&outcomes(&answers));
+    (expected[2], expected[30]) = (2, 3);
+    assert_eq!(rig.owners(), expected);
+    assert_eq!(rig.says(0, "account list --output json").lines().count(), 9000);
+    let committed = answers.iter().filter(|it| it.status == Status::Committed).count();
+    assert_eq!(rig.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
+}
+
+#[test]
+#[ignore = "slow: ./check.sh slow-tests"]
+fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
+    let mut rig = Rig::by_range("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
+    let load = patient(&mut rig);
+    load.wait_committed(500);
+    // At this rate, s0 takes minutes.
+    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
+    for group in [G1, GroupId(2)] {
+        rig.await_copying();
+        let leader = rig.await_leader(group, None);
+        rig.cluster.kill(leader).unwrap();
+        rig.await_leader(group, Some(leader));
+        load.wait_committed(100);
+        // Both leaders may be voters of the placement group, which the next command needs.
+        let map = rig.cluster.settings().cluster_map();
+        if group == G1 && map.placement_group().unwrap().voters.contains(&leader) {
+            rig.start_node(leader);
+        }
+    }
+    rig.await_leader(GroupId(0), None);
+    rig.says(0, "shard move s0-s4 g2");
+    load.wait_committed(100);
+    let answers = load.stop();
+    assert_no_errors(&answers);
+    assert_eq!(rig.owners()[..6], [2, 2, 2, 2, 2, 1]);
+    (0..8).for_each(|number| rig.expect(0, &format!("get {part}/{number}"), &value));
+    rig.verify(&outcomes(&answers));
+}
+
+pub(super) fn page(rig: &Rig, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
+    let list = List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from, limit };
+    let listed = rig.block_on(client.list(G1, list, None)).unwrap();
+    let ListedRows::Posted(rows) = listed.rows else { panic!("{listed:?}") };
+    (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
+}
+
+#[test]
+fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it() {
+    let mut rig = Rig::by_range("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
+    // Accounts 1 and 2 are in s0, which moves; 2000 stays in g1.
+    let (session, paid) = (rig.client.session(), |id| transfer(id, 1, 2, 1));
+    for id in 1..=5 {
+        let done = rig.block_on(session.transfer(paid(id), Level::Session, None)).unwrap();
+        assert_eq!(done.answer.status, Status::Committed);
+    }
+    let cancelled = Outcome::Rejected(Reason::Cancelled);
+    assert_eq!(rig.block_on(rig.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
+    let held = transfer(7, 1, 2000, 3);
+    assert_eq!(rig.block_on(rig.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
+    let (token, (_, cursor)) = (session.token(), page(&rig, &rig.client, None, 2));
+    let key = part_in_s0(&rig);
+    rig.says(0, &format!("add {key} 40"));
+    // Each has to find out about the move by itself.
+    let clients: [Client; 8] = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
+
+    rig.says(0, "shard move s0 g3");
+    let resumed = clients[0].resume(token).unwrap();
+    let balance =
+        || rig.block_on(resumed.read(AccountId(2), Level::Session, None)).unwrap().0.unwrap().balance().magnitude;
+    assert_eq!(balance(), 15);
+    let again = rig.block_on(clients[1].transfer(paid(1), None));
+    assert_eq!((again.status, again.replayed), (Status::Committed, true));
+    assert_eq!(rig.block_on(clients[2].transfer(paid(6), None)).status, cancelled.into());
+    assert_eq!(page(&rig, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
+    let states = || Vec::from_iter(rig.block_on(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state));
+    assert_eq!(states(), [Some(PendingState::Open)]);
+    let Transfer { id: pending, debit, credit, .. } = held;
+    let post = PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() };
+    assert_eq!(rig.block_on(clients[5].post(post, None)).status, Status::Committed);
+    assert_eq!(states(), [Some(PendingState::Posted)]);
+    let done = rig.block_on(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
+    assert_eq!(done.answer.status, Status::Committed);
+    // The log of g3 has none of the transfers that brought account 2 to 15.
+    rig.says(0, &format!("add {key} 2 --level all"));
+    rig.expect(0, "log n7", "Update, 2, 19>");
+    rig.expect(0, "log n7", &format!("Update, {key}, 42>"));
+    rig.expect(0, "audit", "clean");
+    assert_eq!(rig.says(0, "committed n1 --output json").lines().count(), 1);
+
+    rig.says(0, "shard move s0 g1");
+    assert_eq!(balance(), 19);
+    assert_eq!(page(&rig, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
+    rig.expect(0, "audit", "clean");
+
+    rig.says(0, "shard move s0 g2");
+    rig.kill_all(G1);
+    assert_eq!(rig.block_on(clients[6].transfer(paid(10), None)).status, Status::Committed);
+    assert!(rig.block_on(clients[7].session().read(AccountId(2), Level::Any, None)).is_ok());
+}
+
+#[test]
+fn the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move() {
+    let rig = Rig::by_range("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
+    let session = format!("--session {}", rig.cluster.data().join("session").display());
+    (1..=5).for_each(|id| rig.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed"));
+    rig.expect(1, "lookup 6 --at 1 --cancel", "cancelled");
+    rig.expect(0, "transfer 1 2000 3 --id 7 --pending", "committed");
+    let first = rig.says(0, "transfer list --account 1 --limit 2");
+    let cursor = first.trim_end().rsplit_once("--from ").unwrap().1;
+
+    rig.says(0, "shard move s0 g3");
+    assert_eq!(rig.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
+    rig.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
+    rig.expect(1, "transfer 1 2 1 --id 6", "cancelled");
+    let rest = rig.columns(&format!("transfer list --account 1 --from {cursor}"), &["id"]);
+    assert_eq!(Vec::from_iter(rest.split(", ").map(|id| id.trim_start_matches('0'))), ["3", "4", "5"]);
+    rig.expect(0, "transfer post 7 1 2000", "committed");
+    assert_eq!(rig.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
+    rig.expect(0, "audit", "clean");
+}
+
+#[test]
+fn removing_a_group_can_be_interrupted_and_repeated() {
+    let mut rig = Rig::by_range("removing_a_group_can_be_interrupted_and_repeated");
+    let load = patient(&mut rig);
+    // At this rate, s0 takes minutes.
+    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    let removing = rig.spawn("group remove g1 --rate 1KiB");
+    rig.await_copying();
+    rig.expect(0, "performance", "g1: s0 to g");
+    assert!(interrupt(removing).contains("Interrupted"));
+
+    load.wait_committed(100);
+    rig.expect(0, "group remove g1", "g1 was removed");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g2 33, g3 33");
+    rig.finish(load, 6);
+}
+
+/// Presses Ctrl-C, and returns standard error.
+pub(super) fn interrupt(command: Child) -> String {
+    kill_process(Pid::from_child(&command), Signal::INT).unwrap();
+    let output = command.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(130), "{}", text(&output.stderr));
+    text(&output.stderr)
+}
+
+#[test]
+fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
+    let mut rig = Rig::by_range("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
+    let founding = rig.owners();
+    rig.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
+    rig.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
+    rig.expect(0, "shard move s0 g1", "Nothing to move");
+    rig.expect(1, "shard cancel s0", "there is no move of s0 in progress");
+    rig.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
+
+    rig.kill_all(GroupId(3));
+    rig.expect(3, "shard move s65 g1", "g3 has no leader");
+    let waiting = rig.spawn("shard move s0,s1 g3");
+    rig.await_move(0, |status| status.phase == MovePhase::Waiting);
+    interrupt(waiting);
+    rig.expect(3, "status", "s0 to g3: waiting (no response from g3; ");
+    rig.expect(1, "shard move s0 g2", "s0 is already moving to g3");
+    rig.await_move(1, |status| status.phase == MovePhase::Waiting);
+    // The moves of g3 are unknown.
+    rig.expect(3, "shard pause all", "paused");
+
+    rig.start_all();
+    rig.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
+    rig.expect(0, "shard cancel s0-s1", "cancelled");
+    rig.until("the event has ended", || rig.says(0, "events").contains("failed"));
+    assert_eq!(rig.owners(), founding);
+    rig.expect(0, "shard move s0,s1 g3", "moved");
+    rig.expect(0, "audit", "clean");
+}
+
+#[test]
+fn a_file_and_balance_place_shards_and_a_full_group_takes_none() {
+    let settings = Settings::parse(&format!("{SMALL}[limits]\naccounts = 450\n"), "small").unwrap();
+    let rig = Rig::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
+    let file = rig.cluster.data().join("shards.csv");
+    let load = format!("shard load {}", file.display());
+    std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-150\n").unwrap();
+    rig.expect(2, &load, "shards.csv:2: a range must cover whole shards");
+    std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-100\nD2,C1,101-300\n").unwrap();
+    rig.expect(0, &format!("{load} --dry-run"), "1 of 6 shards would move");
+    assert_eq!(rig.owners(), [1, 1, 1, 2, 2, 2]);
+    rig.says(0, &load);
+    rig.expect(0, &load, "Nothing to move");
+    rig.expect(1, "shard move s1 g2 --detach", "g2 has no room for it");
+    rig.expect(1, "shard balance --without g1", "g2 has no room for it");
+    assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 2]);
+    rig.says(0, "shard balance");
+    assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 1]);
+    rig.expect(0, "audit", "clean");
+}
+
+/// Two groups of one node, with three shards of 100 accounts each.
+const SMALL: &str = r#"
+node = [{ id = "n1" }, { id = "n2" }]
+group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n2"] }]
+cluster = { name = "small" }
+placement = { mode = "range", shards = 6 }
+data_set = { accounts = 600 }
+"#;

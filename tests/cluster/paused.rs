@@ -1,0 +1,94 @@
+//! A leader that is paused while another one is elected, and then resumes.
+
+use drachma_client::Status;
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId};
+use drachma_protocol::message::client::{Call, ReadCall, Response, Why};
+use drachma_protocol::message::operator::{LeaderPhase, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::time::Span;
+use rustix::process::{Signal, kill_process};
+
+use crate::support::load::{Load, Plan, outcomes};
+use crate::support::{Heard, Line, PATIENCE, Rig, setting, transfer};
+
+/// Reads waiting in the paused leader's socket, and as many again that reach it after it has resumed.
+const READS: usize = 50;
+
+#[test]
+fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
+    let mut rig = Rig::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
+    let (group, account) = (GroupId(1), AccountId(7));
+    let mut sent = Vec::new();
+    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+        let sleeper = rig.await_leader(group, None);
+        let process = rig.process(sleeper);
+        let mut line = rig.caller(sleeper);
+        let before = through(&mut line, group, account, 1);
+        assert_eq!(before, [Some(u128::from(10 + round))], "the leader serves");
+        let load = Load::start(&mut rig, Plan { spare: Some(account), ..Plan::default() });
+        load.wait_committed(100);
+        kill_process(process, Signal::STOP).unwrap();
+        // Requests of clients on the way to it stay there, and so do these reads.
+        ask(&mut line, group, account, READS);
+        let next = rig.await_leader(group, Some(sleeper));
+        let paying = transfer(rig.rng.next_u128(), 4000 + u128::from(round), account.0, 1);
+        // With a new client, which does not know the old leader.
+        let client = rig.connect(usize::from(next.0 - 1), None);
+        let status = rig.block_on(client.transfer(paying, None)).status;
+        assert_eq!(status, Status::Committed);
+        sent.push((paying, status));
+        load.wait_committed(100);
+        kill_process(process, Signal::CONT).unwrap();
+        let now = u128::from(10 + round + 1);
+        let mut answers = answers(&mut line, READS);
+        answers.extend(through(&mut line, group, account, READS));
+        let served = answers.iter().flatten().count();
+        println!("{sleeper} slept, {next} leads; {served} of {} reads were served by the sleeper", answers.len());
+        assert!(answers.iter().flatten().all(|value| *value == now), "an old balance: {answers:?}");
+        steps_down(&rig, group, sleeper);
+        load.wait_committed(100);
+        sent.extend(outcomes(&load.stop()));
+    }
+    rig.verify(&sent);
+}
+
+/// The balance as returned by this node, this many times; nothing if it refuses.
+fn through(line: &mut Line, group: GroupId, account: AccountId, times: usize) -> Vec<Option<u128>> {
+    ask(line, group, account, times);
+    answers(line, times)
+}
+
+/// Sends this many reads, without waiting for the responses.
+fn ask(line: &mut Line, group: GroupId, account: AccountId, times: usize) {
+    let read = || Call::Read(ReadCall { account, deadline: Span(PATIENCE.as_micros() as u64), epoch: Epoch(1) });
+    (1..=times as u64).for_each(|correlation| line.ask(correlation, group.0, read()));
+}
+
+fn answers(line: &mut Line, count: usize) -> Vec<Option<u128>> {
+    let value = |heard| match heard {
+        Heard::Answer(_, Response::Read(done)) => Some(done.account.unwrap().balance().magnitude),
+        Heard::Answer(_, Response::Refused(refused)) => {
+            assert!(matches!(refused.why, Why::NotLeader | Why::NoQuorum | Why::Expired), "{refused:?}");
+            None
+        }
+        other => panic!("{other:?}"),
+    };
+    (0..count).map(|_| value(line.hear())).collect()
+}
+
+/// Waits until the node knows that it does not lead, unless it has been elected again.
+fn steps_down(rig: &Rig, group: GroupId, node: NodeId) {
+    let status = |node| match rig.try_ask(node, group, OperatorCall::LeaderStatus(NoArguments {})) {
+        Some(OperatorAnswer::LeaderStatus(status)) => status,
+        other => panic!("{node}: {other:?}"),
+    };
+    let others: Vec<NodeId> = rig.members(group).into_iter().filter(|other| *other != node).collect();
+    let end = std::time::Instant::now() + PATIENCE;
+    loop {
+        let own = status(node);
+        let known = others.iter().map(|other| status(*other).ballot).max();
+        if own.phase == LeaderPhase::Following || Some(own.ballot) >= known {
+            return;
+        }
+        assert!(std::time::Instant::now() < end, "{node} still thinks that it leads {group}");
+    }
+}

@@ -1,0 +1,204 @@
+//! `drachma audit` finds transfers that one replica has lost, duplicated or changed, and names them. It raises no false alarm.
+
+use std::future::poll_fn;
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use drachma_admin::audit::{Verdict, audit};
+use drachma_client::Status;
+use drachma_protocol::ids::{GroupId, NodeId, TransferId};
+use drachma_protocol::message::command::{Command, CommandKind, Content, Entry};
+use drachma_protocol::model::Transfer;
+use drachma_protocol::wal::record::{Record, SynchroniseRecord};
+use drachma_protocol::wal::segment::{self, HEADER, Header, Kind};
+use drachma_protocol::wal::writer::Appender;
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+
+use crate::support::{Rig, configuration, text, transfer};
+
+const GROUP: GroupId = GroupId(2);
+const LOST: TransferId = TransferId(0xdead_0001);
+const COPY: TransferId = TransferId(0xc0b1_0002);
+
+#[test]
+fn transfers_that_begin_during_an_audit_are_no_violation() {
+    let rig = Rig::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
+    let mut payers = 1..;
+    // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
+    let mut disturb = |quiet: usize, wait: Duration| {
+        let (mut audit, mut steps) = (pin!(audit(&rig.client, None, std::iter::empty(), wait)), 0);
+        let report = rig.block_on(poll_fn(|context| {
+            steps += 1;
+            if steps > quiet && steps <= quiet + 12 {
+                rig.says(0, &format!("transfer {} 1001 1", payers.next().unwrap()));
+            }
+            audit.as_mut().poll(context)
+        }));
+        (report, steps)
+    };
+    let (report, steps) = disturb(usize::MAX, Duration::from_secs(30));
+    assert_eq!(report.verdict, Verdict::Clean, "{report:?}");
+    for quiet in (0..steps).step_by(4) {
+        let (report, steps) = disturb(quiet, Duration::from_millis(200));
+        assert_ne!(report.verdict, Verdict::Violated, "after {quiet} of {steps} steps: {report:?}");
+    }
+}
+
+#[test]
+fn a_planted_loss_makes_the_audit_fail_and_names_the_transfer() {
+    let said = planted("a_planted_loss_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+        transfers.retain(|transfer| transfer.id != LOST);
+    });
+    assert!(said.contains("is missing transfer") && said.contains(&LOST.to_string()), "{said}");
+}
+
+#[test]
+fn a_planted_double_makes_the_audit_fail_and_names_the_transfer() {
+    let said = planted("a_planted_double_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+        let copied = transfers.iter().find(|transfer| transfer.id == LOST).copied();
+        transfers.extend(copied.map(|transfer| Transfer { id: COPY, ..transfer }));
+    });
+    assert!(said.contains("more often than") && said.contains(&COPY.to_string()), "{said}");
+}
+
+#[test]
+fn a_planted_change_makes_the_audit_fail_and_names_the_transfer() {
+    let said = planted("a_planted_change_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+        transfers.iter_mut().filter(|transfer| transfer.id == LOST).for_each(|transfer| transfer.amount += 1);
+    });
+    assert!(said.contains("has posted transfer") && said.contains(&LOST.to_string()), "{said}");
+}
+
+/// Changes one batch in the log of one replica, and returns the audit's findings.
+fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
+    let mut rig = Rig::by_range(test);
+    let batch: Vec<Transfer> = (0..5).map(|n| transfer(LOST.0 + n * 16, 3001 + n, 3101 + n, 2)).collect();
+    let across = transfer(77, 1, 3001, 1);
+    let answers = rig.block_on(rig.client.transfers(&[&batch[..], &[across]].concat(), None));
+    assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
+    // With the next entry a replica records that these are chosen; otherwise its leader would correct them.
+    let next = rig.block_on(rig.client.transfer(transfer(78, 3050, 3150, 1), None));
+    assert_eq!(next.status, Status::Committed, "{next:?}");
+    let clean = rig.cli(&["audit"]);
+    assert_eq!(clean.status.code(), Some(0), "{}{}", text(&clean.stdout), text(&clean.stderr));
+
+    let leader = rig.await_leader(GROUP, None);
+    let victim = rig.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
+    rig.cluster.stop(&[victim]).unwrap();
+    let changed = rewrite(&rig.cluster.data().join(victim.to_string()).join("log"), GROUP, change);
+    assert_eq!(changed, 1, "the batch is in one entry");
+    rig.start_node(victim);
+
+    let table = rig.cli(&["audit"]);
+    assert_eq!(table.status.code(), Some(1), "{}{}", text(&table.stdout), text(&table.stderr));
+    let json = rig.cli(&["audit", "--output", "json"]);
+    assert_eq!(json.status.code(), Some(1));
+    let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
+    assert_eq!((&report["verdict"], &report["replicas"]), (&"violated".into(), &9.into()), "{report}");
+    let said = text(&table.stdout);
+    assert!(said.contains(&victim.to_string()), "the replica is named: {said}");
+    println!("{said}");
+    stops_writing(&mut rig, victim);
+    said
+}
+
+/// The group compares its states by itself: it reports the replica and stops writing.
+fn stops_writing(rig: &mut Rig, victim: NodeId) {
+    let named = format!("writing stopped: the state of {victim} differs");
+    rig.until("the replica is named", || text(&rig.cli(&["status"]).stdout).contains(&named));
+    let answer = rig.block_on(rig.client.transfer(transfer(78, 3001, 3002, 1), Some(Duration::from_millis(300))));
+    assert_ne!(answer.status, Status::Committed);
+}
+
+/// Rewrites the log in a directory, with changed batches of one group; returns how many entries differ.
+fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize {
+    let mut files: Vec<_> = std::fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    // The new log has the first format, and no summary.
+    std::fs::remove_file(log.with_file_name("summary")).unwrap();
+    let (mut entered, mut records, mut owner, mut size) = (Vec::new(), Vec::new(), None, 0);
+    for file in &files {
+        let bytes = std::fs::read(file).unwrap();
+        std::fs::remove_file(file).unwrap();
+        // The segment prepared in advance has no header yet.
+        let Ok(header) = Header::decode(&bytes) else { continue };
+        owner = Some(header.owner);
+        size += bytes.len();
+        let mut offset = HEADER;
+        while let Some((head, body)) = segment::decode(&bytes[offset as usize..], header.seed(), header.segment, offset)
+        {
+            if head.kind == Kind::Enter as u8 {
+                entered.push((head.group, from_slice(body).unwrap()));
+            }
+            let record = (head.kind == Kind::Data as u8).then(|| from_slice::<Record>(body).unwrap());
+            if let Some(Record::Base(base)) = &record
+                && entered.iter().all(|(group, _)| *group != head.group)
+            {
+                // The first segment is deleted, because no group had chosen entries there.
+                entered.push((head.group, base.incarnation));
+                let (ballot, from, entries) = (base.accepted, base.chosen, base.tail.clone());
+                let tail = Record::Synchronise(SynchroniseRecord { ballot, from, entries, chosen: from });
+                records.extend(
+                    [Record::Snapshot(base.start), tail, Record::Promise(base.promise)].map(|it| (head.group, it)),
+                );
+            }
+            // Otherwise a base repeats the sum of the records before it.
+            records.extend(record.filter(|it| !matches!(it, Record::Base(_))).map(|it| (head.group, it)));
+            offset += head.length;
+        }
+    }
+    let owner = owner.expect("the log has a segment");
+    let (mut appender, header) = Appender::new(owner, u32::try_from(size + (1 << 20)).unwrap());
+    let mut bytes = header.encode();
+    bytes.resize(header.size as usize, 0);
+    entered.into_iter().for_each(|(group, incarnation)| appender.push_enter(group, incarnation).unwrap());
+    let mut changed = 0;
+    for (of, mut record) in records {
+        if of == group {
+            changed += entries(&mut record).into_iter().map(|entry| usize::from(alter(entry, change))).sum::<usize>();
+        }
+        appender.push(of, &record).unwrap();
+    }
+    let pending = appender.pending();
+    let start = pending.position.offset as usize;
+    bytes[start..start + pending.bytes.len()].copy_from_slice(pending.bytes);
+    std::fs::write(log.join("00000001.log"), &bytes).unwrap();
+    changed
+}
+
+fn entries(record: &mut Record) -> Vec<&mut bytes::Bytes> {
+    match record {
+        Record::Accept(accept) => vec![&mut accept.entry],
+        Record::Synchronise(synchronise) => synchronise.entries.iter_mut().collect(),
+        Record::Learn(learn) => learn.entries.iter_mut().collect(),
+        Record::Base(base) => base.tail.iter_mut().collect(),
+        Record::Promise(_)
+        | Record::Chosen(_)
+        | Record::Doubt(_)
+        | Record::Snapshot(_)
+        | Record::Remember(_)
+        | Record::Neighbours(_)
+        | Record::Skip(_) => Vec::new(),
+    }
+}
+
+/// Changes the batches of an entry; returns whether it differs now.
+fn alter(bytes: &mut bytes::Bytes, change: fn(&mut Vec<Transfer>)) -> bool {
+    let mut entry: Entry = from_slice(bytes).unwrap();
+    if let Content::Commands(commands) = &mut entry.content {
+        for command in commands {
+            let Command::Client(client) = command else { continue };
+            if client.command.kind == CommandKind::Transfers {
+                let mut transfers: Vec<Transfer> = from_slice(&client.command.body).unwrap();
+                change(&mut transfers);
+                client.command.count = u32::try_from(transfers.len()).unwrap();
+                client.command.body = to_vec(&transfers).into();
+            }
+        }
+    }
+    let altered = to_vec(&entry);
+    let differs = altered != bytes[..];
+    *bytes = altered.into();
+    differs
+}

@@ -1,0 +1,153 @@
+//! No committed row stops a reader, on real processes. A [hostile client](hostile) continues the misleading rows that 0.2.0 has
+//! accepted, at format level 1 and after the raise. Then every reader runs. The simulator and the fuzzer `history` check the same
+//! with far more histories, but cannot run commands or the HTTP API.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use drachma_client::Status;
+use drachma_protocol::model::{Operation, TxnName};
+use drachma_workload::hostile::{self, Hostile, Request};
+use serde_json::{Value, json};
+
+use super::{DATA, ROOT, Release};
+use crate::http::api::Api;
+use crate::http::schema::{assert_obeys, is_date};
+use crate::support::{PATIENCE, Rig, configuration, content, text};
+
+/// The turns of the client at each level.
+const TURNS: usize = 30;
+
+/// Returns the names that have got outcomes. Even at level 1, this build lets no excess in.
+fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
+    let (mut requests, mut names) = (VecDeque::from([hostile.opening()]), Vec::new());
+    (0..TURNS).for_each(|_| requests.extend(hostile.draw()));
+    let (client, map, wait) = (&rig.client, rig.cluster.settings().shard_map(), Some(PATIENCE));
+    while let Some(request) = requests.pop_front() {
+        let (status, excess) = match &request {
+            Request::Honest(it) | Request::Transaction(it) => {
+                let done = rig.block_on(client.transact(it, wait));
+                names.extend(done.decision.and(it.name()).cloned());
+                if done.status == Status::Committed {
+                    let sequel = hostile.sequel(&it.operations, done.decision.map(|it| it.at));
+                    sequel.into_iter().rev().for_each(|it| requests.push_front(it));
+                }
+                (done.status, hostile::excess(it.txn(&map), &it.operations))
+            }
+            Request::Transfer(it) => {
+                let excess = hostile::excess(it.into(), &[Operation::Transfer(*it)]);
+                (rig.block_on(client.transfer(*it, wait)).status, excess)
+            }
+            Request::Cancel(txn) => (rig.block_on(client.settle(*txn, wait)).status, None),
+        };
+        let is_right = match status {
+            Status::Committed => excess.is_none(),
+            Status::IdConflict(_) => !matches!(request, Request::Honest(_)),
+            status => status.is_final(),
+        };
+        assert!(is_right, "{status:?} for {request:?}");
+    }
+    names
+}
+
+/// Reads all pages of every resource that shows rows.
+fn read_over_http(api: &Api, names: &[TxnName]) {
+    let get = |target: &str| {
+        let reply = api.get(target).is(200);
+        assert_obeys(target, &reply);
+        reply.json
+    };
+    let list = |path: &str, query: &str| {
+        let mut page = get(&format!("{path}?{query}"));
+        while let Some(next) = page["next"].as_str() {
+            page = get(&format!("{path}?cursor={next}"));
+        }
+    };
+    let mut page = get("/v1/changes?keys=");
+    while page["has_more"] == true {
+        page = get(&format!("/v1/changes?keys=&from={}", page["cursor"].as_str().unwrap()));
+    }
+    // The old rows are in ledger 1.
+    api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
+    let own = (hostile::definition().name.to_string(), hostile::accounts().map(|(_, name)| name.to_string()).to_vec());
+    for (ledger, accounts) in [own, ("old".to_owned(), vec!["~1".to_owned(), "~11".to_owned()])] {
+        let sums = get(&format!("/v1/ledgers/{ledger}/trial-balance"));
+        assert_eq!(sums["debits"], sums["credits"]);
+        list(&format!("/v1/ledgers/{ledger}/accounts"), "");
+        list(&format!("/v1/ledgers/{ledger}/accounts"), "order=name");
+        let report = get(&format!("/v1/ledgers/{ledger}/report?by=name&dates=effective&since=2020-01-01T00:00:00Z"));
+        assert_eq!(report["totals"]["all"]["debits"], report["totals"]["all"]["credits"]);
+        for account in accounts.iter().map(|name| format!("/v1/ledgers/{ledger}/accounts/{name}")) {
+            get(&account);
+            list(&format!("{account}/holds"), "");
+            list(&format!("{account}/entries"), "dates=posted");
+            list(&format!("{account}/entries"), "dates=effective");
+        }
+    }
+    list("/v1/ledgers", "");
+    names.iter().for_each(|name| drop(get(&format!("/v1/transactions/{name}"))));
+}
+
+/// Asserts that each line is a JSON object, whose dates are RFC 3339.
+fn assert_documents(lines: &str) {
+    fn assert_dates(name: &str, value: &Value) {
+        match value {
+            Value::Object(members) => members.iter().for_each(|(name, member)| assert_dates(name, member)),
+            Value::Array(items) => items.iter().for_each(|item| assert_dates(name, item)),
+            Value::String(text) if ["at", "date"].contains(&name) || name.ends_with("_at") => {
+                assert!(is_date(text), "`{name}` is {text}");
+            }
+            _ => {}
+        }
+    }
+    lines.lines().for_each(|line| assert_dates("", &serde_json::from_str(line).unwrap()));
+}
+
+fn read_with_commands(rig: &Rig) {
+    let ledger = hostile::definition().name;
+    let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {ledger}"));
+    let others = ["audit", "changes", "pending", "export live --as jsonl", "backup saved", "backup verify saved"];
+    let sums = ["", " --backup saved"].map(|source| format!("trial-balance --ledger {ledger}{source}"));
+    for line in
+        statements.iter().map(String::as_str).chain(others).chain(["export again --backup saved", &sums[0], &sums[1]])
+    {
+        let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s", "--output", "json"])));
+        assert!(output.status.success(), "{line}: {output:?}");
+        assert_documents(&text(&output.stdout));
+    }
+    let files = content(&rig.scratch.0.join("live"));
+    files
+        .iter()
+        .filter(|(path, _)| path.extension().unwrap() == "jsonl")
+        .for_each(|(_, it)| assert_documents(&text(it)));
+}
+
+#[test]
+fn every_reader_copes_with_what_a_hostile_client_has_committed() {
+    let mut rig = Rig::resume("hostile", Release(Path::new(ROOT).join("tests/misleading-rows")).unpack(DATA));
+    let (map, mut rng) = (rig.cluster.settings().shard_map(), rig.rng.fork());
+    let mut below = |bound| rng.below(bound);
+    let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
+    let mut names = play(&rig, &mut hostile);
+    // Nodes of 0.2.0 must be able to read the file, until they cannot come back.
+    rig.expect(0, "token create earlier --role poster", "earlier gets no max_amount");
+    rig.expect(1, "token create bounded --role poster --max-amount 100", "needs format level 2");
+    assert!(!std::fs::read_to_string(rig.cluster.tls().access()).unwrap().contains("max_amount"));
+    rig.says(0, "upgrade finish");
+    rig.says(0, "token create later --role poster");
+    rig.expect(0, "config check", "earlier, owner can block an account");
+    names.extend(play(&rig, &mut hostile));
+    read_over_http(&Api::new(&rig), &names);
+    read_with_commands(&rig);
+
+    let (saved, shape) = (rig.scratch.path("saved"), rig.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]])));
+    let output = rig.scratch.run(&["--config", &shape, "restore", &saved, "--prepare", "new.toml"]);
+    assert!(output.status.success(), "{output:?}");
+    let restored = Rig::start("hostile_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
+    restored.says(0, &format!("restore {saved}"));
+    restored.says(0, "audit");
+
+    rig.cluster.stop_all().unwrap();
+    rig.expect(0, "recover --data data --into recovered --yes", "healthy");
+    rig.says(0, "backup verify recovered/backup");
+}

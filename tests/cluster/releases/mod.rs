@@ -1,0 +1,230 @@
+//! Checks the promise of `docs/reference/compatibility.md` against the files of every release, in `tests/releases/VERSION/`.
+//!
+//! Only [`record`] writes such a folder, and only once. If a test here fails, the change would break users: fix the change,
+//! not the folder. Tests take from the folders whatever may differ between releases, so one set of tests serves them all.
+
+mod damaged;
+mod hostile;
+mod limits;
+mod misleading;
+mod openapi;
+mod record;
+mod reserved;
+mod states;
+mod step;
+mod upgrade;
+mod vectors;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{MovePhase, NoArguments, OperatorAnswer, OperatorCall};
+use serde_json::Value;
+
+use crate::http::api::Api;
+use crate::http::strict;
+use crate::support::{Rig, Scratch, configuration, until};
+use step::Step;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const RECORD: &str = "cargo test --workspace --test cluster releases::record -- --ignored";
+
+/// `cluster.toml`, the data directories of its stopped nodes, `access.toml` and tokens.
+const DATA: &str = "data.tar.gz";
+/// The file there with the token of most requests.
+const TOKEN: &str = "token";
+/// A plain and an encrypted backup of that cluster, and the key.
+const BACKUPS: &str = "backups.tar.gz";
+/// Retries, conflicts and reads, with the release's answers. None changes the books.
+const ANSWERS: &str = "answers.jsonl";
+/// Requests that continue what the release has begun, such as the capture of its holds.
+const SEQUEL: &str = "sequel.jsonl";
+/// Requests about what no backup has: transactions in doubt, the access list, stored replies and recent changes of keys.
+const DATA_ONLY: &str = "data-only.jsonl";
+/// The position and the digest of each replica in the data directories.
+const STATES: &str = "states.txt";
+/// The cluster's effective settings, as the release writes them.
+const SETTINGS: &str = "settings.toml";
+/// The name of a hold that was open when the cluster stopped, and has been overdue ever since.
+const OVERDUE: &str = "overdue";
+/// The move out of g2 that was in progress then.
+const MOVE: &str = "shard move s2 g3";
+
+/// Generated files, of which a release has copies under the same names.
+const OPENAPI: &str = "crates/http/openapi.json";
+const VECTORS: &str = "docs/reference/test-vectors.json";
+const NAMED_VECTORS: &str = "docs/reference/named-vectors.json";
+/// `protocol/tests/all/peers.rs` checks the copies of this one.
+const PEER_VECTORS: &str = "protocol/tests/peer-vectors.txt";
+
+/// The folder of a release.
+struct Release(PathBuf);
+
+impl Release {
+    fn of(version: &str) -> Release {
+        Release(Path::new(ROOT).join("tests/releases").join(version))
+    }
+
+    /// Runs a check on all releases at once, because it mostly waits for their clusters.
+    fn each(check: impl Fn(&Release) + Sync) {
+        let entries = fs::read_dir(Path::new(ROOT).join("tests/releases")).unwrap();
+        let folders: Vec<PathBuf> = entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()).collect();
+        assert!(!folders.is_empty(), "no release is recorded; run `{RECORD}`");
+        // A rig takes the test's name from its thread.
+        let (test, check) = (thread::current().name().unwrap_or_default().to_owned(), &check);
+        let failed: Vec<&PathBuf> = thread::scope(|scope| {
+            let start = |folder: &PathBuf| {
+                let release = Release(folder.clone());
+                thread::Builder::new().name(test.clone()).spawn_scoped(scope, move || check(&release)).unwrap()
+            };
+            let checks = Vec::from_iter(folders.iter().map(start));
+            folders.iter().zip(checks).filter_map(|(folder, check)| check.join().is_err().then_some(folder)).collect()
+        });
+        assert!(failed.is_empty(), "failed on {failed:?}");
+    }
+
+    /// The path of its copy of a generated file.
+    fn copy_of(&self, file: &str) -> PathBuf {
+        self.0.join(Path::new(file).file_name().unwrap())
+    }
+
+    /// A generated file as it was in this release, and as it is today.
+    fn then_and_now(&self, file: &str) -> [Value; 2] {
+        [read_json(&self.copy_of(file)), today(file)]
+    }
+
+    fn unpack(&self, archive: &str) -> Scratch {
+        let scratch = Scratch::new("release");
+        tar(&scratch, "-xzf", &self.0.join(archive), &["--no-same-owner"]);
+        scratch
+    }
+
+    fn replay(&self, file: &str, rig: &Rig, api: &Api) {
+        for line in fs::read_to_string(self.0.join(file)).unwrap().lines() {
+            serde_json::from_str::<Step>(line).unwrap().run(rig, api);
+        }
+    }
+
+    /// The move continues, the transactions in doubt are decided, and the access list is in force.
+    fn finish_its_work(&self, rig: &mut Rig, api: &Api) {
+        // The command below would also succeed if the move were forgotten.
+        until("the move continues", || copied_bytes(rig).is_some());
+        // It sets the default rate.
+        rig.expect(0, MOVE, "moved");
+        rig.settled();
+        self.replay(DATA_ONLY, rig, api);
+        // Unlike the nodes' copies, this needs the list of the placement group.
+        rig.expect(0, "token create newcomer --role reader", "access list");
+    }
+
+    /// The nodes get new ports and new certificates; everything else is as the release left it.
+    fn check_data(&self) {
+        let mut rig = Rig::resume("release", self.unpack(DATA));
+        let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
+        for node in rig.nodes() {
+            // A node that cannot read a snapshot would get the state from the others.
+            let (log, data_groups) = (rig.log(node), rig.cluster.settings().groups_of(node).len());
+            assert!(log.matches("snapshot loaded").count() > data_groups, "{node}: {log}");
+        }
+        vectors::a_client_connects(self, rig.line(NodeId(1)));
+        // That cluster was at rest when it stopped.
+        if !self.0.ends_with("0.2.0") {
+            self.finish_its_work(&mut rig, &api);
+        }
+        await_expiry(&api, OVERDUE);
+        rig.says(0, "audit");
+        self.replay(ANSWERS, &rig, &api);
+        let after_the_raise = strict::held_before_the_raise(&rig, &api);
+        // Old rows must also survive the newest format level, and a move.
+        for line in ["upgrade finish", "shard move all g2"] {
+            rig.says(0, line);
+        }
+        after_the_raise();
+        self.replay(ANSWERS, &rig, &api);
+        self.replay(SEQUEL, &rig, &api);
+        rig.says(0, "audit");
+        // This compares all rows, old and new, with the live state.
+        let backups = self.unpack(BACKUPS);
+        for command in ["backup", "backup verify"] {
+            rig.says(0, &format!("{command} {}", backups.path("plain")));
+        }
+    }
+
+    fn check_backups(&self) {
+        let backups = self.unpack(BACKUPS);
+        let (url, key) = (backups.path("encrypted"), backups.path("key"));
+        let shape = backups.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+        let succeeds = |words: &[&str]| {
+            let output = backups.run(words);
+            assert!(output.status.success(), "{words:?}: {output:?}");
+        };
+        succeeds(&["backup", "verify", &backups.path("plain")]);
+        succeeds(&["backup", "verify", &url, "--key", &key]);
+        succeeds(&["--config", &shape, "restore", &url, "--key", &key, "--prepare", "new.toml"]);
+
+        let rig = Rig::with_http("restored", &fs::read_to_string(backups.path("new.toml")).unwrap());
+        rig.says(0, &format!("restore {url} --key {key}"));
+        let api = Api::new(&rig);
+        await_expiry(&api, OVERDUE);
+        // A strict token gets the stored outcomes of old forms, but new requests in these forms need a lenient one.
+        self.replay(ANSWERS, &rig, &api);
+        let [lenient] = rig.tokens(["owner --lenient"]);
+        self.replay(SEQUEL, &rig, &api.as_user(&lenient));
+        rig.says(0, "audit");
+    }
+}
+
+fn read_json(path: &Path) -> Value {
+    serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap()
+}
+
+fn today(file: &str) -> Value {
+    read_json(&Path::new(ROOT).join(file))
+}
+
+/// Archives keep hard links, empty folders and permissions, and shrink the log's preallocated segments.
+fn tar(directory: &Scratch, mode: &str, archive: &Path, more: &[&str]) {
+    let output = Command::new("tar").arg(mode).arg(archive).args(more).current_dir(&directory.0).output();
+    assert!(output.as_ref().is_ok_and(|it| it.status.success()), "tar {mode} {}: {output:?}", archive.display());
+}
+
+fn await_expiry(api: &Api, hold: &str) {
+    until("the hold expires", || api.transaction(hold).is(200).json["hold"]["state"] == "expired");
+}
+
+/// The bytes that the target of [`MOVE`] has acknowledged; `None` unless it is being copied.
+fn copied_bytes(rig: &mut Rig) -> Option<u64> {
+    let leader = rig.leader(2);
+    let OperatorAnswer::Moves(page) = rig.try_ask(leader, GroupId(2), OperatorCall::Moves(NoArguments {}))? else {
+        return None;
+    };
+    page.moves.iter().find(|status| status.phase == MovePhase::Copying).map(|status| status.bytes)
+}
+
+#[test]
+fn every_release_is_recorded() {
+    let changelog = fs::read_to_string(Path::new(ROOT).join("CHANGELOG.md")).unwrap();
+    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(' ').next());
+    // 0.1.0 promised nothing, and a version such as 0.3.0-dev is no release.
+    let is_release = |it: &&str| it.chars().all(|c| c.is_ascii_digit() || c == '.') && *it != "0.1.0";
+    for version in headings.chain([VERSION]).filter(is_release) {
+        assert!(
+            Release::of(version).0.is_dir(),
+            "tests/releases/{version} is missing; in that version, run `{RECORD}`"
+        );
+    }
+}
+
+#[test]
+fn the_data_directories_of_every_release_give_the_same_answers() {
+    Release::each(Release::check_data);
+}
+
+#[test]
+fn the_backups_of_every_release_are_restored() {
+    Release::each(Release::check_backups);
+}

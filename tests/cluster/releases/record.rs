@@ -1,0 +1,259 @@
+//! Records the folder of a release. A feature that stores something new needs a step here.
+//!
+//! The same requests run in two rounds. The first ends up in snapshots and history files, the second stays in the log. Then the
+//! cluster is backed up, and stopped in the middle of its work.
+
+mod access;
+mod books;
+mod payments;
+mod unfinished;
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use drachma_config::Settings;
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::model::Key;
+use serde_json::{Value, json};
+
+use super::step::{Step, command};
+use super::{ANSWERS, BACKUPS, DATA, NAMED_VECTORS, OPENAPI, OVERDUE, ROOT, Release, SEQUEL, VECTORS, VERSION};
+use super::{DATA_ONLY, PEER_VECTORS, SETTINGS, STATES, await_expiry, states, tar};
+use crate::http::api::Api;
+use crate::support::{Rig, Scratch, content, until};
+use books::Book;
+use payments::{named_writes, raw_writes, reads, sequel, totals};
+
+const CLUSTER: &str = r#"[cluster]
+name = "release"
+[[node]]
+id = "n1"
+[[node]]
+id = "n2"
+[[node]]
+id = "n3"
+[[group]]
+id = "g1"
+nodes = ["n1", "n2", "n3"]
+[[group]]
+id = "g2"
+nodes = ["n1", "n2", "n3"]
+[[group]]
+id = "g3"
+nodes = ["n2"]
+[placement]
+mode = "range"
+ranges = [
+  { first = 1, last = 10, group = "g1" },
+  { first = 11, last = 20, group = "g1" },
+  { first = 21, last = 30, group = "g2" },
+  { first = 31, last = 40, group = "g2" },
+  { first = 41, last = 50, group = "g3" },
+]
+[data_set]
+accounts = 30
+initial_balance = 1000
+[limits]
+holds = 30
+key_change_bytes = 262144
+# 95 years: changes of keys and replies have dates, and the tests do not depend on the day.
+key_change_seconds = 3000000000
+[tls]
+mode = "required"
+[timers]
+leader_timeout = "1s"
+[storage]
+segment_bytes = 1048576
+snapshot_every_bytes = 1048576
+[chaos]
+allowed = true
+small_tables = true
+"#;
+
+/// The number of the ledger JPY. No stored answer adds it up, so it takes what happens after they are recorded.
+const YEN: u32 = 392;
+/// Enough payments to new accounts that each kind of row fills a history file.
+const CUSTOMERS: usize = 200;
+/// The time in which the backups are taken and the nodes stop, before the last hold expires.
+const LAST_HOLD: Duration = Duration::from_secs(40);
+/// Every clone of the repository has all releases.
+const MOST_BYTES: usize = 2_000_000;
+
+/// Runs the writes of a round, and returns them.
+fn round(rig: &Rig, api: &Api, n: u32) -> Vec<Step> {
+    let steps = [raw_writes(n), Book(n).writes(), named_writes(n)].concat();
+    for step in Book(n).opening().iter().chain(&steps) {
+        step.run(rig, api);
+    }
+    await_expiry(api, &format!("expired-{n}"));
+    steps
+}
+
+/// A payment from the bank of a ledger without a scale to a new account.
+fn first_payment(ledger: &str, name: &str) -> Value {
+    json!({
+        "create": [{"ledger": ledger, "name": name}],
+        "transfers": [{"ledger": ledger, "from": "bank", "to": name, "amount": "5"}],
+    })
+}
+
+fn pay_customers(api: &Api) {
+    let item = |number| {
+        let mut item = first_payment("PTS", &format!("c{number}"));
+        item["id"] = json!(format!("p{number}"));
+        item
+    };
+    let batch = json!({"transactions": (0..CUSTOMERS).map(item).collect::<Vec<_>>()});
+    until("all customers are paid", || api.post("/v1/batch", batch.clone()).is(200).json["committed"] == CUSTOMERS);
+}
+
+/// The slots of a group's files or folders with this extension among a node's snapshots.
+fn slots(rig: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
+    let entries = fs::read_dir(rig.cluster.data().join(format!("{node}/snapshots"))).unwrap();
+    let (start, end) = (format!("{group}-"), format!(".{extension}"));
+    let slot = |name: String| name.strip_prefix(&start)?.strip_suffix(&end)?.parse::<u64>().ok();
+    entries.filter_map(|entry| slot(entry.unwrap().file_name().into_string().unwrap())).collect()
+}
+
+/// A key of a shard, which begins with `stem`.
+fn key_in(rig: &Rig, shard: ShardId, stem: &str) -> String {
+    let map = rig.cluster.settings().shard_map();
+    let is_there = |key: &String| map.shard_of_key(&Key::new(key.clone()).unwrap()) == shard;
+    (0..1000).map(|number| format!("{stem}-{number}")).find(is_there).unwrap()
+}
+
+/// Adds a long condition that fails to the log of a shard's group. It is in no row, and takes no room in an archive.
+fn fill_log(rig: &Rig, shard: ShardId) {
+    rig.says(1, &format!("cas {} {} never", key_in(rig, shard, "filler"), "x".repeat(100_000)));
+}
+
+/// Fills the logs until g0, g1 and g2 have snapshots, the data groups with history files.
+fn force_snapshots(rig: &Rig) {
+    let needed = [(0, "snapshot"), (1, "snapshot"), (1, "history"), (2, "snapshot"), (2, "history")];
+    let has_all = |node| needed.iter().all(|(group, kind)| !slots(rig, node, GroupId(*group), kind).is_empty());
+    until("every replica has a snapshot", || {
+        // These two shards are still in g1 and g2.
+        fill_log(rig, ShardId(1));
+        fill_log(rig, ShardId(2));
+        rig.nodes().into_iter().all(has_all)
+    });
+}
+
+/// Makes the shard of the last move large. That exceeds `key_change_bytes`, so the owner's changes of keys get a gap, but the
+/// shop's do not. Returns the reads that show both.
+fn add_ballast(rig: &Rig) -> Vec<Step> {
+    let part = key_in(rig, ShardId(2), "ballast");
+    for number in 0..8 {
+        rig.says(0, &format!("put {part}/{number} {}", "x".repeat(60_000)));
+    }
+    // No account has this ledger, which leaves only the keys.
+    vec![command(1, format!("changes --ledger 4040 --keys {part}")), command(0, "changes --ledger 4040 --keys orders")]
+}
+
+/// Returns a retry whose stored reply differs from the present value.
+fn store_a_reply(rig: &Rig) -> Step {
+    let key = key_in(rig, ShardId(1), "tally");
+    let first = format!("add {key} 5 --id 301");
+    rig.says(0, &first);
+    rig.says(0, &format!("add {key} 1"));
+    command(0, first).gives(json!([{"number": "5"}]))
+}
+
+fn applied(rig: &Rig, group: GroupId) -> u64 {
+    rig.members(group).into_iter().map(|node| rig.totals(node, group).applied.0).max().unwrap()
+}
+
+fn write(release: &Release, file: &str, steps: impl Iterator<Item = Step>) {
+    let lines: Vec<String> = steps.map(|step| serde_json::to_string(&step).unwrap()).collect();
+    fs::write(release.0.join(file), lines.join("\n") + "\n").unwrap();
+}
+
+/// Writes the requests and the two archives.
+fn record_cluster(release: &Release) {
+    let mut rig = Rig::with_http("record", CLUSTER);
+    let api = Api::new(&rig).as_user(&access::adopt(&rig));
+    for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0), ("JPY", YEN, 0)] {
+        api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
+        api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
+    }
+
+    let first = round(&rig, &api, 1);
+    let cursor = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
+    pay_customers(&api);
+    rig.says(0, "account move 11 g2");
+    rig.says(0, "shard move s0 g2");
+    let (key_changes, reply) = (add_ballast(&rig), store_a_reply(&rig));
+    force_snapshots(&rig);
+    let ends = [GroupId(1), GroupId(2)].map(|group| (group, applied(&rig, group)));
+    let rights = access::change(&rig);
+    let second = round(&rig, &api, 2);
+    rig.says(0, "account move 12 g2");
+    rig.says(0, "shard move s3 g1");
+
+    // The reads come last, so they show a retry that pays again.
+    let steps = [first, second, reads(1), reads(2), Book(1).reads(), Book(2).reads(), totals(&cursor)].concat();
+    write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&rig, &api)));
+    write(release, SEQUEL, [1, 2].into_iter().flat_map(|n| [sequel(n), Book(n).sequel()].concat()));
+    let unsaved = [rights, key_changes, vec![reply]].concat();
+    let unsaved = Vec::from_iter(unsaved.into_iter().map(|step| step.recorded(&rig, &api)));
+
+    let (mut hold, begun) = (first_payment("JPY", "shop"), Instant::now());
+    hold["hold"] = json!({"seconds": LAST_HOLD.as_secs()});
+    api.pay(OVERDUE, &hold).is(201);
+    let backups = Scratch::new("backups");
+    let key = backups.file("key", &"0f".repeat(32));
+    rig.says(0, &format!("backup {}", backups.path("plain")));
+    rig.says(0, &format!("backup {} --key {key}", backups.path("encrypted")));
+    write(release, DATA_ONLY, unfinished::stop_halfway(&mut rig, &api).into_iter().chain(unsaved));
+    rig.cluster.stop_all().unwrap();
+    assert!(begun.elapsed() < LAST_HOLD, "the last hold has expired too early; try again on an idle machine");
+    for (group, end) in ends {
+        let has_log = |node| slots(&rig, node, group, "snapshot").iter().all(|slot| *slot <= end);
+        assert!(rig.nodes().into_iter().any(has_log), "no log of {group} has the second round; try again");
+    }
+
+    rig.scratch.file("cluster.toml", CLUSTER);
+    // Certificates would expire, so the tests create their own.
+    let data = "--no-recursion data data/tls --recursion data/tls/access.toml data/n1 data/n2 data/n3 cluster.toml";
+    let data: &str = &format!("{data} {}", access::TOKENS.join(" "));
+    for (directory, archive, names) in [(&rig.scratch, DATA, data), (&backups, BACKUPS, "plain encrypted key")] {
+        let words: Vec<&str> = ["--owner=0", "--group=0"].into_iter().chain(names.split(' ')).collect();
+        tar(directory, "-czf", &release.0.join(archive), &words);
+    }
+}
+
+#[test]
+#[ignore = "run once for each release; see CONTRIBUTING.md"]
+fn record() {
+    let target = Release::of(VERSION);
+    assert!(!VERSION.contains('-'), "{VERSION} is no release; set the version in Cargo.toml first");
+    assert!(!target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
+    assert!(
+        std::env::var_os("DRACHMA_NEXT_LEVEL").is_none(),
+        "no release has the test level; unset DRACHMA_NEXT_LEVEL"
+    );
+
+    // The folder appears only if it passes the tests.
+    let scratch = Scratch::new("draft");
+    let draft = Release(scratch.0.clone());
+    for file in [OPENAPI, VECTORS, NAMED_VECTORS, PEER_VECTORS] {
+        fs::copy(Path::new(ROOT).join(file), draft.copy_of(file)).unwrap();
+    }
+    record_cluster(&draft);
+    let digests = states::replayed(&draft);
+    assert_eq!(digests, states::replayed(&draft), "a digest depends on more than the log");
+    fs::write(draft.0.join(STATES), digests).unwrap();
+    let settings = Settings::parse(CLUSTER, "cluster.toml").unwrap().to_toml();
+    assert_eq!(Settings::parse(&settings, SETTINGS).unwrap().to_toml(), settings);
+    fs::write(draft.0.join(SETTINGS), settings).unwrap();
+    draft.check_data();
+    draft.check_backups();
+    let files = content(&draft.0);
+    let bytes: usize = files.values().map(Vec::len).sum();
+    assert!(bytes <= MOST_BYTES, "{bytes} bytes are too many for the repository");
+    fs::create_dir(&target.0).unwrap();
+    for (path, bytes) in files {
+        fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();
+    }
+}

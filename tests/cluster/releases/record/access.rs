@@ -1,0 +1,49 @@
+//! Gives the recorded cluster an access list that differs from its `access.toml`, so that a node which loses the list is noticed.
+
+use serde_json::json;
+
+use super::first_payment;
+use crate::releases::TOKEN;
+use crate::releases::step::Step;
+use crate::support::Rig;
+
+/// `access.toml` still has this token, but the list does not.
+const REVOKED: &str = "revoked.token";
+/// The list still has this one, but each node was told to refuse it.
+const DENIED: &str = "denied.token";
+/// This one's user has a `max_amount`.
+const BOUNDED: &str = "bounded.token";
+/// The files with the tokens.
+pub(super) const TOKENS: [&str; 4] = [TOKEN, REVOKED, DENIED, BOUNDED];
+
+/// Adds a user to the list, and writes the token to a file.
+fn add_user(rig: &Rig, file: &str, user: &str) -> String {
+    let token = rig.says(0, &format!("token create {user}")).lines().next().unwrap().to_owned();
+    rig.scratch.file(file, &token);
+    token
+}
+
+/// Returns the token of most requests, which only the list has.
+pub(super) fn adopt(rig: &Rig) -> String {
+    let [token] = rig.tokens(["former --role reader"]);
+    rig.scratch.file(REVOKED, &token);
+    rig.says(0, "access adopt");
+    rig.says(0, &format!("token revoke {token}"));
+    add_user(rig, TOKEN, "shop --role importer,manager,forcer --keys all")
+}
+
+/// Changes the list after the snapshots. Returns requests that depend on the users' rights.
+pub(super) fn change(rig: &Rig) -> Vec<Step> {
+    let token = add_user(rig, DENIED, "stolen --role reader");
+    rig.says(0, &format!("token revoke {token} --direct"));
+    add_user(rig, BOUNDED, "till --role manager --max-amount 5");
+    let allowed = first_payment("JPY", "till");
+    let mut excess = allowed.clone();
+    excess["transfers"][0]["amount"] = json!("6");
+    vec![
+        Step::new(401, "GET /v1/whoami").by(REVOKED),
+        Step::new(401, "GET /v1/whoami").by(DENIED),
+        Step::named(201, "allowed", "", allowed).by(BOUNDED),
+        Step::named(403, "excess", "", excess).by(BOUNDED),
+    ]
+}

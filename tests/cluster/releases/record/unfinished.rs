@@ -1,0 +1,107 @@
+//! Ends the recorded cluster with two transactions in doubt and a move in progress.
+//!
+//! n3 stops, and n1 dies at a failpoint, so g1 and g2 lose their majorities at a known step. g3 has its only replica on n2. It
+//! continues, and takes a snapshot with its side of all three; the other sides stay in the logs.
+
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall};
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::model::AccountName;
+use serde_json::json;
+
+use super::{YEN, fill_log, key_in, slots};
+use crate::http::api::Api;
+use crate::releases::step::{Step, command};
+use crate::releases::{MOVE, copied_bytes};
+use crate::support::{Rig, until};
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+const G3: GroupId = GroupId(3);
+/// These shards never move.
+const IN_G1: ShardId = ShardId(1);
+const IN_G3: ShardId = ShardId(4);
+
+/// Creates an account in JPY, and returns its name.
+fn open_in(rig: &Rig, api: &Api, shard: ShardId, rule: &str) -> String {
+    let map = rig.cluster.settings().shard_map();
+    let is_there = |name: &String| map.shard_of(name.parse::<AccountName>().unwrap().account(YEN)) == Some(shard);
+    let name = (0..1000).map(|number| format!("party-{number}")).find(is_there).unwrap();
+    api.put(&format!("/v1/ledgers/JPY/accounts/{name}"), json!({"rule": rule})).is(201);
+    name
+}
+
+/// The payment that g1 commits without telling g3, and the checks that it takes effect there without a retry, and only once.
+fn decided(rig: &Rig, api: &Api) -> (Step, Vec<Step>) {
+    let (payer, payee) = (open_in(rig, api, IN_G1, "none"), open_in(rig, api, IN_G3, "no_overdraft"));
+    let (name, key) = (format!("decided@{YEN}:{payer}"), key_in(rig, IN_G3, "decided"));
+    let payment = command(0, "txn decided.txn").with(format!(
+        "name = '{name}'\nledger = 'JPY'\n\
+         [[operations]]\ntransfer = {{ debit = '{payer}', credit = '{payee}', amount = '70' }}\n\
+         [[operations]]\nupdate = {{ account = '{payee}', frozen = 'debits', overdraft_limit = '9' }}\n\
+         [[operations]]\nadd = {{ key = '{key}', number = 1 }}\n"
+    ));
+    let account = |name: &str| Step::new(200, format!("GET /v1/ledgers/JPY/accounts/{name}"));
+    let effects = [
+        Step::new(200, format!("GET /v1/transactions/{name}")).gives(json!({"outcome": "committed"})),
+        account(&payer).gives(json!({"balance": "-70"})),
+        account(&payee).gives(json!({"balance": "70", "frozen": "debits", "overdraft_limit": "9"})),
+        command(0, format!("get {key}")).gives(json!([{"value": "1"}])),
+    ];
+    let checks = effects.iter().chain([&payment]).chain(&effects).cloned().collect();
+    (payment, checks)
+}
+
+/// The transaction that g3 begins while g1 is down, and its checks. Its attempt may commit or abort, so they begin with a retry.
+fn undecided(rig: &Rig) -> (Step, Vec<Step>) {
+    // 41 is in g3, and 39 in a shard that has moved to g1.
+    rig.says(0, &format!("account create 41 39 --ledger {YEN} --rule none"));
+    let key = key_in(rig, IN_G3, "undecided");
+    let transaction = command(0, "txn undecided.txn --id 302").with(format!(
+        "[[operations]]\ntransfer = {{ debit = 41, credit = 39, amount = 30, ledger = {YEN} }}\n\
+         [[operations]]\nadd = {{ key = '{key}', number = 1 }}\n"
+    ));
+    let checks = vec![
+        transaction.clone(),
+        command(0, "balance 41").gives(json!([{"balance": "-30"}])),
+        command(0, "balance 39").gives(json!([{"balance": "30"}])),
+        command(0, format!("get {key}")).gives(json!([{"value": "1"}])),
+    ];
+    (transaction, checks)
+}
+
+/// Stops all nodes. Returns the checks for after their next start.
+pub(super) fn stop_halfway(rig: &mut Rig, api: &Api) -> Vec<Step> {
+    let ((decided, first), (undecided, second)) = (decided(rig, api), undecided(rig));
+    // A failpoint only sees messages that leave their node, and n3 must not take a leadership with it.
+    for line in ["leader move g1 n1", "leader move g2 n1"] {
+        rig.says(0, line);
+    }
+    // Otherwise an earlier decision could reach the failpoint.
+    rig.settled();
+    // At this rate the ballast takes minutes, also after the next start.
+    rig.says(0, &format!("{MOVE} --rate 1KiB --detach"));
+    until("g3 has a part of the shard", || copied_bytes(rig).is_some_and(|bytes| bytes > 0));
+    rig.cluster.stop(&[N3]).unwrap();
+
+    let trap = Some(Failpoint { step: FailpointStep::Resolve, before: true, pause: false });
+    rig.ask(N1, 0, OperatorCall::Faults(FaultsCall { trap, ..FaultsCall::default() }));
+    let client = decided.begin(rig);
+    until("n1 reaches the failpoint", || rig.cluster.exit_status(N1).is_some());
+    drop(client);
+    assert!(rig.log(N1).contains("reached a failpoint"), "{}", rig.log(N1));
+    assert_eq!(rig.totals(N2, G3).in_doubt, 1, "g3 waits for the decision");
+
+    let _client = undecided.begin(rig);
+    until("g3 has begun its transaction", || rig.totals(N2, G3).coordinated > 0);
+    let begun = rig.totals(N2, G3).applied.0;
+    until("g3 has a snapshot of all this", || {
+        fill_log(rig, IN_G3);
+        slots(rig, N2, G3, "snapshot").iter().any(|slot| *slot >= begun)
+    });
+    let totals = rig.totals(N2, G3);
+    rig.cluster.kill(N2).unwrap();
+    assert!(totals.in_doubt > 0 && totals.coordinated > 0, "the attempt has timed out; try again on an idle machine");
+    first.into_iter().chain(second).collect()
+}

@@ -1,0 +1,138 @@
+//! A stored request to the command line or the HTTP API, with its expected answer.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::http::api::{Api, assert_has};
+use crate::support::{Rig, Running, text};
+
+/// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors name
+/// their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
+const INCIDENTAL: [&str; 10] =
+    ["title", "detail", "cause", "attempts", "slot", "group", "groups", "cursor", "next", "searched_to"];
+
+/// One line of a release's files. Those are never rewritten, so a new field must be optional.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Step {
+    /// `drachma` and its arguments, or a method and a path.
+    request: String,
+    /// The `Idempotency-Key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// The file with the caller's token, if that is not the usual one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    /// The body; for a command, the text of the file that follows its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body: Option<Value>,
+    /// The exit status, or that of the response.
+    status: i32,
+    /// What the answer must contain; for a command, the list of its JSON lines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    answer: Option<Value>,
+}
+
+/// A command line, without `drachma`.
+pub(super) fn command(status: i32, line: impl AsRef<str>) -> Step {
+    Step::new(status, format!("drachma {}", line.as_ref()))
+}
+
+impl Step {
+    pub(super) fn new(status: i32, request: impl Into<String>) -> Step {
+        Step { request: request.into(), key: None, token: None, body: None, status, answer: None }
+    }
+
+    pub(super) fn with(self, body: impl Into<Value>) -> Step {
+        Step { body: Some(body.into()), ..self }
+    }
+
+    pub(super) fn by(self, token_file: &str) -> Step {
+        Step { token: Some(token_file.to_owned()), ..self }
+    }
+
+    pub(super) fn gives(self, answer: Value) -> Step {
+        Step { answer: Some(answer), ..self }
+    }
+
+    /// A transaction under a name. `action` is empty, or such as `/auth-9/capture`.
+    pub(super) fn named(status: i32, name: &str, action: &str, body: Value) -> Step {
+        Step { key: Some(name.to_owned()), ..Step::new(status, format!("POST /v1/transactions{action}")).with(body) }
+    }
+
+    /// Sends the request, checks the status and the expected answer, and returns the whole answer.
+    pub(super) fn run(&self, rig: &Rig, api: &Api) -> Value {
+        println!("{} {}", self.request, self.key.as_deref().unwrap_or_default());
+        let answer = match self.request.split_once(' ').unwrap() {
+            ("drachma", line) => self.command(rig, line),
+            (method, path) => match &self.token {
+                Some(file) => {
+                    self.http(&api.as_user(&fs::read_to_string(rig.scratch.path(file)).unwrap()), method, path)
+                }
+                None => self.http(api, method, path),
+            },
+        };
+        if let Some(expected) = &self.answer {
+            assert_has(&answer, expected);
+        }
+        answer
+    }
+
+    /// Runs it, and expects this answer from now on. Commands that read a file also print timings and the replies of
+    /// transactions, which expire; so only their status counts.
+    pub(super) fn recorded(self, rig: &Rig, api: &Api) -> Step {
+        let mut answer = self.run(rig, api);
+        strip(&mut answer);
+        let reads_file = self.body.as_ref().is_some_and(Value::is_string);
+        Step { answer: (!reads_file).then_some(answer), ..self }
+    }
+
+    /// Starts a command, and does not wait for its answer.
+    pub(super) fn begin(&self, rig: &Rig) -> Running {
+        let mut process = self.process(rig, self.request.strip_prefix("drachma ").unwrap());
+        Running(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    }
+
+    fn process(&self, rig: &Rig, line: &str) -> Command {
+        let words: Vec<&str> = line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect();
+        if let Some(content) = &self.body {
+            rig.scratch.file(words[1], content.as_str().unwrap());
+        }
+        rig.command(&words)
+    }
+
+    fn command(&self, rig: &Rig, line: &str) -> Value {
+        let output = self.process(rig, line).output().unwrap();
+        assert_eq!(output.status.code(), Some(self.status), "{line}: {output:?}");
+        text(&output.stdout).lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+    }
+
+    fn http(&self, api: &Api, method: &str, path: &str) -> Value {
+        let api = self.key.as_ref().map_or_else(|| api.clone(), |key| api.with("Idempotency-Key", key));
+        let reply = match &self.body {
+            Some(body) => api.ask(method, path, body.to_string()),
+            None => api.without("Content-Type").ask(method, path, ""),
+        };
+        let mut answer = reply.is(u16::try_from(self.status).unwrap()).json;
+        // Another version may end its pages elsewhere.
+        if let Some(next) = answer["next"].as_str().map(str::to_owned) {
+            let rest = api.list(path.split('?').next().unwrap(), &format!("cursor={next}"), 100);
+            answer["data"].as_array_mut().unwrap().extend(rest);
+        }
+        answer
+    }
+}
+
+fn strip(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(strip),
+        Value::Object(members) => {
+            members.retain(|name, _| !INCIDENTAL.contains(&name.as_str()));
+            members.values_mut().for_each(strip);
+        }
+        _ => {}
+    }
+}

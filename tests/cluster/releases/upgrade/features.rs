@@ -1,0 +1,215 @@
+//! Uses the new features on the accounts, payments, holds, keys and files that the previous release has stored. The console, S3 and
+//! the memory budget are left to their own tests.
+
+use std::fs;
+use std::io::Read;
+use std::net::TcpListener;
+
+use drachma_protocol::ids::NodeId;
+use serde_json::{Value, json};
+
+use super::{BACKUP, PREVIOUS, cursor_of_now, rows};
+use crate::http::api::{Api, assert_has, leg, one};
+use crate::releases::{Release, SEQUEL};
+use crate::scrub::{flip, history};
+use crate::support::{PATIENCE, Rig, Running, Scratch, configuration, text, until};
+
+/// Each part continues with the balances that the earlier ones leave.
+pub(super) fn use_all(rig: &Rig, api: &Api) {
+    access_list(rig, api);
+    lists(rig, api);
+    webhook(rig);
+    // Otherwise a reader at the end of the stream would wait for long.
+    let stream = api.with("Prefer", "wait=5");
+    let basket = || stream.stream("/v1/changes", "ledger=EUR&keys=basket&limit=1000");
+    assert!(basket().0.contains("cGVhcnM="), "the stream has the deleted value `pears`");
+    apply_settings(rig);
+    until("the deleted value is erased", || basket().1.json["code"] == "keys_trimmed");
+    restore_in_a_gap(rig, api);
+    holds_limit(rig, api);
+    controls(rig, api);
+    new_forms(rig, api);
+    reports_and_closing(rig, api);
+    events_and_export(rig);
+    repair(rig);
+}
+
+/// A member of each row.
+fn column(rows: &[Value], name: &str) -> Value {
+    rows.iter().map(|row| row[name].clone()).collect()
+}
+
+fn access_list(rig: &Rig, api: &Api) {
+    rig.expect(1, "access adopt", "needs the role admin");
+    rig.edit_access(|text| text.replace("roles = [", r#"roles = ["admin", "forcer", "#));
+    rig.expect(0, "access adopt", "in force on 9 of 9 nodes");
+    let created = rig.says(0, "token create shop --role manager --ledgers EUR --names all");
+    let token = created.lines().next().unwrap();
+    let shop = api.as_user(token);
+    assert_eq!(shop.balance("alice-1"), api.balance("alice-1"));
+    // Unlike the owner's old token, a new one is strict.
+    shop.pay("all", &one("bob-1", "alice-1", "all")).fails(400, "invalid_amount");
+    rig.expect(0, &format!("token revoke {token}"), "in force on 9 of 9 nodes");
+    shop.get("/v1/whoami").is(401);
+}
+
+/// The old rows have none of the tags by which new ones are found.
+fn lists(rig: &Rig, api: &Api) {
+    for (query, names) in [
+        ("ledger=EUR&outcome=rejected", json!(["too-much-2", "too-much-1"])),
+        ("ledger=EUR&account=alice-1&amount=20.00", json!(["order-1"])),
+        ("ledger=EUR&min_amount=100.00", json!(["top-up-2", "top-up-1"])),
+        ("text=invoice-2", json!(["refund-2", "order-2"])),
+        ("metadata[note]=f%C3%BCr%20Bob", json!(["order-2", "order-1"])),
+    ] {
+        assert_eq!(column(&api.list("/v1/transactions", query, 100), "id"), names, "{query}");
+    }
+    rig.expect(0, "transactions --reference invoice-1", "refund-1");
+    let accounts = api.list("/v1/ledgers/EUR/accounts", "match=alice-*", 100);
+    assert_eq!(column(&accounts, "name"), json!(["alice-1", "alice-2"]));
+    let entries = api.list("/v1/ledgers/EUR/accounts/alice-1/entries", "", 100);
+    assert!(entries.iter().any(|entry| entry["metadata"]["note"] == "für Bob"), "{entries:?}");
+}
+
+fn webhook(rig: &Rig) {
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    let secret = rig.scratch.file("hook.secret", &format!("whsec_{}", "a".repeat(32)));
+    let options = format!("--url http://{}/ --secret-file {secret}", receiver.local_addr().unwrap());
+    let _hook = Running(rig.spawn(&format!("webhook {options} --cursor-file hook --ledger EUR --type hold.expired")));
+    let mut connection = None;
+    until("the webhook connects", || {
+        connection = receiver.accept().ok();
+        connection.is_some()
+    });
+    let (mut stream, _) = connection.unwrap();
+    stream.set_nonblocking(false).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let (mut request, mut byte) = (Vec::new(), [0]);
+    while !request.ends_with(b"]}}") {
+        stream.read_exact(&mut byte).unwrap();
+        request.push(byte[0]);
+    }
+    let request = text(&request);
+    assert!(request.contains("webhook-signature: v1,") && request.contains(r#""id":"expired-1""#), "{request}");
+}
+
+/// Restarts the nodes with settings that the previous release refuses.
+fn apply_settings(rig: &Rig) {
+    let path = rig.cluster.data().join("cluster.toml");
+    let settings = fs::read_to_string(&path).unwrap();
+    let settings = settings.replace("[limits]\n", "[limits]\nholds = 1\nkey_change_seconds = 2\n");
+    fs::write(path, settings.replace("[storage]\n", "[storage]\nscrub_every = \"20s\"\n")).unwrap();
+    rig.says(0, "rolling-restart --wait 2m");
+}
+
+/// An old key changes twice, and both changes are erased before the backup reads them.
+fn restore_in_a_gap(rig: &Rig, api: &Api) {
+    rig.says(0, "put greeting/1 goodbye");
+    api.pay("in-gap", &one("bank", "bob-1", "1.00")).is(201);
+    let cursor = cursor_of_now(api);
+    rig.says(0, "del greeting/1");
+    until("the changes are erased", || api.get(&format!("/v1/changes?from={cursor}&keys=greeting/")).status == 410);
+    rig.says(0, &format!("backup {BACKUP}"));
+
+    let (scratch, backup) = (Scratch::new("gap"), rig.scratch.path(BACKUP));
+    let shape = scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+    let prepare = ["--config", &shape, "restore", &backup, "--before", "in-gap", "--prepare", "new.toml"];
+    scratch.refused(&prepare, 2, &["lacks the keys of", "`greeting`"]);
+    let prepared = scratch.run(&[&prepare[..], &["--without-lost-keys"]].concat());
+    assert!(prepared.status.success(), "{prepared:?}");
+}
+
+/// The old holds fill their groups, and can still be ended.
+fn holds_limit(rig: &Rig, api: &Api) {
+    rig.expect(0, "status", "of [limits] holds");
+    let hold = json!({"transfers": vec![leg("alice-1", "bob-1", "1.00"); 2], "hold": {"seconds": 60}});
+    api.pay("one-too-many", &hold).fails(402, "holds_limit");
+    Release::of(PREVIOUS).replay(SEQUEL, rig, api);
+}
+
+fn controls(rig: &Rig, api: &Api) {
+    rig.says(0, "account update alice-1 --ledger EUR --frozen debits --metadata tier=gold --name freeze");
+    api.pay("frozen", &one("alice-1", "bob-1", "1.00")).fails(402, "frozen");
+    rig.says(0, "transfer alice-1 bob-1 1.00 --ledger EUR --force --name forced");
+    rig.says(0, "account update alice-1 --ledger EUR --frozen no --overdraft-limit 500.00 --name thaw");
+    api.pay("overdrawn", &one("alice-1", "bob-1", "400.00")).is(201);
+    let account = json!([{"balance": "-312.75", "spendable": "187.25", "metadata": {"tier": "gold"}}]);
+    assert_has(&json!(rows(rig, "account show alice-1 --ledger EUR --metadata")), &account);
+    let updates = json!([{"transaction": "freeze", "by": "owner"}, {"transaction": "thaw", "by": "owner"}]);
+    assert_has(&json!(rows(rig, "account updates alice-1 --ledger EUR")), &updates);
+}
+
+fn new_forms(rig: &Rig, api: &Api) {
+    rig.expect(0, "transfer bob-2 alice-2 --sweep --ledger EUR --name sweep", "12.75");
+    rig.expect(0, "transfer reverse typed-1 --full --name undo", "0.50");
+    api.pay("-dash", &one("bank", "bob-1", "1.00")).is(201).has(json!({"id": "-dash"}));
+}
+
+/// The only payments of 2020 are two old top-ups of 100.00.
+fn reports_and_closing(rig: &Rig, api: &Api) {
+    let by_name = rows(rig, "report --ledger EUR --by name --effective --until 2020-03-01");
+    assert_eq!(column(&by_name, "closing"), json!(["100.00", "100.00", "-200.00", "0.00"]));
+    let by_code = rows(rig, "trial-balance --ledger EUR --effective --at 2020-03-01");
+    assert_eq!(column(&by_code, "balance"), json!(["-200.00", "200.00", "0.00"]));
+    let cash = json!({"label": "Cash", "type": "asset", "match": "bank"});
+    let deposits = json!({"label": "Deposits", "type": "liability", "code": 2});
+    api.put("/v1/ledgers/EUR/chart", json!({"lines": [cash, deposits]})).is(200);
+    let assert_sheet = |is_complete: bool| {
+        let totals = json!({"asset": {"closing": "200.00"}, "liability": {"closing": "200.00"}});
+        let sheet = api.get("/v1/ledgers/EUR/report?dates=effective&until=2020-03-01T00:00:00Z");
+        sheet.is(200).has(json!({"complete": is_complete, "totals": totals}));
+    };
+    assert_sheet(false);
+    rig.says(0, "ledger close-period EUR --before 2021-01-01 --yes");
+    let mut late = one("bank", "bob-1", "1.00");
+    late["effective_at"] = json!("2020-02-01T00:00:00Z");
+    api.pay("late", &late).fails(402, "period_closed");
+    assert_sheet(true);
+}
+
+fn events_and_export(rig: &Rig) {
+    let events = rows(rig, "changes --named --ledger EUR");
+    let position = |kind: &str, name: Option<&str>| {
+        let found = events.iter().position(|event| event["type"] == kind && event["data"]["id"].as_str() == name);
+        found.unwrap_or_else(|| panic!("no {kind} of {name:?} in {events:?}"))
+    };
+    let order = [
+        position("transaction.committed", Some("top-up-1")),
+        position("transaction.rejected", Some("too-much-1")),
+        position("account.updated", Some("freeze")),
+        position("period.closed", None),
+    ];
+    assert!(order.is_sorted(), "{order:?}");
+    rig.says(0, "export books");
+    for (file, name) in [("books/transfers.csv", "top-up-1"), ("books/updates.csv", "freeze")] {
+        assert!(fs::read_to_string(rig.scratch.path(file)).unwrap().contains(name), "{file} lacks {name}");
+    }
+}
+
+/// One node loses a page of its history, and the copy of its map that the raise has added.
+fn repair(rig: &Rig) {
+    let (node, directory) = (NodeId(2), rig.cluster.data().join("n2"));
+    let check = format!("disk check {}", directory.display());
+    rig.says(0, "stop n2");
+    rig.expect(0, &check, "no damage in");
+    let (damaged, twin) = (history(rig, node).remove(0), directory.join("twins/map"));
+    flip(&damaged, 9);
+    fs::remove_file(&twin).unwrap();
+    rig.expect(1, &check, "damaged page 0");
+    rig.says(0, "start n2");
+    let is_replaced = || history(rig, node).iter().all(|file| file.file_name() != damaged.file_name());
+    until("n2 is repaired", || twin.exists() && is_replaced() && rig.replica(node, 1).damage.open == 0);
+}
+
+/// Ends the cluster: g1 loses all disks but one, and a page of that one. Returns the backup that a recovery makes of the rest.
+pub(super) fn recover(rig: &Rig) -> String {
+    rig.says(0, "down");
+    for node in ["n2", "n3", "n9"] {
+        fs::remove_dir_all(rig.cluster.data().join(node)).unwrap();
+    }
+    flip(&history(rig, NodeId(1))[0], 9);
+    rig.says(0, "recover collect --data data salvage --yes");
+    rig.says(0, &format!("recover merge salvage --backup {BACKUP} --yes"));
+    rig.scratch.path("salvage/backup")
+}

@@ -1,0 +1,216 @@
+//! The clients that pay during the upgrade, and the operator who moves a shard. Any failed request fails the test.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, RwLock};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::http::api::Api;
+use crate::support::{Rig, Running, command_as, skip, until};
+
+/// The load has its own ledger, so that it changes none of the stored answers.
+pub(super) const LEDGER: &str = "LOAD";
+const LEDGER_NUMBER: u32 = 7;
+/// The pause between two rounds, which keeps the number of small history files within bounds.
+const PACE: Duration = Duration::from_millis(400);
+/// Low enough that the shard is being copied most of the time. With small tables a piece has 1 KiB, and at this rate each waits for
+/// the one before. So a late move takes 2,000 commits in a row, and only a quiet machine ends it in time.
+const MOVE_RATE: &str = "1MiB";
+
+/// A thread that repeats a round of requests.
+struct Worker {
+    name: String,
+    rounds: Arc<AtomicU64>,
+    is_over: Arc<AtomicBool>,
+    thread: Option<JoinHandle<u64>>,
+}
+
+impl Worker {
+    /// `round` gets its number, and returns the amount that it has paid.
+    fn start(name: &str, gate: &Arc<RwLock<()>>, mut round: impl FnMut(u64) -> u64 + Send + 'static) -> Worker {
+        let (rounds, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (count, must_stop, gate) = (rounds.clone(), is_over.clone(), gate.clone());
+        let work = move || {
+            let mut paid = 0;
+            while !must_stop.load(Ordering::SeqCst) {
+                let open = gate.read().unwrap();
+                paid += round(count.load(Ordering::SeqCst));
+                count.fetch_add(1, Ordering::SeqCst);
+                drop(open);
+                thread::sleep(PACE);
+            }
+            paid
+        };
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(work).unwrap();
+        Worker { name: name.to_owned(), rounds, is_over, thread: Some(thread) }
+    }
+
+    fn await_round(&self) {
+        let before = self.rounds.load(Ordering::SeqCst);
+        until(&format!("{} ends a round", self.name), || {
+            assert!(!self.thread.as_ref().unwrap().is_finished(), "{} has failed", self.name);
+            self.rounds.load(Ordering::SeqCst) > before
+        });
+    }
+
+    /// Returns the amount of all its rounds.
+    fn stop(mut self) -> u64 {
+        self.is_over.store(true, Ordering::SeqCst);
+        self.thread.take().unwrap().join().unwrap_or_else(|_| panic!("{} has failed", self.name))
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::SeqCst);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// What each client has paid to the account with its name, by its own count.
+pub(super) struct Paid(Vec<(String, u64)>);
+
+impl Paid {
+    pub(super) fn check(&self, api: &Api) {
+        for (name, amount) in &self.0 {
+            api.get(&account(name)).is(200).has(json!({"balance": amount.to_string()}));
+            api.get(&account(&payer(name))).is(200).has(json!({"balance": format!("-{amount}")}));
+        }
+    }
+}
+
+fn account(name: &str) -> String {
+    format!("/v1/ledgers/{LEDGER}/accounts/{name}")
+}
+
+/// The account from which a client pays.
+fn payer(name: &str) -> String {
+    format!("{name}:payer")
+}
+
+/// Creates a client's two accounts, and returns their numbers.
+fn open(api: &Api, name: &str) -> [String; 2] {
+    [payer(name), name.to_owned()].map(|name| {
+        api.put(&account(&name), json!({"rule": "none"})).is(201).json["number"].as_str().unwrap().to_owned()
+    })
+}
+
+/// Runs command lines that must succeed, with the program that the rig has now.
+fn command_line(rig: &Rig) -> impl Fn(String) + Send + use<> {
+    let (program, directory) = (rig.program.clone(), rig.scratch.0.clone());
+    move |line: String| {
+        let words: Vec<&str> = line.split(' ').chain(["--timeout", "30s"]).collect();
+        let output = command_as(&program, &directory, &words).stdin(Stdio::null()).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+}
+
+/// The rounds of a client library, through its driver in `clients/tests/drivers/`. It always leaves a hold open for the next round.
+fn library(rig: &Rig, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Send + use<> {
+    let mut process = Running(Command::new(driver).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut results = BufReader::new(process.0.stdout.take().unwrap()).lines();
+    let mut line = json!({
+        "endpoints": rig.cluster.endpoints(),
+        "identity": rig.cluster.data().join("tls/owner.pem"),
+        "urls": rig.cluster.http_urls(),
+        "token": rig.owner_token(),
+        "timeout_ms": 30_000,
+    });
+    let transfers = json!([{"ledger": LEDGER, "from": payer(name), "to": name, "amount": "1"}]);
+    let name = name.to_owned();
+    move |round: u64| {
+        let hold = |round: u64| format!("{name}:hold:{round}");
+        let mut commit = |call: &str, key: String, body: Value| {
+            (line["call"], line["key"], line["body"]) = (json!(call), json!(key), body);
+            line["of"] = json!(hold(round.saturating_sub(1)));
+            writeln!(process.0.stdin.as_mut().unwrap(), "{line}").unwrap();
+            let result: Value = serde_json::from_str(&results.next().expect("a result").unwrap()).unwrap();
+            assert_eq!(result["outcome"], "committed", "{key}: {result}");
+        };
+        commit("pay", format!("{name}:pay:{round}"), json!({"transfers": transfers}));
+        commit("pay", hold(round), json!({"transfers": transfers, "hold": {"seconds": 3600}}));
+        if round == 0 {
+            return 1;
+        }
+        commit("capture", format!("{name}:capture:{round}"), json!({"amounts": ["1"]}));
+        2
+    }
+}
+
+/// All clients, and the operator who moves the shard.
+pub(super) struct Load {
+    /// Each round holds it for reading.
+    gate: Arc<RwLock<()>>,
+    clients: Vec<Worker>,
+    mover: Option<Worker>,
+}
+
+impl Load {
+    pub(super) fn new(api: &Api) -> Load {
+        api.put(&format!("/v1/ledgers/{LEDGER}"), json!({"number": LEDGER_NUMBER, "scale": 0})).is(201);
+        Load { gate: Arc::default(), clients: Vec::new(), mover: None }
+    }
+
+    /// Starts the libraries in `drivers/version`. The rig's program stands for the Rust client, with raw and with named payments.
+    pub(super) fn add_clients(&mut self, rig: &Rig, api: &Api, version: &str, drivers: &Path) {
+        for language in ["python", "typescript", "go"] {
+            let (name, driver) = (format!("{version}-{language}"), drivers.join(version).join(language));
+            if driver.exists() {
+                open(api, &name);
+                self.clients.push(Worker::start(&name, &self.gate, library(rig, &driver, &name)));
+            } else {
+                skip(&format!("there is no driver for {name}"));
+            }
+        }
+        let (name, run) = (format!("{version}-raw"), command_line(rig));
+        let [from, to] = open(api, &name);
+        self.clients.push(Worker::start(&name, &self.gate, move |round| {
+            run(format!("transfer {from} {to} 1 --ledger {LEDGER_NUMBER} --id {}", round + 1));
+            1
+        }));
+        let (name, run) = (format!("{version}-named"), command_line(rig));
+        open(api, &name);
+        let start = format!("transfer {} {name} 1 --ledger {LEDGER} --name {name}", payer(&name));
+        self.clients.push(Worker::start(&name, &self.gate, move |round| {
+            run(format!("{start}:{round}"));
+            1
+        }));
+    }
+
+    /// Moves a shard back and forth with the rig's program, which takes over from any earlier one.
+    pub(super) fn keep_moving(&mut self, rig: &Rig) {
+        self.stop_moving();
+        let run = command_line(rig);
+        self.mover = Some(Worker::start("mover", &self.gate, move |round| {
+            run(format!("shard move s1 {} --rate {MOVE_RATE}", ["g3", "g1"][round as usize % 2]));
+            0
+        }));
+    }
+
+    fn stop_moving(&mut self) {
+        if let Some(mover) = self.mover.take() {
+            mover.stop();
+        }
+    }
+
+    /// Waits until each client and the mover have ended another round.
+    pub(super) fn await_progress(&self) {
+        self.clients.iter().chain(&self.mover).for_each(Worker::await_round);
+    }
+
+    /// Calls a function while no request and no move is in progress.
+    pub(super) fn paused<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _closed = self.gate.write().unwrap();
+        call()
+    }
+
+    pub(super) fn stop(mut self) -> Paid {
+        self.stop_moving();
+        Paid(self.clients.into_iter().map(|client| (client.name.clone(), client.stop())).collect())
+    }
+}

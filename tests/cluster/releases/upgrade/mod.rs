@@ -1,0 +1,272 @@
+//! Upgrades nine nodes of the previous release to this build, while the clients of that release pay.
+//!
+//! `./check.sh upgrade` builds what it needs, and runs it. `DRACHMA_PREVIOUS` is the directory with the previous `drachma`, and
+//! `DRACHMA_DRIVERS` the one in which `clients/tests/drivers/build.sh` has filled `old` and `new`.
+
+mod features;
+mod load;
+mod stored;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use drachma::local::ports;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use crate::http::api::{Api, assert_has};
+use crate::support::{BINARY, Rig, Running, Scratch, command_as, configuration, text, until};
+use load::Load;
+use stored::Answers;
+
+/// The release whose stored requests fill the cluster.
+const PREVIOUS: &str = "0.2.0";
+const NODES: u16 = 9;
+const BACKUP: &str = "vault";
+
+/// The stored requests need the accounts and the first four ranges. Small tables make rows reach history files soon.
+const CLUSTER: &str = r#"
+group = [
+  { id = "g1", nodes = ["n1", "n2", "n3"] },
+  { id = "g2", nodes = ["n4", "n5", "n6"] },
+  { id = "g3", nodes = ["n7", "n8", "n9"] },
+]
+data_set = { accounts = 30, initial_balance = 1000 }
+tls = { mode = "required" }
+timers = { leader_timeout = "1s" }
+storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }
+chaos = { allowed = true, small_tables = true }
+[placement]
+mode = "range"
+ranges = [
+  { first = 1, last = 10, group = "g1" },
+  { first = 11, last = 20, group = "g1" },
+  { first = 21, last = 30, group = "g2" },
+  { first = 31, last = 40, group = "g2" },
+  { first = 41, last = 50, group = "g3" },
+  { first = 51, last = 60, group = "g3" },
+]
+"#;
+
+fn directory_in(variable: &str) -> PathBuf {
+    let path = std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set; run `./check.sh upgrade`"));
+    fs::canonicalize(path).unwrap()
+}
+
+/// Adds nine nodes on free ports to a configuration.
+fn with_nodes(configuration: &str) -> String {
+    // The nodes' own ports count up from the base, and those for HTTP down.
+    let needed = |base: u16| Some((base - NODES..base + NODES).collect());
+    let base = ports::find(drachma::id::random().unwrap() as u64, needed).expect("free ports");
+    let nodes: String = (1..=NODES).map(|node| format!("[[node]]\nid = \"n{node}\"\n")).collect();
+    format!("{configuration}[cluster]\nname = \"upgrade\"\nbase_port = {base}\n{nodes}")
+}
+
+/// The JSON lines of a command that must succeed.
+#[track_caller]
+fn rows(rig: &Rig, line: &str) -> Vec<Value> {
+    let said = rig.says(0, &format!("{line} --output json"));
+    said.lines().filter(|row| row.starts_with('{')).map(|row| serde_json::from_str(row).unwrap()).collect()
+}
+
+/// The cursor at the end of the change stream.
+fn cursor_of_now(api: &Api) -> String {
+    let page = api.without("Prefer").get("/v1/changes?from=now").is(200).json;
+    page["cursor"].as_str().unwrap().to_owned()
+}
+
+/// Asserts how many nodes run this build, and the level of all groups.
+#[track_caller]
+fn assert_versions(rig: &Rig, upgraded: usize, level: u8) {
+    let status = rows(rig, "upgrade status");
+    let nodes_with = |version: &str| status.iter().filter(|row| row["version"] == version).count();
+    assert_eq!([nodes_with(super::VERSION), nodes_with(PREVIOUS)], [upgraded, usize::from(NODES) - upgraded]);
+    let levels: Vec<&Value> = status.iter().filter(|row| row["group"].is_string()).map(|row| &row["level"]).collect();
+    assert_eq!(json!(levels), json!(vec![level; 4]), "three groups, and the placement group");
+}
+
+/// `drachma backup --follow`.
+struct Backup {
+    process: Running,
+    objects: PathBuf,
+}
+
+impl Backup {
+    fn follow(rig: &Rig) -> Backup {
+        let mut command = rig.command(&["backup", BACKUP, "--follow", "--timeout", "30s"]);
+        let process = Running(command.stdout(Stdio::null()).spawn().unwrap());
+        Backup { process, objects: rig.scratch.0.join(BACKUP).join("changes") }
+    }
+
+    fn await_object(&mut self) {
+        let count = || fs::read_dir(&self.objects).into_iter().flatten().count();
+        let before = count();
+        until("the backup grows", || {
+            assert_eq!(self.process.0.try_wait().unwrap(), None, "the backup has stopped");
+            count() > before
+        });
+    }
+
+    /// Returns its exit status.
+    fn stop(mut self) -> Option<i32> {
+        kill_process(Pid::from_child(&self.process.0), Signal::TERM).unwrap();
+        self.process.0.wait().unwrap().code()
+    }
+}
+
+/// A reader of the load's changes, which continues from its cursor whichever version has issued it.
+struct Reader {
+    cursor: String,
+    transactions: Vec<Value>,
+}
+
+impl Reader {
+    fn new() -> Reader {
+        Reader { cursor: "start".to_owned(), transactions: Vec::new() }
+    }
+
+    fn catch_up(&mut self, api: &Api) {
+        // A long poll would follow the load without end.
+        let api = api.without("Prefer");
+        loop {
+            let path = format!("/v1/changes?from={}&ledger={}&limit=1000", self.cursor, load::LEDGER);
+            let page = api.get(&path).is(200).json;
+            self.cursor = page["cursor"].as_str().unwrap().to_owned();
+            let content = |it: &Value| json!({"id": it["id"], "timestamp": it["timestamp"], "changes": it["changes"]});
+            self.transactions.extend(page["transactions"].as_array().unwrap().iter().map(content));
+            if page["has_more"] != true {
+                return;
+            }
+        }
+    }
+
+    /// It has seen what a new reader sees: nothing is missing, repeated or changed.
+    fn assert_complete(mut self, api: &Api) {
+        let mut new = Reader::new();
+        self.catch_up(api);
+        new.catch_up(api);
+        new.transactions.iter().zip(&self.transactions).for_each(|(now, then)| assert_has(now, then));
+        assert_eq!(new.transactions.len(), self.transactions.len());
+    }
+}
+
+/// What must hold after each step of the operator.
+fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Backup, reader: &mut Reader) {
+    load.await_progress();
+    // These end with an audit, which needs a moment without writes.
+    let is_run = |request: &str| request.starts_with("drachma run");
+    answers.check(rig, api, |request| !is_run(request));
+    reader.catch_up(api);
+    backup.await_object();
+    load.paused(|| {
+        answers.check(rig, api, is_run);
+        // This also compares the digests of old and new replicas (hazard G48).
+        rig.says(0, "audit");
+    });
+    load.await_progress();
+}
+
+/// Restores the backup into a cluster of another shape, which must have the same books.
+fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::Paid) {
+    let scratch = Scratch::new("shape");
+    let shape = scratch.file("shape.toml", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
+    let prepared = scratch.run(&["--config", &shape, "restore", backup, "--prepare", "new.toml"]);
+    assert!(prepared.status.success(), "{prepared:?}");
+    let rig = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
+    rig.says(0, &format!("restore {backup}"));
+    let api = Api::new(&rig);
+    answers.check(&rig, &api, is_wanted);
+    paid.check(&api);
+    rig.says(0, "audit");
+}
+
+/// The only way back after `upgrade finish`: the old program restores the backup as far as it has the old level.
+fn check_way_back(old: &Path, backup: &str, answers: &Answers) {
+    let scratch = Scratch::new("shape");
+    let shape = scratch.file("shape.toml", &with_nodes(CLUSTER));
+    let prepare = || command_as(old, &scratch.0, &["--config", &shape, "restore", backup, "--prepare", "new.toml"]);
+    let refusal = text(&prepare().output().unwrap().stderr);
+    let cursor = refusal.split_whitespace().skip_while(|word| *word != "--cursor").nth(1).expect(&refusal);
+    let prepared = prepare().args(["--cursor", cursor]).output().unwrap();
+    assert!(prepared.status.success(), "{prepared:?}");
+    let rig = Rig::up_as(old, "way_back", &fs::read_to_string(scratch.path("new.toml")).unwrap());
+    rig.says(0, &format!("restore {backup}"));
+    answers.check(&rig, &Api::new(&rig), |_| true);
+    rig.says(0, "audit");
+}
+
+#[test]
+#[ignore = "it needs the programs of the previous release; run `./check.sh upgrade`"]
+fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_features() {
+    let (old, new) = (directory_in("DRACHMA_PREVIOUS").join("drachma"), Path::new(BINARY));
+    let drivers = directory_in("DRACHMA_DRIVERS");
+    let mut rig = Rig::up_as(&old, "upgrade", &with_nodes(CLUSTER));
+    let api = Api::new(&rig);
+    let answers = stored::fill(&rig, &api);
+    let mut load = Load::new(&api);
+    load.add_clients(&rig, &api, "old", &drivers);
+    stored::force_snapshots(&rig);
+    load.keep_moving(&rig);
+    let (mut backup, mut reader) = (Backup::follow(&rig), Reader::new());
+    assert_versions(&rig, 0, 1);
+    check(&rig, &api, &answers, &load, &mut backup, &mut reader);
+
+    // The first step leaves most of g1 new, and most of the other groups old.
+    for (step, nodes, program, upgraded) in [
+        ("upgrade some nodes", " n1 n2 n4 n7", new, 4),
+        ("upgrade the others", " n3 n5 n6 n8 n9", new, 9),
+        ("go back", "", old.as_path(), 0),
+        ("upgrade again", "", new, 9),
+    ] {
+        println!("== {step}");
+        rig.says(0, &format!("rolling-restart{nodes} --wait 2m --binary {}", program.display()));
+        assert_versions(&rig, upgraded, 1);
+        check(&rig, &api, &answers, &load, &mut backup, &mut reader);
+    }
+
+    println!("== upgrade the operator's commands, and finish");
+    rig.program = new.into();
+    load.keep_moving(&rig);
+    backup.stop();
+    let mut backup = Backup::follow(&rig);
+    backup.await_object();
+    // It waits for snapshots. With small tables, each move has left them thousands of files to sync.
+    let finished = rig.command(&["upgrade", "finish", "--timeout", "5m"]).output().unwrap();
+    assert!(finished.status.success(), "{finished:?}");
+    assert_versions(&rig, 9, 2);
+    println!("== the new clients join");
+    load.add_clients(&rig, &api, "new", &drivers);
+    check(&rig, &api, &answers, &load, &mut backup, &mut reader);
+
+    // Of the old commands, only the readers of the change stream stop.
+    rig.program.clone_from(&old);
+    let is_command = |request: &str| request.starts_with("drachma") && !request.starts_with("drachma changes");
+    load.paused(|| answers.check(&rig, &api, is_command));
+    rig.expect(1, "changes --ledger EUR", "upgrade this program");
+    rig.program = new.into();
+
+    println!("== compare the books, and restore the backup");
+    let paid = load.stop();
+    paid.check(&api);
+    reader.assert_complete(&api);
+    rig.says(0, "audit");
+    assert_eq!(backup.stop(), Some(0));
+    rig.says(0, &format!("backup {BACKUP}"));
+    rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+    check_restore(&rig.scratch.path(BACKUP), &answers, |_| true, &paid);
+
+    println!("== use the new features");
+    features::use_all(&rig, &api);
+    // Freezes and closings do not change the outcome of an old name.
+    let is_retry = |request: &str| request.starts_with("POST");
+    answers.check(&rig, &api, is_retry);
+    paid.check(&api);
+    rig.says(0, "audit");
+    rig.says(0, &format!("backup {BACKUP}"));
+    rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+
+    println!("== recover from a damaged survivor, and go back by a restore");
+    check_restore(&features::recover(&rig), &answers, is_retry, &paid);
+    check_way_back(&old, &rig.scratch.path(BACKUP), &answers);
+}

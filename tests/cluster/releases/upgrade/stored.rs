@@ -1,0 +1,87 @@
+//! Fills a cluster of the previous release with each kind of data that it can store, and keeps its answers.
+
+use std::fs;
+
+use drachma_protocol::ids::NodeId;
+use serde_json::{Value, json};
+
+use super::{PREVIOUS, cursor_of_now};
+use crate::http::api::Api;
+use crate::releases::step::Step;
+use crate::releases::{ANSWERS, Release, await_expiry};
+use crate::scrub::named;
+use crate::support::{Rig, until};
+
+/// The first request of the second round, from which the last request reads the change stream.
+const SECOND_ROUND: &str = "drachma account create 32 ";
+
+/// Retries, conflicts and reads, each with the answer of the previous release.
+pub(super) struct Answers(Vec<(String, Step)>);
+
+impl Answers {
+    /// Repeats the wanted requests, which must get the same answers.
+    pub(super) fn check(&self, rig: &Rig, api: &Api, is_wanted: impl Fn(&str) -> bool) {
+        for (_, step) in self.0.iter().filter(|(request, _)| is_wanted(request)) {
+            step.run(rig, api);
+        }
+    }
+}
+
+/// Sends the requests that were recorded with the release. Their answers there have the dates and cursors of another cluster.
+pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
+    for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0)] {
+        api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
+        api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
+    }
+    let (mut steps, mut cursor) = (Vec::new(), None);
+    for line in fs::read_to_string(Release::of(PREVIOUS).0.join(ANSWERS)).unwrap().lines() {
+        let mut fields: Value = serde_json::from_str(line).unwrap();
+        let mut request = fields["request"].as_str().unwrap().to_owned();
+        if request.starts_with(SECOND_ROUND) {
+            cursor = Some(cursor_of_now(api));
+        }
+        if let Some((start, _)) = request.split_once(" --from ") {
+            request = format!("{start} --from {}", cursor.as_ref().unwrap());
+        }
+        fields["request"] = json!(request);
+        fields["answer"] = Value::Null;
+        let step: Step = serde_json::from_value(fields).unwrap();
+        step.run(rig, api);
+        steps.push((request, step));
+    }
+    await_expiry(api, "expired-1");
+    await_expiry(api, "expired-2");
+    (0..4).for_each(|batch| pay_customers(api, batch));
+    for line in ["account move 11 g2", "account move 12 g3", "shard move s0 g2", "shard move s3 g1"] {
+        rig.says(0, line);
+    }
+    rig.says(0, "member add g1 n9 --read-only");
+    rig.says(0, "placement set balance=off");
+    Answers(steps.into_iter().map(|(request, step)| (request, step.recorded(rig, api))).collect())
+}
+
+/// Pays new accounts, so that each kind of row fills history files.
+fn pay_customers(api: &Api, batch: usize) {
+    const COUNT: usize = 160;
+    let item = |number| {
+        let name = format!("c{batch}-{number}");
+        let transfer = json!({"ledger": "PTS", "from": "bank", "to": name, "amount": "5"});
+        json!({"id": name, "create": [{"ledger": "PTS", "name": name}], "transfers": [transfer]})
+    };
+    let body = json!({"transactions": (0..COUNT).map(item).collect::<Vec<_>>()});
+    until("all customers are paid", || api.post("/v1/batch", body.clone()).is(200).json["committed"] == COUNT);
+}
+
+/// Fills the logs until each voter has a snapshot with history files. The filler is a long condition that fails.
+pub(super) fn force_snapshots(rig: &Rig) {
+    let has_history = |node: NodeId| {
+        let snapshots = rig.cluster.data().join(format!("{node}/snapshots"));
+        !named(&snapshots, &format!("g{}-", node.0.div_ceil(3)), ".history").is_empty()
+    };
+    let (long, mut key) = ("x".repeat(100_000), 0);
+    until("every voter has a snapshot", || {
+        key += 1;
+        rig.says(1, &format!("cas filler-{key} {long} never"));
+        rig.nodes().into_iter().all(has_history)
+    });
+}

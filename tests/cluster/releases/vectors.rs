@@ -1,0 +1,112 @@
+//! Every test vector of a release is still among today's.
+//!
+//! Other tests generate today's files from typed values, and compare them with the code. So a vector that is still there
+//! still means the same. The list `refused` is exempt, because a later version may give those bytes a meaning.
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
+use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::frame::{self, Kind};
+use serde_json::{Value, json};
+
+use super::{NAMED_VECTORS, Release, VECTORS, today};
+use crate::support::{Heard, Line};
+
+fn bytes(vector: &Value) -> Vec<u8> {
+    let hex = vector["hex"].as_str().unwrap();
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}
+
+/// Decodes a frame. Returns whether its message may get more fields, or nothing if it is invalid.
+fn may_grow(vector: &Value) -> Option<bool> {
+    let bytes = bytes(vector);
+    let frame = frame::decode(&bytes).ok().filter(|it| vector["kind"] == format!("{:?}", it.kind))?;
+    let body = frame.body;
+    let decoded = match frame.kind {
+        Kind::Hello => from_slice::<Hello>(body).map(|_| true),
+        Kind::Welcome => from_slice::<Welcome>(body).map(|_| true),
+        Kind::Goodbye => from_slice::<Goodbye>(body).map(|_| true),
+        Kind::Tunnel => from_slice::<NodeId>(body).map(|_| false),
+        Kind::Request => from_slice::<Request>(body).map(|it| matches!(it.call, Call::Map(_) | Call::Operator(_))),
+        Kind::Response => from_slice::<Response>(body).map(|it| matches!(it, Response::Map(_) | Response::Operator(_))),
+        _ => return None,
+    };
+    decoded.ok()
+}
+
+/// Whether `new` is `old` with more fields at the ends of its records.
+fn extends(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() >= old.len() && new.iter().zip(old).all(|(new, old)| extends(new, old))
+        }
+        _ => new == old,
+    }
+}
+
+/// Today's frame may have another version and correlation id in its header.
+fn has_frame(frames: &[Value], old: &Value) -> bool {
+    let Some(may_grow) = may_grow(old) else { return false };
+    let mut namesakes = frames.iter().filter(|new| new["kind"] == old["kind"] && new["name"] == old["name"]);
+    namesakes.any(|new| new["value"] == old["value"] || (may_grow && extends(&new["value"], &old["value"])))
+}
+
+/// The vectors of `old` that have changed or are gone.
+fn lost(old: &Value, new: &Value) -> Vec<String> {
+    let mut lost = Vec::new();
+    for (list, vectors) in old.as_object().unwrap().iter().filter(|(list, _)| *list != "refused") {
+        let present = new[list].as_array().map_or(&[][..], Vec::as_slice);
+        let is_lost = |old: &&Value| !(if list == "frames" { has_frame(present, old) } else { present.contains(old) });
+        lost.extend(vectors.as_array().into_iter().flatten().filter(is_lost).map(|old| format!("{list}: {old}")));
+    }
+    lost
+}
+
+/// A node accepts the release's handshake, and answers its first request.
+pub(super) fn a_client_connects(release: &Release, mut line: Line) {
+    let [old, _] = release.then_and_now(VECTORS);
+    let mut send = |name: &str| {
+        line.say(&bytes(old["frames"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()));
+        line.hear()
+    };
+    let heard = send("a client that does not know the cluster");
+    assert!(matches!(heard, Heard::Welcome), "{heard:?}");
+    let heard = send("ask for the map");
+    assert!(matches!(heard, Heard::Answer(_, Response::Map(_))), "{heard:?}");
+}
+
+#[test]
+fn the_vectors_of_every_release_mean_the_same() {
+    Release::each(|release| {
+        for file in [VECTORS, NAMED_VECTORS] {
+            let [old, new] = release.then_and_now(file);
+            let lost = lost(&old, &new);
+            assert!(lost.is_empty(), "changed or gone in {file}:\n{}", lost.join("\n"));
+        }
+    });
+}
+
+#[test]
+fn a_changed_vector_is_found() {
+    let old = today(VECTORS);
+    let position = |name: &str| old["frames"].as_array().unwrap().iter().position(|it| it["name"] == name).unwrap();
+    let edited = |pointer: &str, edit: fn(&mut Value)| {
+        let mut new = old.clone();
+        edit(new.pointer_mut(pointer).unwrap());
+        new
+    };
+    let count = |pointer: &str, edit: fn(&mut Value)| lost(&old, &edited(pointer, edit)).len();
+    let grow: fn(&mut Value) = |value| value.as_array_mut().unwrap().push(json!(0));
+    let change: fn(&mut Value) = |value| *value = json!("c0");
+    let (tolerant, strict) = (position("welcome"), position("cancel an id"));
+
+    assert_eq!(count("/values", grow), 0, "a new vector");
+    assert_eq!(count(&format!("/frames/{tolerant}/value"), grow), 0, "a new field of a tolerant message");
+    assert_eq!(count(&format!("/frames/{strict}/value"), grow), 1, "a new field of a strict message");
+    assert_eq!(count(&format!("/frames/{tolerant}/value/0"), change), 1);
+    for pointer in ["/values/0/hex", "/routes/0/shard", "/names/0/id", "/derived/0/digest"] {
+        assert_eq!(count(pointer, change), 1, "{pointer}");
+    }
+    assert_eq!(lost(&edited("/frames/0/hex", change), &old).len(), 1, "an old frame that does not decode");
+}

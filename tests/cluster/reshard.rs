@@ -1,0 +1,354 @@
+//! Plans and applies moves of accounts: under load, with failures, and with bad plans.
+
+use std::ops::RangeInclusive;
+
+use drachma_client::books::{Books, Cancellation};
+use drachma_client::{Client, Level, SessionToken, Status};
+use drachma_config::Settings;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId, TxnId};
+use drachma_protocol::message::operator::{MovePhase, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::{
+    Cursor, Operation, Outcome, Pend, PendingState, PostPending, Reason, RecordReply, Reply, Transaction, Transfer,
+    TxnName,
+};
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use super::moves::page;
+use super::shell::{ended, objects, told};
+use crate::support::load::{Load, Plan, assert_no_errors, outcomes};
+use crate::support::{PATIENCE, Rig, text, transfer, until};
+
+const G1: GroupId = GroupId(1);
+/// With this many transfers, an account takes minutes to move at 1 KiB/s.
+const LONG_HISTORY: u128 = 6000;
+
+impl Rig {
+    /// Writes a file where commands find it.
+    fn write(&self, name: &str, text: impl AsRef<[u8]>) {
+        std::fs::write(self.scratch.0.join(name), text).unwrap();
+    }
+
+    /// Gives accounts 1 and 2 a long history, and leaves their balances as they are.
+    fn lengthen_history(&self) -> Vec<(Transfer, Status)> {
+        let transfers: Vec<Transfer> = (1..=LONG_HISTORY).map(|id| transfer(id, 2 - id % 2, 1 + id % 2, 1)).collect();
+        let answers = self.block_on(self.client.transfers(&transfers, None));
+        assert!(answers.iter().all(|answer| answer.status == Status::Committed));
+        transfers.into_iter().map(|it| (it, Status::Committed)).collect()
+    }
+
+    /// Waits until a move of accounts out of g1 is in this phase.
+    fn await_accounts(&mut self, phase: MovePhase) {
+        until(&format!("a move of accounts in phase {phase:?}"), || {
+            let leader = self.await_leader(G1, None);
+            let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
+            matches!(found, Some(OperatorAnswer::Moves(page)) if page.accounts.iter().any(|it| it.progress.phase == phase))
+        });
+    }
+
+    /// The result of a command in JSON: the skipped accounts with their reasons, and the summary.
+    fn skips(&self, status: i32, line: &str) -> (Vec<String>, Value) {
+        let said = self.says(status, &format!("{line} --output json"));
+        let mut rows = objects(&said.lines().filter(|it| it.starts_with('{')).collect::<Vec<_>>().join("\n"));
+        let summary = rows.pop().unwrap();
+        (rows.iter().map(|row| format!("{} {}", row["account"], row["skipped"]).replace('"', "")).collect(), summary)
+    }
+}
+
+fn lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
+    accounts.map(|account| format!("{account} {groups}\n")).collect()
+}
+
+/// What clients have obtained before account 1 moves. Its balance is 9, of which 3 are held for the library, and 1 for the command line.
+struct Before {
+    token: SessionToken,
+    cursor: Option<Cursor>,
+    /// Each has to find out about the move by itself.
+    clients: [Client; 7],
+    /// The cursor that the command line has printed. Its session token is in the file `session`.
+    printed: String,
+}
+
+impl Before {
+    fn paid() -> Transfer {
+        transfer(10_001, 1, 2000, 1)
+    }
+
+    fn cancelled() -> Transfer {
+        transfer(10_002, 1, 2000, 1)
+    }
+
+    fn held() -> Transfer {
+        transfer(10_003, 1, 2000, 3)
+    }
+
+    /// Its id is hexadecimal on the command line.
+    fn held_by_command() -> Transfer {
+        transfer(0xa000, 1, 2000, 1)
+    }
+
+    fn take(rig: &Rig) -> Before {
+        let session = rig.client.session();
+        assert_eq!(
+            rig.block_on(session.transfer(Before::paid(), Level::Session, None)).unwrap().answer.status,
+            Status::Committed
+        );
+        let cancelled = rig.block_on(rig.client.cancel(TxnId::from(&Before::cancelled()), None));
+        assert_eq!(cancelled, Ok(Outcome::Rejected(Reason::Cancelled)));
+        assert_eq!(
+            rig.block_on(rig.client.pend(Pend { transfer: Before::held(), timeout: None }, None)).status,
+            Status::Committed
+        );
+        rig.says(0, "transfer 1 2000 1 --id a000 --pending");
+        let clients = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
+        rig.expect(0, "balance 1 --session session", "9");
+        let listed = rig.says(0, "transfer list --account 1 --limit 2");
+        let printed = listed.split_once("--from ").unwrap().1.trim().to_owned();
+        Before { token: session.token(), cursor: page(rig, &rig.client, None, 2).1, clients, printed }
+    }
+
+    /// Checks that all of it is still right. Returns the transfers that it has committed.
+    fn check(self, rig: &Rig) -> [Transfer; 3] {
+        let Before { token, cursor, clients, printed } = self;
+        let resumed = clients[0].resume(token).unwrap();
+        let account = || rig.block_on(resumed.read(AccountId(1), Level::Session, None)).unwrap().0.unwrap();
+        assert_eq!(account().balance().magnitude, 9);
+        let again = rig.block_on(clients[1].transfer(Before::paid(), None));
+        assert_eq!((again.status, again.replayed), (Status::Committed, true));
+        let late = rig.block_on(clients[2].transfers(&[Before::cancelled(), transfer(10_004, 1, 2000, 7)], None));
+        assert_eq!([late[0].status, late[1].status], [Reason::Cancelled, Reason::ExceedsCredits].map(Status::Rejected));
+        assert_eq!(page(rig, &clients[3], cursor, 3).0, [3, 4, 5]);
+        let Transfer { id: pending, debit, credit, .. } = Before::held();
+        let states =
+            || Vec::from_iter(rig.block_on(clients[4].find(pending, None)).unwrap().iter().map(|row| row.state));
+        assert_eq!(states(), [Some(PendingState::Open)]);
+        let post = PostPending { id: TransferId(10_005), pending, debit, credit, ..PostPending::default() };
+        assert_eq!(rig.block_on(clients[5].post(post, None)).status, Status::Committed);
+        assert_eq!(states(), [Some(PendingState::Posted)]);
+        assert_eq!(rig.block_on(clients[6].read(AccountId(1), None)).account.unwrap().unwrap().balance().magnitude, 6);
+        assert_eq!(clients[6].group_of(AccountId(1)), Some(GroupId(2)));
+
+        assert_eq!(rig.columns("balance 1 --session session", &["balance", "available"]), "6 5");
+        let retry = format!("transfer 1 2000 1 --id {:x}", Before::paid().id.0);
+        assert_eq!(rig.columns(&retry, &["outcome", "replayed"]), "committed true");
+        let next = rig.columns(&format!("transfer list --account 1 --limit 1 --from {printed}"), &["group", "id"]);
+        assert_eq!(next, format!("g2 {:032x}", 3));
+        rig.says(0, "transfer post a000 1 2000 --id a001");
+        let posted = Transfer { id: TransferId(0xa001), ..Before::held_by_command() };
+        [Before::paid(), Transfer { id: post.id, ..Before::held() }, posted]
+    }
+}
+
+#[test]
+fn a_plan_is_applied_under_load_while_leaders_are_killed() {
+    let mut rig = Rig::by_range("a_plan_is_applied_under_load_while_leaders_are_killed");
+    let (mut sent, before) = (rig.lengthen_history(), Before::take(&rig));
+    let load =
+        Load::start(&mut rig, Plan { clients: 8, deadline: PATIENCE, spare: Some(AccountId(1)), ..Plan::default() });
+    rig.write("plan", lines(1..=600, "g1 g2") + &lines(3001..=3300, "g2 g3") + &lines(6001..=6300, "g3 g1"));
+    load.wait_committed(300);
+
+    let slow = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");
+    for group in [G1, GroupId(2), GroupId(0)] {
+        rig.await_accounts(MovePhase::Copying);
+        let leader = rig.await_leader(group, None);
+        rig.cluster.kill(leader).unwrap();
+        rig.await_leader(group, Some(leader));
+        load.wait_committed(100);
+        rig.start_node(leader);
+    }
+    rig.says(0, "reshard apply plan");
+    let slow = slow.wait_with_output().unwrap();
+    assert_eq!(ended(&slow, 0).0, "1200 accounts moved\n", "{}", text(&slow.stderr));
+    load.wait_committed(300);
+    let answers = load.stop();
+    assert_no_errors(&answers);
+
+    sent.extend(outcomes(&answers));
+    sent.extend(before.check(&rig).map(|transfer| (transfer, Status::Committed)));
+    rig.verify(&sent);
+    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 2700, g2 3300, g3 3000");
+    assert_eq!(rig.says(0, "account list --output json").lines().count(), 9000);
+    let committed = sent.iter().filter(|(_, status)| *status == Status::Committed).count();
+    assert_eq!(rig.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
+}
+
+/// Three groups of one node, each with two shards of 100 accounts.
+fn small(name: &str, limits: &str) -> Rig {
+    let text = r#"
+        node = [{ id = "n1" }, { id = "n2" }, { id = "n3" }]
+        group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n2"] }, { id = "g3", nodes = ["n3"] }]
+        cluster = { name = "small" }
+        placement = { mode = "range", shards = 6 }
+        data_set = { accounts = 600, initial_balance = 10000 }
+    "#;
+    Rig::start_with(name, Settings::parse(&format!("{text}limits = {{ {limits} }}"), "small").unwrap())
+}
+
+#[test]
+fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts() {
+    let rig = small("after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts", "");
+    // Nine circles, each with an account in every group.
+    let circle = |n: u32| format!("{n},{0},1\n{0},{1},1\n{1},{n},1\n", n + 200, n + 400);
+    rig.write("pay.csv", (0..90).map(|round| circle(round % 9 + 1)).collect::<String>());
+    let rows_across = |id: &str| {
+        let rows = objects(
+            &ended(&rig.cli(&["run", "pay.csv", "--run-id", id, "--deadline", "60s", "--output", "json"]), 0).0,
+        );
+        rows.iter().filter(|row| row["groups"].as_array().is_some_and(|groups| groups.len() > 1)).count()
+    };
+    rig.expect(0, "reshard plan plan", "There are no transactions in that period");
+    rig.expect(0, "reshard apply plan", "0 accounts moved");
+    assert_eq!(rows_across("first"), 270);
+    rig.expect(
+        0,
+        "reshard plan plan --from pay.csv",
+        "100 % now, 0 % afterwards (on 270 transactions). plan has 18 moves.",
+    );
+
+    let (out, _) =
+        ended(&told(&rig, &rig.scratch, &[], b"reshard plan plan\nreshard apply plan\nreshard apply plan\n"), 0);
+    let planned = "Across groups: 100 % now, 0 % afterwards (on 90 later transactions). plan has 18 moves.";
+    assert_eq!(out, format!("{planned}\n18 accounts moved\n0 accounts moved, 18 already in place\n"));
+    assert_eq!(rows_across("second"), 0);
+    assert_eq!(rig.columns("reshard plan plan", &["moves", "sampled", "across_now"]), "0 540 0.0");
+
+    rig.says(0, "account move 1,201,401 g3");
+    assert_eq!(rig.columns("transfer list --account 1 --limit 100", &["amount"]).split(", ").count(), 40);
+    rig.expect(0, "transfer 1 201 5 --id 7 --level all", "committed");
+    rig.expect(0, "lookup 7 --at 1", "committed");
+    rig.expect(0, "lookup 7", "committed");
+    assert_eq!(rig.columns("balance 1 201", &["account", "balance"]), "1 9995, 201 10005");
+    rig.expect(0, "db n3", "10005");
+    assert!(!rig.says(0, "db n2").contains("10005"));
+    rig.expect(0, "log n3", "Update, 201, 10005>");
+    rig.expect(0, "audit", "clean");
+    rig.expect(0, "group add g4 n1 --dry-run", "drachma reshard plan");
+}
+
+#[test]
+fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() {
+    let mut rig = small("a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group", "");
+    let name = |number: u32| format!("order-{number}@~1").parse::<TxnName>().unwrap();
+    let pay = |rig: &Rig, client: &Client, number| {
+        let operations = vec![Operation::Transfer(transfer(0, 1, 201, 1))];
+        let payment = Transaction::new(TransferId(0), Vec::new(), operations).named(name(number));
+        let answer = rig.block_on(client.transact(&payment, Some(PATIENCE)));
+        (answer.status, answer.replayed)
+    };
+    assert_eq!(pay(&rig, &rig.client, 0), (Status::Committed, false));
+    // Each has to find out about the move by itself.
+    let [payer, reader, canceller] = [0, 1, 2].map(|first| rig.connect(first, Some(PATIENCE)));
+    rig.write("plan", "1 g1 g2\n");
+    rig.says(0, "reshard apply plan");
+
+    assert_eq!(pay(&rig, &payer, 0), (Status::Committed, true));
+    let read = rig.block_on(reader.query(&[Operation::Record(name(0).txn(&reader.map().map))], None)).unwrap();
+    assert!(matches!(&read[..], [Reply::Record(RecordReply::Found(it, _))] if it.name == name(0)), "{read:?}");
+    let cancelled = rig.block_on(Books::new(canceller).cancel(&name(0), None));
+    assert!(matches!(cancelled, Ok(Cancellation::AlreadyCommitted)), "{cancelled:?}");
+
+    let others = [NodeId(1), NodeId(3)];
+    others.iter().for_each(|node| rig.cluster.kill(*node).unwrap());
+    (1..10).for_each(|number| assert_eq!(pay(&rig, &payer, number), (Status::Committed, false)));
+    others.iter().for_each(|node| rig.start_node(*node));
+    assert_eq!(rig.columns("balance 1 201", &["account", "balance"]), "1 9990, 201 10010");
+    rig.expect(0, "audit", "clean");
+}
+
+#[test]
+fn p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move() {
+    let rig = small("p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
+    let paid: Vec<Transfer> = (1..=200).map(|id| transfer(id, id, id + 200, 1)).collect();
+    assert!(rig.block_on(rig.client.transfers(&paid, None)).iter().all(|it| it.status == Status::Committed));
+    let count = |line: &str| rig.columns(line, &["ledger"]).split(", ").count();
+    for groups in ["g1 g3", "g3 g2", "g2 g1"] {
+        rig.write("plan", lines(1..=150, groups));
+        let mut moving = rig.spawn("reshard apply plan --timeout 30s");
+        until("the accounts have moved", || {
+            let audit = rig.spawn("audit --timeout 30s");
+            assert_eq!((count("account list"), count("transfer list --code 1 --limit 1000")), (600, 200));
+            ended(&audit.wait_with_output().unwrap(), 0);
+            moving.try_wait().unwrap().is_some()
+        });
+        assert_eq!(ended(&moving.wait_with_output().unwrap(), 0).0, "150 accounts moved\n");
+    }
+}
+
+#[test]
+fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
+    let rig = small("a_wrong_plan_is_refused_and_each_account_that_stays_is_named", "accounts = 250");
+    for (plan, error) in [
+        ("1 g1 g2\n2 g1 2", "plan:2:6: expected the account's new group"),
+        ("1 g1 g2\n1 g1 g3", "plan:2:1: account 1 is already in line 1"),
+        ("1 g1 g2\n2 g1  g4", "plan:2:7: there is no group g4 with accounts; the groups are g1, g2, g3"),
+        ("1 g1 g0", "plan:1:6: "),
+        ("1 g1 g2 s6", "plan:1:9: there is no shard s6"),
+        ("601 g1 g2", "plan:1:1: 601 is outside the configured ranges"),
+    ] {
+        rig.write("plan", plan);
+        rig.expect(2, "reshard apply plan", error);
+    }
+    rig.write("pay.csv", "1,2,3\n4,five,6\n");
+    rig.expect(2, "reshard plan pay.csv", "pay.csv exists, and is no valid plan");
+    rig.expect(2, "reshard plan new --from pay.csv", "pay.csv:2:3: expected");
+    rig.expect(2, "reshard apply none", "none");
+    rig.expect(2, "account move 1 g4", "there is no group g4");
+
+    rig.block_on(async {
+        let pend = |id| {
+            let (client, transfer) = (rig.client.clone(), transfer(id, 5, 6, 1));
+            async move { client.pend(Pend { transfer, timeout: None }, None).await.status }
+        };
+        assert!(JoinSet::from_iter((1..=2049).map(pend)).join_all().await.iter().all(|it| *it == Status::Committed));
+    });
+    rig.expect(0, "account move 2 g3", "1 account moved");
+    rig.write("plan", "1 g1 g2\n2 g1 g2\n3 g1 g2 s0\n5 g1 g2\n201 g1 g2");
+    rig.expect(0, "reshard apply plan --dry-run", "1 account would move, 1 already in place, 3 skipped");
+    let (skips, summary) = rig.skips(1, "reshard apply plan");
+    assert_eq!(skips, ["2 elsewhere", "3 no_host", "5 too_many_holds"]);
+    assert_eq!(summary.to_string(), r#"{"in_place":1,"moved":1,"skipped":3}"#);
+
+    rig.write("plan", lines(101..=200, "g1 g2") + "10 g1 g3");
+    let said = rig.says(1, "reshard apply plan");
+    assert!(said.contains("g2 has no room for it") && said.contains("1 account moved, 100 skipped"), "{said}");
+    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 197, g2 201, g3 202");
+    rig.expect(0, "audit", "clean");
+}
+
+#[test]
+fn pausing_and_cancelling_all_moves_include_the_plans_that_wait() {
+    let rig = small("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
+    rig.lengthen_history();
+    rig.expect(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
+    rig.expect(0, "account move 3 g2 --detach", "continues after event 1");
+    rig.expect(0, "reshard pause", "Event 2 is paused");
+    rig.expect(0, "reshard cancel", "Event 2 is cancelled");
+    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 200, g2 200, g3 200");
+}
+
+#[test]
+fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
+    let mut rig = small("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
+    rig.lengthen_history();
+    rig.write("plan", "1 g1 g2");
+    rig.expect(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");
+    rig.expect(0, "reshard pause", "paused");
+    rig.await_accounts(MovePhase::Paused);
+    rig.expect(0, "status", "accounts to g2: paused");
+    rig.expect(0, "transfer 1 3 1", "committed");
+    rig.expect(1, "account move 1 g3 --direct", "it is in another move");
+    let resumed = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");
+    rig.await_accounts(MovePhase::Copying);
+    rig.expect(0, "reshard cancel", "cancelled");
+    let (out, _) = ended(&resumed.wait_with_output().unwrap(), 1);
+    assert!(out.contains("not_moved  cancelled by an operator"), "{out}");
+    assert_eq!(rig.columns("events", &["kind", "state"]), "reshard failed");
+
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.expect(3, "reshard apply plan", "g2 has no leader");
+    rig.start_all();
+    rig.expect(0, "reshard apply plan", "1 account moved");
+    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 199, g2 201, g3 200");
+    rig.expect(0, "audit", "clean");
+}

@@ -1,0 +1,182 @@
+//! A backup of three groups is restored into two, on real processes.
+
+use drachma_backup::Backup;
+use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, CursorError, Timestamp};
+use drachma_protocol::format::NEXT;
+use drachma_protocol::ids::ShardId;
+use drachma_protocol::ledger::Restore;
+use drachma_protocol::message::moves::MoveMessage;
+use drachma_protocol::message::operator::{OperatorCall, RestoreCall};
+use drachma_protocol::stream::chain::Envelope;
+
+use crate::support::{PATIENCE, Rig, configuration};
+
+/// Commands, each with its exit status at the first time and at every repetition.
+const PAYMENTS: [(i32, &str); 8] = [
+    (0, "transfer 1 1001 3 --id a1"),
+    (0, "transfer 2 3 4 --id a2"),
+    (1, "transfer 4 1002 99 --id a3"),
+    (0, "transfer bank alice 50.00 --ledger EUR --name top-up"),
+    (1, "transfer alice bank 99.00 --ledger EUR --name too-much"),
+    (0, "transfer alice bank 5.00 --ledger EUR --pending --name auth"),
+    (1, "transfer alice bank 1.00 --ledger EUR --name cancelled"),
+    (0, "put greeting hello --id a4"),
+];
+
+const READS: [&str; 6] =
+    ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "get greeting"];
+
+/// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
+fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
+    let backup = rig.block_on(Backup::open(url, None)).unwrap();
+    let mut restore = Restore::new(&backup.origin().layout, cut);
+    let replay = backup.replay(cut, false, async |transaction, books| {
+        restore.add(transaction, books);
+        Ok::<(), drachma_backup::Error>(())
+    });
+    let books = rig.block_on(replay).unwrap();
+    restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
+    let (map, leaders) = (rig.cluster.settings().shard_map(), [rig.leader(1), rig.leader(2)]);
+    let send = |shard: ShardId, message| {
+        let group = map.owner(shard).0;
+        rig.ask(leaders[usize::from(group) - 1], group, OperatorCall::Restore(RestoreCall::new(&message)));
+    };
+    for piece in restore.pieces() {
+        let shard = piece.stream.id.shard;
+        send(shard, MoveMessage::Offer(Restore::offer(shard)));
+        send(shard, MoveMessage::Piece(piece));
+    }
+    send(ShardId(0), MoveMessage::End(restore.end(ShardId(0))));
+}
+
+/// The last transaction of the backup has the name `late`.
+fn every_option_finds_its_cut(old: &Rig, url: &str) {
+    let said = old.says(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
+    let all = super::shell::objects(&said);
+    let [.., previous, late] = &all[..] else { panic!("{said}") };
+    let [before, after, date, id] =
+        [&previous["cursor"], &late["cursor"], &late["date"], &late["id"]].map(|it| it.as_str().unwrap());
+    for (options, dropped) in [
+        (format!("--at {date}"), 1),
+        (format!("--before {id}"), 1),
+        (format!("--cursor {before}"), 1),
+        (format!("--cursor {after}"), 0),
+    ] {
+        let said = old.says(0, &format!("restore {url} {options} --prepare cut.toml --output json"));
+        let report = super::shell::objects(said.lines().next().unwrap()).remove(0);
+        assert_eq!(
+            report["transactions"].to_string().trim_matches('"'),
+            (all.len() - dropped).to_string(),
+            "{options}"
+        );
+        std::fs::remove_file(old.scratch.0.join("cut.toml")).unwrap();
+    }
+    let beyond = ChangeCursor::before(old.client.cluster(), Timestamp(u64::MAX));
+    for (options, part) in [
+        ("--at 2200-01-01".to_owned(), "ends before this date"),
+        (format!("--cursor {beyond}"), "ends before this cursor"),
+        (format!("--cursor {:032x}-{:016x}", 1, 1), "another cluster"),
+    ] {
+        old.expect(2, &format!("restore {url} {options} --prepare cut.toml"), part);
+    }
+}
+
+#[test]
+fn b15_b16_three_groups_are_restored_into_two() {
+    let three = configuration(3, &[&[1], &[2], &[3]]).replace("199999, group = \"g1\"", "199999, group = \"g3\"");
+    let old = Rig::start("restore_old", &three);
+    for line in [
+        "ledger define EUR --number 978 --scale 2",
+        "account create bank --ledger EUR --rule none",
+        "account create alice --ledger EUR",
+    ] {
+        old.says(0, line);
+    }
+    old.cli(&["lookup", "--name", "cancelled", "--cancel", "--timeout", "30s"]);
+    PAYMENTS.iter().for_each(|(status, line)| drop(old.says(*status, line)));
+    let before = READS.map(|line| old.says(0, line));
+    let late = "transfer alice bank 7.00 --ledger EUR --name late";
+    old.says(0, late);
+    let path = |name: &str| old.scratch.0.join(name).display().to_string();
+    let (url, shape, prepared) = (path("backup"), path("two.toml"), path("new.toml"));
+    old.says(0, &format!("backup {url}"));
+
+    old.expect(2, &format!("restore {url}"), "not created for a restore");
+    old.expect(2, &format!("restore {url} --at 2001-01-01"), "no change before this date");
+    old.expect(2, &format!("restore {url} --before never"), "no transaction `never`");
+    every_option_finds_its_cut(&old, &url);
+    std::fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
+    let words = ["--config", &shape, "restore", &url, "--before", "late", "--prepare", &prepared];
+    let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let mut new = Rig::start("restore_new", &std::fs::read_to_string(&prepared).unwrap());
+    let origin = new.block_on(new.client.origin(Some(PATIENCE))).unwrap();
+    let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
+    assert_eq!(ancestor, old.cluster.settings().cluster_id());
+    assert_ne!(ancestor, new.cluster.settings().cluster_id());
+    for line in
+        ["audit", "changes", "balance 1", "transfer 1 2 1", "account list", "get a", "backup none", "upgrade finish"]
+    {
+        new.expect(3, line, "restore of this cluster is unfinished");
+    }
+    let data = new.cluster.data().display().to_string();
+    let output =
+        crate::support::command(&old.scratch.0, &["--config", &shape, "--data", &data, "audit"]).output().unwrap();
+    assert!(crate::support::text(&output.stderr).contains("has a restored cluster"), "{output:?}");
+    interrupted(&mut new, &url, cut);
+    new.expect(3, "audit", "restore of this cluster is unfinished");
+    new.says(0, &format!("restore {url}"));
+    new.expect(2, &format!("restore {url}"), "already restored");
+
+    PAYMENTS.iter().for_each(|(status, line)| drop(new.says(*status, line)));
+    new.expect(1, PAYMENTS[6].1, "cancelled");
+    assert_eq!(READS.map(|line| new.says(0, line)), before, "nothing is lost, and no retry pays again");
+    for line in [late, late, "transfer release auth"] {
+        new.says(0, line);
+    }
+    new.expect(0, "balance alice --ledger EUR", "43.00");
+    new.says(0, "audit");
+
+    let open = |at| new.block_on(new.client.changes(ChangeCursor::before(ancestor, at), ChangeFilter::ALL, None));
+    assert!(open(cut).is_ok());
+    assert!(matches!(open(Timestamp(cut.0 + 1)), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
+    // The digests of its live state agree with a replay of its rows.
+    let again = path("again");
+    new.says(0, &format!("backup {again}"));
+    new.says(0, &format!("backup verify {again}"));
+}
+
+#[test]
+fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
+    let old = Rig::start("continued_old", &configuration(1, &[&[1], &[1]]));
+    let (url, prepared) = (old.scratch.path("backup"), old.scratch.path("new.toml"));
+    let back_up = |payment: &str| {
+        old.says(0, payment);
+        old.says(0, &format!("backup {url}"));
+        crate::support::content(std::path::Path::new(&url))
+    };
+    let (before, after) = (back_up("transfer 1 2 3 --id a1"), back_up("transfer 1 2 4 --id a2"));
+    for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
+        let newer = Envelope { level: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
+        std::fs::write(path, newer.seal()).unwrap();
+    }
+
+    old.expect(2, &format!("backup verify {url}"), "use a newer release");
+    let shape = old.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+    let prepare = |status: i32, cut: &[&str]| {
+        let words = ["--config", shape.as_str(), "restore", url.as_str(), "--prepare", prepared.as_str()];
+        let output = old.scratch.run(&[&words[..], cut].concat());
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        crate::support::text(&output.stderr)
+    };
+    assert!(prepare(2, &["--before", "a2"]).contains("reads the backup only up to"));
+    let refusal = prepare(2, &[]);
+    let cursor = refusal.split_once("--cursor ").unwrap().1.trim();
+    assert!(prepare(0, &["--cursor", cursor]).contains("reads the backup only up to"));
+
+    let new = Rig::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
+    new.expect(0, &format!("restore {url}"), "reads the backup only up to");
+    new.says(6, "transfer 1 2 1 --id a1");
+    new.says(0, "transfer 1 2 1 --id a2");
+}

@@ -1,0 +1,150 @@
+//! Damage that no request reads is found, reported and repaired, and a failing disk is replaced.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use drachma_client::Status;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::Transfer;
+
+use super::balance::has_line;
+use crate::support::{PATIENCE, Rig, content, transfer, until};
+
+/// With small tables, 64 transfers make a file of rows, one of attributes, and one of ids.
+const CLUSTER: &str = r#"
+node = [{ id = "n1" }, { id = "n2" }, { id = "n3" }, { id = "n4" }]
+group = [{ id = "g1", nodes = ["n1", "n2", "n3"] }]
+data_set = { accounts = 10, initial_balance = 1000 }
+timers = { leader_timeout = "1s" }
+storage = { segment_bytes = 1048576, scrub_every = "1s" }
+chaos = { allowed = true, small_tables = true }
+"#;
+/// The disk of the machine that runs the tests may be nearly full.
+const HEALTH: &str = "health --ignore disk_low";
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+fn directory(rig: &Rig, node: NodeId) -> PathBuf {
+    rig.cluster.data().join(node.to_string())
+}
+
+/// The entries of a directory whose names begin and end like this, in order.
+pub(crate) fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
+    let names = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let fits = |name: &String| name.starts_with(start) && name.ends_with(end);
+    let mut paths: Vec<_> = names.flat_map(|it| it.into_string()).filter(fits).map(|it| directory.join(it)).collect();
+    paths.sort();
+    paths
+}
+
+/// The history files that g1's newest snapshot links.
+pub(crate) fn history(rig: &Rig, node: NodeId) -> Vec<PathBuf> {
+    let linked = named(&directory(rig, node).join("snapshots"), "g1-", ".history");
+    let slot = |path: &PathBuf| path.file_stem()?.to_str()?.strip_prefix("g1-")?.parse::<u64>().ok();
+    linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| named(&directory, "", ".rows"))
+}
+
+pub(crate) fn flip(path: &Path, offset: u64) {
+    let (file, mut byte) = (fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
+}
+
+/// Damages a file, and waits until the node has replaced it, or no longer has it.
+fn repair(path: &Path, offset: u64) {
+    flip(path, offset);
+    let damaged = fs::read(path).ok();
+    until(&format!("{} is repaired", path.display()), || damaged.is_none() || fs::read(path).ok() != damaged);
+}
+
+/// Gives a node a snapshot of each group, by damaging the segment that it is writing.
+fn repair_log(rig: &Rig, node: NodeId) {
+    let first = named(&directory(rig, node).join("log"), "", ".log").remove(0);
+    flip(&first, 4_100);
+    until("the damaged segment is deleted", || !first.exists());
+}
+
+#[test]
+fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() {
+    let mut rig = Rig::start("d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
+    let (n1, processes) = (directory(&rig, NODES[0]), NODES.map(|node| rig.pid(node)));
+    let sent: Vec<Transfer> = (1..=100).map(|id| transfer(id * 77 % 211, id % 10 + 1, (id + 1) % 10 + 1, 1)).collect();
+    let pay = |rig: &Rig, is_replayed: bool| {
+        let answers = rig.block_on(rig.client.transfers(&sent, Some(PATIENCE)));
+        assert!(answers.iter().all(|it| it.status == Status::Committed && (it.replayed || !is_replayed)));
+    };
+    pay(&rig, false);
+    for node in NODES {
+        let files = || named(&directory(&rig, node).join("history"), "", ".rows").len();
+        until("the rows are in files", || files() >= 3 && directory(&rig, node).join("summary").exists());
+        // The raise of the level has ended the first segment, which may be deleted before the scrubber reads it.
+        repair_log(&rig, node);
+        repair_log(&rig, node);
+    }
+    let is_repaired = |said: &str| said.contains("healthy") && has_line(said, &["disk_damaged", "n1", "was repaired"]);
+    rig.await_output(HEALTH, is_repaired);
+    rig.expect(0, HEALTH, "disk damage was repaired");
+    rig.expect(0, "status", "disk damage was repaired");
+    assert!(rig.log(NODES[0]).lines().any(|line| line.contains("WARN") && line.contains("disk_damaged")));
+
+    for name in ["identity", "twins/identity", "map", "twins/map", "summary", "promises/g1"] {
+        repair(&n1.join(name), 40);
+    }
+    for folder in ["snapshots", "twins"] {
+        until("a snapshot is complete", || rig.replica(NODES[0], 1).damage.open == 0);
+        repair(&named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
+    }
+    // Rows, attributes and ids: first in their pages, then as missing files.
+    let damaged = history(&rig, NODES[0]);
+    assert_eq!(damaged.len(), 3, "{damaged:?}");
+    damaged.iter().for_each(|path| flip(path, 9));
+    let is_whole = || {
+        let files = history(&rig, NODES[0]);
+        let is_new = |file: &PathBuf| damaged.iter().all(|old| old.file_name() != file.file_name());
+        files.len() == 3 && files.iter().all(is_new) && rig.replica(NODES[0], 1).damage.open == 0
+    };
+    until("the history is repaired", is_whole);
+    history(&rig, NODES[0]).iter().for_each(|path| fs::remove_file(path).unwrap());
+    until("the history is back", is_whole);
+    pay(&rig, true);
+
+    rig.await_output(HEALTH, |said| has_line(said, &["disk_failing", "n1"]));
+    rig.says(0, "placement set report_every=200ms up_for=0s");
+    rig.await_output("status", |said| said.contains("n1 has a failing disk and is not replaced: there is no spare"));
+    rig.says(0, "node mark n4 --spare");
+    rig.await_output("events", |said| has_line(said, &["replace", "done", "n1 has a failing disk", "spare n4"]));
+    pay(&rig, true);
+    rig.expect(0, "audit", "clean");
+    assert_eq!(NODES.map(|node| rig.pid(node)), processes, "no process has ended");
+
+    // The check of a stopped node.
+    let check = format!("disk check {}", directory(&rig, NODES[1]).display());
+    rig.expect(2, &check, "a running node checks its files itself");
+    rig.expect(2, &format!("disk check {}", rig.cluster.data().display()), "not a data directory");
+    rig.cluster.kill_all(&rig.nodes()).unwrap();
+    for node in rig.nodes() {
+        rig.expect(0, &format!("disk check {}", directory(&rig, node).display()), "no damage in");
+    }
+    let members = [NODES[1], NODES[2], NodeId(4)];
+    let (rows, twin) = (history(&rig, members[0]), directory(&rig, members[0]).join("twins/map"));
+    rows.iter().for_each(|path| flip(path, 9));
+    fs::remove_file(&twin).unwrap();
+    let before = content(&directory(&rig, members[0]));
+    let said = rig.says(1, &check);
+    assert!(rows.iter().all(|path| has_line(&said, &[path.to_str().unwrap(), "damaged page 0"])), "{said}");
+    assert!(said.contains(twin.to_str().unwrap()) && before == content(&directory(&rig, members[0])), "{said}");
+    rig.start_all();
+    until("n2 has repaired its history", || history(&rig, members[0]).iter().all(|path| !rows.contains(path)));
+
+    // The same rows on all replicas.
+    for node in members {
+        if history(&rig, node).is_empty() {
+            repair_log(&rig, node);
+        }
+    }
+    rig.cluster.kill_all(&members).unwrap();
+    members.iter().flat_map(|node| history(&rig, *node)).for_each(|path| flip(&path, 9));
+    rig.start_all();
+    rig.await_output(HEALTH, |said| has_line(said, &["data_lost", "g1", "no replica has a good copy of rows"]));
+    rig.expect(0, "balance 1", "1000");
+}

@@ -1,0 +1,216 @@
+//! The cluster's access list: its adoption, changes, and nodes that miss them or lose it.
+
+use std::fs;
+use std::net::TcpStream;
+use std::time::Instant;
+
+use drachma::local::data;
+use drachma_client::Status;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::access::{DenyCall, SetAccessCall};
+use drachma_protocol::message::client::{Call, Why};
+use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
+use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_tls::files;
+
+use super::tokens::{bearer, get};
+use super::{N1, assert_refused};
+use crate::support::{
+    Detached, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, text, transfer, until,
+};
+
+const N2: NodeId = NodeId(2);
+/// The voters of g0. n1 has g1, and n2 has g2.
+const VOTERS: [NodeId; 3] = [NodeId(3), NodeId(4), NodeId(5)];
+const EVERYWHERE: &str = "in force on 5 of 5 nodes";
+
+/// The status with which a node's HTTP API responds to a token.
+fn status(rig: &Rig, node: NodeId, token: &str) -> u16 {
+    let stream = TcpStream::connect(rig.http(node).trim_start_matches("http://")).unwrap();
+    get(stream, "/v1/whoami", &bearer(token))["HTTP/1.1 ".len()..][..3].parse().unwrap()
+}
+
+fn statuses(rig: &Rig, token: &str) -> Vec<u16> {
+    rig.nodes().into_iter().map(|node| status(rig, node, token)).collect()
+}
+
+fn new_token(rig: &Rig, arguments: &str) -> String {
+    let said = rig.says(0, &format!("token create {arguments}"));
+    assert!(said.contains(EVERYWHERE), "{said}");
+    said.lines().next().unwrap().to_owned()
+}
+
+/// Runs a change that some nodes miss. It waits for them as long as its timeout.
+#[track_caller]
+fn partly(rig: &Rig, line: &str, parts: &[&str]) {
+    let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "4s"])));
+    let said = text(&output.stderr);
+    assert!(output.status.code() == Some(3) && parts.iter().all(|part| said.contains(part)), "{line}: {output:?}");
+}
+
+/// Exports the list to a file, and edits it. Returns the command that applies it.
+fn edited(rig: &Rig, edit: impl FnOnce(String) -> String) -> String {
+    let file = rig.cluster.tls().path().join("edited.toml");
+    files::write(&file, &edit(text(&rig.cli(&["access", "export"]).stdout))).unwrap();
+    format!("access apply {}", file.display())
+}
+
+/// Does not wait for the node to catch up, which needs a leader.
+fn start(rig: &mut Rig, node: NodeId) {
+    rig.cluster.start(node).unwrap();
+    rig.runtime.block_on(rig.cluster.wait_ready(node, PATIENCE)).unwrap();
+}
+
+#[test]
+fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
+    let text = configuration(5, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = ['n3', 'n4', 'n5']\n");
+    let mut rig = Rig::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
+    let [in_file] = rig.tokens(["shop --role poster"]);
+    rig.expect(1, "access export", "has no access list");
+    let before = rig.client_as("owner");
+    rig.expect(0, "access adopt", &format!("access list g0/1: {EVERYWHERE}"));
+    assert_eq!(rig.block_on(before.transfer(transfer(1, 1, 1001, 1), None)).status, Status::Committed);
+    rig.expect(1, "access adopt", "already has");
+
+    changes_are_in_force_when_the_command_ends(&rig, &in_file);
+    only_an_admin_changes_the_list_and_stays_one(&rig);
+    let denied = a_node_that_is_cut_off_says_so_and_is_reached_directly(&rig);
+    a_start_waits_for_the_newest_list(&mut rig);
+    let kept = new_token(&rig, "shop");
+    a_node_without_its_list_admits_only_a_rescuer(&mut rig, [&in_file, &denied, &kept]);
+
+    // The new group counts from 1 again, and its list must still replace the old one.
+    partly(&rig, "token revoke 0123456789ab", &["no leader", "--direct"]);
+    partly(&rig, "placement reset --yes", &["access list g1000/1: in force on 3 of 5 nodes", "n4: no response"]);
+    assert_eq!(status(&rig, N1, &kept), 200);
+    partly(&rig, &format!("token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
+    assert_eq!([N1, N2, VOTERS[0]].map(|node| status(&rig, node, &kept)), [401; 3]);
+}
+
+#[test]
+fn a_new_cluster_warns_of_the_revocations_that_its_file_lacks() {
+    let scratch = Scratch::new("earlier-list");
+    let _down = Detached(scratch.0.clone());
+    let run = |line: &str| {
+        let output = scratch.run(&Vec::from_iter(line.split(' ')));
+        assert!(output.status.success(), "{line}: {output:?}");
+        text(&output.stderr)
+    };
+    let founding_warns = || run("up --detach --single --port 0 --fresh --yes").contains("may be valid again");
+    assert!(!founding_warns());
+    for line in ["cert user till --role poster", "access adopt", "cert revoke till"] {
+        run(&format!("{line} --timeout 60s"));
+    }
+    run("down");
+    assert!(founding_warns());
+    run("down");
+    fs::copy(scratch.path("data/tls/access.adopted"), scratch.path("data/tls/access.toml")).unwrap();
+    assert!(!founding_warns());
+}
+
+fn changes_are_in_force_when_the_command_ends(rig: &Rig, in_file: &str) {
+    let file = fs::read_to_string(rig.cluster.tls().access()).unwrap();
+    assert_eq!([in_file, &new_token(rig, "shop")].map(|token| statuses(rig, token)), [[200; 5]; 2]);
+    let begun = Instant::now();
+    rig.expect(0, &format!("token revoke {in_file}"), EVERYWHERE);
+    println!("the revocation took {:?}", begun.elapsed());
+    assert_eq!(statuses(rig, in_file), [401; 5]);
+
+    rig.expect(0, "cert user till --role poster", EVERYWHERE);
+    let till = rig.client_as("till");
+    let pay = |id| rig.block_on(till.transfer(transfer(id, 2, 1002, 1), None)).status;
+    assert_eq!(pay(2), Status::Committed);
+    let demote = edited(rig, |list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
+    rig.expect(0, &demote, EVERYWHERE);
+    assert_eq!(pay(3), Status::Denied, "on its open connection");
+    rig.expect(0, "cert revoke till", EVERYWHERE);
+    assert_eq!(pay(4), Status::Unavailable);
+    assert_refused(rig.connect_with(&rig.identity("till")), "is revoked in the access list");
+    rig.expect(2, &demote, "no export of the present list");
+    rig.says(0, "cert renew till");
+    rig.client_as("till");
+    assert_eq!(fs::read_to_string(rig.cluster.tls().access()).unwrap(), file);
+}
+
+fn only_an_admin_changes_the_list_and_stays_one(rig: &Rig) {
+    rig.expect(0, "cert user ops --role operator", EVERYWHERE);
+    rig.expect(0, "cert user keys --role admin", EVERYWHERE);
+    let by = |user: &str, line: &str| format!("{line} --identity {}", rig.identity(user).display());
+    rig.expect(1, &by("ops", "token create thief --role manager"), "needs the role admin");
+    rig.expect(1, &by("till", "access export"), "needs the role admin");
+    let set = OperatorCall::SetAccess(SetAccessCall { after: 0, text: String::new() });
+    let deny = OperatorCall::Deny(DenyCall { denial: "certificate 1".to_owned() });
+    for (user, call) in [("ops", &set), ("ops", &deny), ("n1", &set), ("n1", &deny)] {
+        assert_eq!(rig.caller_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())), Why::Denied);
+    }
+    rig.expect(0, &by("keys", "token create reports --role reader"), EVERYWHERE);
+
+    let demote = edited(rig, |list| list.replace(", \"admin\"", ""));
+    for line in ["cert revoke owner", "cert revoke owner --direct", &demote] {
+        rig.expect(1, line, "your own certificate");
+    }
+    rig.says(0, "access status");
+}
+
+/// Returns a token that is only revoked directly.
+fn a_node_that_is_cut_off_says_so_and_is_reached_directly(rig: &Rig) -> String {
+    let [stolen, denied] = [(); 2].map(|()| new_token(rig, "shop"));
+    let cut = |is_cut| {
+        let links = vec![LinkFaults { to: N1, cut: is_cut, ..LinkFaults::default() }];
+        let call = OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() });
+        VOTERS.into_iter().for_each(|node| drop(rig.ask(node, GroupId::NONE.0, call.clone())));
+    };
+    cut(true);
+    partly(rig, &format!("token revoke {stolen}"), &["in force on 4 of 5 nodes", "n1: has list g0/"]);
+    assert_eq!(status(rig, N1, &stolen), 200);
+    until("n1 has heard of the list from n2", || text(&rig.cli(&["health"]).stdout).contains("access_stale"));
+    for token in [&stolen, &denied] {
+        rig.expect(0, &format!("token revoke {token} --direct"), EVERYWHERE);
+        assert_eq!(statuses(rig, token), [401; 5]);
+    }
+    cut(false);
+    until("n1 has the list", || rig.cli(&["access", "status"]).status.success());
+    denied
+}
+
+fn a_start_waits_for_the_newest_list(rig: &mut Rig) {
+    let token = new_token(rig, "shop");
+    rig.cluster.kill(N2).unwrap();
+    partly(rig, &format!("token revoke {token}"), &["n2: no response"]);
+    start(rig, N2);
+    assert_eq!(status(rig, N2, &token), 401);
+}
+
+/// Leaves n4 and n5 down.
+fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied, kept]: [&String; 3]) {
+    rig.cluster.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
+    let copies = |node| ["access", "twins/access"].map(|name| data::directory(rig.cluster.data(), node).join(name));
+    copies(N1).iter().for_each(|path| fs::remove_file(path).unwrap());
+    let [damaged, twin] = copies(N2);
+    fs::write(&damaged, "garbage").unwrap();
+    let file = rig.cluster.tls().access();
+    let users = fs::read_to_string(&file).unwrap();
+    files::write(&file, &format!("{users}[[user]]\nname = 'rescue'\nroles = ['admin']\nrescue = true\n")).unwrap();
+    rig.says(0, "cert renew rescue");
+    let offline = format!("access export --offline {}", data::directory(rig.cluster.data(), N2).display());
+    let exported = rig.says(0, &offline);
+    assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
+    // An edit of the file would seem to work.
+    rig.expect(3, &format!("token revoke {in_file}"), "the cluster has an access list");
+
+    [N1, N2].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
+    [N1, N2].into_iter().for_each(|node| start(rig, node));
+    assert_eq!([in_file, kept].map(|token| status(rig, N1, token)), [503; 2]);
+    assert_eq!([in_file, denied, kept].map(|token| status(rig, N2, token)), [401, 401, 200]);
+    assert_eq!(fs::read(damaged).unwrap(), fs::read(twin).unwrap());
+    let mut line = rig.line_as("owner", N1);
+    line.say(&hello_frame(&client_hello()));
+    assert_eq!(line.refusal(), Refusal::Overloaded, "so that its client tries another node");
+    rig.caller_as("rescue", N1);
+
+    start(rig, VOTERS[0]);
+    until("n1 has the list again", || status(rig, N1, kept) == 200);
+    assert_eq!(status(rig, N1, in_file), 401);
+    assert!(text(&rig.cli(&["health", "--timeout", "2s"]).stdout).contains("admits rescue beside the access list"));
+}

@@ -1,0 +1,165 @@
+//! `drachma cert`, the files that `up` and nodes use, and metrics.
+
+use std::fs::{self, Permissions};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::{PermissionsExt, symlink};
+
+use drachma::local::ports::{self, Ports};
+use drachma_tls::{Credentials, files};
+
+use super::one_node;
+use crate::support::company::Company;
+use crate::support::tls::{TLS, client_side};
+use crate::support::{Scratch, command, configuration, content, until};
+
+/// A user's directory with a `cluster.toml` on free ports. Dropping it stops the cluster.
+pub(super) struct Home {
+    pub(super) scratch: Scratch,
+    pub(super) ports: Ports,
+}
+
+impl Home {
+    /// `PORT` in the configuration is one more free port.
+    pub(super) fn new(name: &str, text: &str) -> Home {
+        let (scratch, ports) = (Scratch::new(name), ports::take(4, drachma::id::random().unwrap() as u64).unwrap());
+        let mut text =
+            text.replace("PORT", &ports.ports[0].to_string()).replace("[timers]", "[timers]\ndeadline = '20s'");
+        for node in 1..=3 {
+            let id = format!("id = \"n{node}\"\n");
+            text = text.replace(&id, &format!("{id}address = \"127.0.0.1:{}\"\n", ports.ports[node]));
+        }
+        scratch.file("cluster.toml", &text);
+        Home { scratch, ports }
+    }
+
+    #[track_caller]
+    pub(super) fn run(&self, line: &str) -> String {
+        let output = self.scratch.run(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[track_caller]
+    pub(super) fn refused(&self, line: &str, why: &str) {
+        self.scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &[why]);
+    }
+
+    pub(super) fn tls(&self, file: &str) -> std::path::PathBuf {
+        self.scratch.0.join("data/tls").join(file)
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        self.scratch.run(&["down"]);
+    }
+}
+
+#[test]
+fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
+    let home = Home::new("tls-up", &one_node());
+    home.run("up --detach");
+    let created = content(&home.tls(""));
+    assert_eq!(created.len(), 6);
+    assert!(created.keys().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
+    assert_eq!(home.run("balance 1"), "10\n");
+    let (elsewhere, endpoint) = (Scratch::new("tls-elsewhere"), format!("127.0.0.1:{}", home.ports.ports[1]));
+    let ping = ["ping", "--endpoints", &endpoint, "--timeout", "20s"];
+    elsewhere.refused(&ping, 2, &["requires TLS", "--identity"]);
+    assert!(
+        command(&elsewhere.0, &ping).env("DRACHMA_IDENTITY", home.tls("owner.pem")).output().unwrap().status.success()
+    );
+    home.run("down");
+    home.run("up --detach --fresh --yes");
+    home.run("down");
+    assert!(content(&home.tls("")) == created);
+    for (file, mode, why) in [("access.toml", 0o666, "can change it"), ("n1.pem", 0o640, "can read it")] {
+        fs::set_permissions(home.tls(file), Permissions::from_mode(mode)).unwrap();
+        home.refused("node --id n1", &format!("{file}: other users {why}: run `chmod 600`"));
+    }
+}
+
+#[test]
+fn cert_creates_users_and_join_files_only_where_the_key_is() {
+    let home = Home::new("tls-cert", &one_node());
+    home.refused("cert user a --role reader", "drachma cert create");
+    home.run("cert create");
+    home.run("cert user payments --role poster --ledgers 1,2 --names all --keys orders");
+    let access = fs::read_to_string(home.tls("access.toml")).unwrap();
+    let rights = format!("ledgers = [1, 2]\nmax_amount = \"{}\"\nkeys = [\"orders\"]\n", 1u128 << 88);
+    assert!(access.ends_with(&format!("name = \"payments\"\nroles = [\"poster\"]\n{rights}")), "{access}");
+    home.run("cert join n10");
+    assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
+    let shown = home.run("cert show");
+    assert!(shown.contains("n10.node.drachma") && shown.contains("payments.user.drachma"), "{shown}");
+
+    let before = content(&home.tls(""));
+    home.run("cert create");
+    home.refused("cert user payments --role manager", "already exists");
+    home.refused("cert user n1 --role reader", "other than `ca` and those of nodes");
+    home.refused("cert user unknown", "add --role");
+    home.refused("cert join n1", "already exists");
+    assert!(content(&home.tls("")) == before);
+
+    home.run("cert renew payments n10 --days 59");
+    assert!(content(&home.tls("")) != before && home.run("cert show").contains("payments.user.drachma"));
+    assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
+    ["ca.key", "n1.pem"].iter().for_each(|file| fs::remove_file(home.tls(file)).unwrap());
+    home.refused("cert create", "n1.pem: cannot create it without");
+}
+
+#[test]
+fn a_companys_certificates_work_behind_links_and_without_its_key() {
+    let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "domain = \"ledger.example.com\"\n";
+    let (home, company) = (Home::new("tls-company", &text), Company::new());
+    fs::create_dir_all(home.tls("..1")).unwrap();
+    symlink("..1", home.tls("..data")).unwrap();
+    let mount = |file: &str, text: &str| {
+        files::write(&home.tls("..1").join(file), text).unwrap();
+        symlink(format!("..data/{file}"), home.tls(file)).unwrap();
+    };
+    let node = |id: &str| company.issue(&[&format!("{id}.node.ledger.example.com"), "node.ledger.example.com"]);
+    mount("n1.pem", &node("n1"));
+    mount("n2.pem", &node("n2"));
+    // This one trusts only the intermediate.
+    mount("n3.pem", &node("n3").replace(company.root(), ""));
+    mount("pay.pem", &format!("Domain: ledger.example.com\n{}", company.issue(&["pay.prod.example.com"])));
+    mount(
+        "access.toml",
+        "[[user]]\nname = 'pay'\nroles = ['poster', 'operator']\ncertificate = 'pay.prod.example.com'\n",
+    );
+    let run = |line: &str| home.run(&format!("{line} --identity data/tls/pay.pem"));
+    run("up --detach");
+    run("stop n1");
+    assert!(run("transfer 1 1001 5").contains("committed"));
+
+    // A node that has lost its disk asks the others with its own certificate.
+    fs::remove_dir_all(home.scratch.0.join("data/n1")).unwrap();
+    home.run("node --id n1 --format");
+    run("member replace-disk n1");
+}
+
+fn get(mut stream: impl Read + Write, path: &str) -> String {
+    let mut response = String::new();
+    stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn metrics_beyond_loopback_need_a_user_whom_silent_callers_do_not_displace() {
+    let home = Home::new("tls-metrics", &(one_node() + "[metrics]\naddress = \"0.0.0.0:PORT\"\n"));
+    home.run("up --detach");
+    let plain = || TcpStream::connect(("127.0.0.1", home.ports.ports[0])).unwrap();
+    let owner = Credentials::load(&home.tls("owner.pem")).unwrap();
+    let secure = || rustls::StreamOwned::new(client_side(owner.client()), plain());
+    let mut scraper = secure();
+    scraper.flush().unwrap();
+    let _silent: Vec<TcpStream> = (0..40).map(|_| plain()).collect();
+    assert!(get(plain(), "/metrics").starts_with("HTTP/1.1 403"));
+    assert!(get(plain(), "/health").starts_with("HTTP/1.1 200"));
+    assert!(get(scraper, "/metrics").contains("\ndrachma_certificate_expires_seconds 315"));
+    files::write(&home.tls("access.toml"), "").unwrap();
+    until("the removed user is refused", || get(secure(), "/metrics").starts_with("HTTP/1.1 403"));
+}

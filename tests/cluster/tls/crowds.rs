@@ -1,0 +1,149 @@
+//! Connection floods by outsiders, by one user, and by honest clients. `DRACHMA_FLOOD=full` uses 10,000 clients.
+
+use std::io::Write;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::wire::frame::{Kind, LIMIT_HELLO};
+use drachma_tls::{Credentials, Purpose};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{N1, Payer, one_node};
+use crate::flood::{PER_TLS_CONNECTION, full, raise_file_limit, resident, with_few_files};
+use crate::support::tls::TLS;
+use crate::support::{Heard, Line, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, until};
+
+const MIB: usize = 1 << 20;
+
+/// One group, so that the connections share the leader's thread.
+fn one_group() -> String {
+    configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\"") + TLS
+}
+
+/// Connects from 127.0.0.`host` with the timeout and the pauses of the client library, until it is welcomed.
+async fn reconnect(host: u8, address: String, credentials: Arc<Credentials>, turn: Arc<Mutex<()>>) -> TcpStream {
+    let attempt = || async {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let stream = socket.connect(address.parse().unwrap()).await.ok()?;
+        let (mut stream, _) = drachma_tls::connect(stream, &credentials, None, Purpose::Client).await.ok()?;
+        drachma_framing::greet(tokio::io::split(&mut stream), &client_hello(), LIMIT_HELLO).await.ok()?;
+        Some(stream.into_inner().0)
+    };
+    let mut pause = Duration::from_millis(10);
+    loop {
+        if let Ok(Some(stream)) = timeout(Duration::from_secs(5), attempt()).await {
+            return stream;
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_millis(500));
+        // All clients share one thread here. Their retries take turns, or they would starve the running handshakes.
+        let _turn = turn.lock().await;
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Performs a node's handshake ten times a second, until the channel is closed. Returns the longest duration.
+fn connect_as_node(address: &str, identity: &Path, runs: &mpsc::Receiver<()>) -> Duration {
+    let mut config = rustls::ClientConfig::clone(&Credentials::load(identity).unwrap().client());
+    config.alpn_protocols = vec![drachma_tls::PEER_PROTOCOL.to_vec()];
+    let (config, mut slowest) = (Arc::new(config), Duration::ZERO);
+    while runs.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let begun = Instant::now();
+        // Until its first message arrives, a node looks like the clients of its address, and may be displaced.
+        assert!((0..3).any(|_| {
+            let mut line = Line::open(address).with_tls(config.clone());
+            line.say(&hello_frame(&client_hello())) && matches!(line.hear(), Heard::Welcome)
+        }));
+        slowest = slowest.max(begun.elapsed());
+    }
+    slowest
+}
+
+#[test]
+fn clients_that_reconnect_at_once_cause_no_election() {
+    raise_file_limit();
+    // The full test runs alone, so it can have the default timeout.
+    let (count, leader_timeout) = if full() { (10_000, "\"250ms\"") } else { (600, "\"1s\"") };
+    let mut rig = Rig::start("reconnect", &one_group().replace("\"1s\"", leader_timeout));
+    let payer = Payer::start(rig.cluster.client_options(Some(PATIENCE)));
+    let leader = rig.leader(1);
+    let elections = |node| match rig.ask(node, 1, OperatorCall::LeaderStatus(NoArguments {})) {
+        OperatorAnswer::LeaderStatus(status) => status.elections + status.pre_votes,
+        other => panic!("{other:?}"),
+    };
+    let elections = || rig.nodes().into_iter().map(elections).sum::<u64>();
+    let (before, memory, begun) = (elections(), resident(rig.pid(leader)), Instant::now());
+    let credentials = Arc::new(Credentials::load(&rig.identity("owner")).unwrap());
+    let turn = Arc::new(Mutex::new(()));
+    let ((running, runs), (address, own)) = (mpsc::channel(), (rig.address(leader), rig.identity("n1")));
+    let node = std::thread::spawn(move || connect_as_node(&address, &own, &runs));
+    let _connected = rig.block_on(async {
+        let clients: JoinSet<_> = (0..count)
+            .map(|n| reconnect(1 + (n % 100) as u8, rig.address(leader), credentials.clone(), turn.clone()))
+            .collect();
+        timeout(4 * PATIENCE, clients.join_all()).await.expect("all clients get in")
+    });
+    let grown = resident(rig.pid(leader)).saturating_sub(memory);
+    println!("{count} clients in {:?}; the leader has grown by {} bytes for each", begun.elapsed(), grown / count);
+    drop(running);
+    println!("the slowest handshake of a node took {:?}", node.join().expect("a node always gets in"));
+    payer.stop();
+    assert_eq!(elections(), before);
+    assert!(rig.count(leader, "clients_open") >= count);
+    assert!(grown < 48 * MIB as u64 + count * PER_TLS_CONNECTION);
+}
+
+#[test]
+fn strangers_and_a_crowd_of_one_user_keep_out_neither_nodes_nor_other_users() {
+    raise_file_limit();
+    let scratch = Scratch::new("tls-few-files");
+    let mut rig = Rig::start_as(&with_few_files(&scratch, 400), "tls-places", &one_group());
+    rig.add_users(&["greedy --role reader"]);
+    let leader = rig.leader(1);
+    let mut crowd = Vec::new();
+    until("one user has taken all places", || {
+        crowd.extend((0..30).map(|_| rig.line_as("greedy", leader)).filter_map(|mut line| {
+            line.say(&hello_frame(&client_hello()));
+            matches!(line.hear(), Heard::Welcome).then_some(line)
+        }));
+        rig.count(leader, "connections_refused") + rig.count(leader, "clients_gave_way") > 0
+    });
+    rig.caller_as("owner", leader);
+
+    // Strangers that say nothing, half of their first message, or all of it.
+    let first = rig.line(leader).sealed(&[]);
+    for length in [0, 100, first.len()].repeat(100) {
+        let line = Line::open(&rig.address(leader));
+        let _ = line.stream().write(&first[..length]);
+        crowd.push(line);
+    }
+    let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
+    rig.cluster.kill_all(&followers).unwrap();
+    rig.cluster.start(followers[0]).unwrap();
+    Payer::start(rig.cluster.client_options(Some(PATIENCE))).stop();
+    assert!(rig.count(leader, "others_gave_way") > 200);
+}
+
+#[test]
+fn unfinished_frames_of_one_user_leave_room_for_those_of_others() {
+    let rig = Rig::start("tls-partial", &one_node());
+    rig.add_users(&["greedy --role reader"]);
+    let frame = raw_frame(Kind::Request as u16, 1, &vec![0; 4 * MIB - 100]);
+    let before = rig.count(N1, "clients_open");
+    let mut crowd: Vec<Line> = (0..40).map(|_| rig.caller_as("greedy", N1)).collect();
+    for line in &mut crowd {
+        line.say(&frame[..3 * MIB]);
+    }
+    until("the user has at most half of 128 MiB", || rig.count(N1, "clients_open") <= before + 64 / 3);
+    let mut other = rig.caller_as("owner", N1);
+    other.say(&frame);
+    assert_eq!(other.refusal(), Refusal::Malformed, "the whole frame was read; only its body is wrong");
+}

@@ -1,0 +1,189 @@
+//! Wrong certificates, broken handshakes and damaged records.
+
+use std::io::{Read, Write};
+use std::net::Shutdown;
+use std::time::Duration;
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::client::{Call, PingCall, Request};
+use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::wire::codec::to_vec;
+use drachma_protocol::wire::frame::Kind;
+use drachma_tls::files;
+use rcgen::{CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
+
+use super::{N1, assert_refused, one_node};
+use crate::support::company::{Company, unchecked};
+use crate::support::{Heard, Line, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, transfer, until};
+
+fn ping(correlation: u64) -> Vec<u8> {
+    let request = Request { group: GroupId::NONE, call: Call::Ping(PingCall { request: 0 }) };
+    raw_frame(Kind::Request as u16, correlation, &to_vec(&request))
+}
+
+/// Sends bytes without encrypting them, ends the connection, and returns the node's response.
+fn send_last(line: &Line, bytes: &[u8]) -> Vec<u8> {
+    line.stream().write_all(bytes).unwrap();
+    // The node may have reset the connection.
+    let _ = line.stream().shutdown(Shutdown::Write);
+    let mut response = Vec::new();
+    let _ = line.stream().read_to_end(&mut response);
+    response
+}
+
+#[test]
+fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
+    let (mut rig, company) = (Rig::start("certificates", &one_node()), Company::new());
+    rig.edit_identities(|_, text| text + company.root());
+    let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
+    let greet = |identity: &str| {
+        let mut line = Line::open(&rig.address(N1)).with_tls(unchecked(&authority, Some(identity)));
+        line.say(&hello_frame(&client_hello()));
+        line.hear()
+    };
+    let owner = |change: fn(&mut CertificateParams)| company.issue_with(&["owner.user.drachma"], change);
+    assert!(matches!(greet(&owner(|_| {})), Heard::Welcome));
+    let expired = owner(|it| it.not_after = date_time_ymd(2001, 1, 1));
+    for (what, identity) in [
+        ("expired", expired.clone()),
+        ("not valid yet", owner(|it| it.not_before = date_time_ymd(3001, 1, 1))),
+        ("only for servers", owner(|it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth])),
+        (
+            "64 KiB",
+            owner(|it| it.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 9], vec![0; 65_536])]),
+        ),
+        ("a chain of 20", owner(|_| {}) + &company.root().repeat(17)),
+        ("another key", rcgen::KeyPair::generate().unwrap().serialize_pem() + &owner(|_| {})),
+        ("another CA of the same name", Company::new().issue(&["owner.user.drachma"])),
+    ] {
+        assert!(matches!(greet(&identity), Heard::Closed), "{what}");
+    }
+    for identity in [
+        company.issue(&["*.user.drachma"]),
+        company.issue(&["owner.user.drachma.example.com"]),
+        company.issue(&["owner.user.drachma", "n1.node.drachma"]),
+        company.issue_with(&[], |it| it.distinguished_name.push(DnType::CommonName, "owner.user.drachma")),
+    ] {
+        assert!(matches!(greet(&identity), Heard::Goodbye(word) if word.refusal == Refusal::Stranger));
+    }
+    let of_node = |name, days: i64| {
+        let since = Duration::from_secs((drachma_tls::now() - days * drachma_tls::DAY).cast_unsigned());
+        greet(&company.issue_with(&[name], |it| it.not_before = date_time_ymd(1970, 1, 1) + since))
+    };
+    assert!(matches!(of_node("n7.node.drachma", 3), Heard::Welcome), "a new node may ask to join");
+    assert!(matches!(of_node("n7.node.drachma", 5), Heard::Goodbye(word) if word.text.contains("n7 has expired")));
+    assert!(matches!(of_node("n1.node.drachma", 5), Heard::Welcome), "it has joined");
+    let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
+    for (identity, why) in [
+        (expired, "has expired"),
+        (company.issue(&["mallory.user.drachma"]), "mallory.user.drachma is not in access.toml"),
+        (unknown.unwrap(), "not from a CA that the node trusts"),
+    ] {
+        files::write(&rig.identity("other"), &(identity + &authority)).unwrap();
+        assert_refused(rig.connect_with(&rig.identity("other")), why);
+    }
+    rig.assert_unharmed();
+}
+
+#[test]
+fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
+    let mut rig = Rig::start("handshakes", &one_node());
+    let mut slow = rig.line(N1);
+    let first = slow.sealed(&[]);
+    slow.stream().set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    std::thread::scope(|scope| {
+        // A byte each second, until the node closes the connection.
+        let is_open = |byte: &&u8| slow.stream().write(&[**byte]).is_ok() && slow.stream().read(&mut [0]).is_err();
+        let sent = scope.spawn({
+            let first = &first;
+            move || first.iter().take(30).take_while(is_open).count()
+        });
+        for length in 0..=first.len() {
+            send_last(&Line::open(&rig.address(N1)), &first[..length]);
+        }
+        assert!(sent.join().unwrap() < 30);
+    });
+    // The completed ones are not counted here, because the test's own clients connect to refresh their maps.
+    let (failed, cuts) = (rig.count(N1, "handshakes_failed"), (1..500).step_by(23));
+    for missing in cuts.clone() {
+        let mut line = rig.line(N1);
+        let mut socket = line.stream().try_clone().unwrap();
+        socket.write_all(&line.sealed(&[])).unwrap();
+        while line.tls().is_handshaking() {
+            assert!(line.tls().read_tls(&mut socket).unwrap() > 0);
+            line.tls().process_new_packets().unwrap();
+        }
+        let second = line.sealed(&[]);
+        send_last(&line, &second[..second.len() - missing]);
+    }
+    // The extension `supported_versions`, changed from TLS 1.3 to 1.2.
+    let mut old = first.clone();
+    old[first.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
+    assert_eq!(send_last(&Line::open(&rig.address(N1)), &old), [21, 3, 3, 0, 2, 2, 70], "the alert protocol_version");
+    assert_eq!(rig.count(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
+    assert!(rig.log(N1).matches("refused a connection").count() < first.len() / 2, "the log is rate-limited");
+    rig.assert_unharmed();
+}
+
+#[test]
+fn damaged_records_end_the_connection_and_are_never_executed() {
+    let mut rig = Rig::start("records", &one_node());
+    // Not `Rig::count`, during which the rig's clients run, and may ask for the map.
+    let mut observer = rig.caller(N1);
+    for at in 0..rig.caller(N1).sealed(&ping(1)).len() {
+        for is_cut in [false, true] {
+            let mut line = rig.caller(N1);
+            let mut record = line.sealed(&ping(1));
+            match at {
+                _ if is_cut => record.truncate(at),
+                // The type and version in the header are relics that TLS 1.3 does not use.
+                0..3 => continue,
+                _ => record[at] ^= 1 << (at % 8),
+            }
+            let before = observer.count("requests");
+            send_last(&line, &record);
+            assert_eq!(observer.count("requests"), before + 1, "byte {at}: only the request for this counter");
+        }
+    }
+    let mut line = rig.caller(N1);
+    let record = line.sealed(&ping(1));
+    line.stream().write_all(&record).unwrap();
+    assert!(matches!(line.hear(), Heard::Answer(1, _)));
+    line.stream().write_all(&record).unwrap();
+    assert!(matches!(line.hear(), Heard::Closed), "a replay");
+
+    let mut line = rig.caller(N1);
+    line.tls().refresh_traffic_keys().unwrap();
+    line.say(&ping(1));
+    assert!(matches!(line.hear(), Heard::Answer(1, _)), "one key update is normal");
+    (0..1_000).for_each(|_| line.tls().refresh_traffic_keys().unwrap());
+    line.say(&ping(2));
+    assert!(matches!(line.hear(), Heard::Closed), "a flood of key updates");
+    rig.assert_unharmed();
+}
+
+#[test]
+fn frames_are_independent_of_records() {
+    let mut rig = Rig::secure("frames-in-records", &[]);
+    let mut line = rig.caller(N1);
+    ping(7).iter().for_each(|byte| assert!(line.say(&[*byte])));
+    assert!(matches!(line.hear(), Heard::Answer(7, _)));
+    // Enough to fill the socket before the responses are read.
+    const PINGS: u64 = 200_000;
+    line.say(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
+    until("all are answered", || rig.count(N1, "responses") > PINGS);
+    assert!((0..PINGS).all(|sent| matches!(line.hear(), Heard::Answer(answered, _) if answered == sent)));
+    let batch: Vec<_> = (1..=8_000).map(|n| transfer(n, 20 + n % 2, 21 - n % 2, 1)).collect();
+    assert!(rig.block_on(rig.client.transfers(&batch, None)).iter().all(|answer| answer.status.is_final()));
+    rig.assert_unharmed();
+}
+
+#[test]
+fn a_client_with_an_identity_never_falls_back_to_plain() {
+    let (rig, scratch) = (Rig::start("plain", &configuration(1, &[&[1], &[1]])), Scratch::new("plain-identity"));
+    files::write(&scratch.0.join("a.pem"), &Company::new().issue(&["a.user.drachma"])).unwrap();
+    assert_refused(rig.connect_with(&scratch.0.join("a.pem")), "the node does not use TLS");
+    assert_refused(rig.connect_with(&scratch.0.join("b.pem")), "b.pem: cannot read it");
+    scratch.file("secure.toml", &one_node());
+    scratch.refused(&["ping", "--config", "secure.toml", "--endpoints", &rig.address(N1)], 2, &["requires TLS"]);
+}

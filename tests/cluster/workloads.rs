@@ -1,0 +1,217 @@
+//! The standard workloads over keys and transactions, all at once on one cluster whose leaders are killed. The
+//! invariant of each holds at any time, and at the end.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use drachma_client::{Client, Recorder, Status};
+use drachma_config::Settings;
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::model::{Account, CreateResult, Operation, Reply, Scan, Transaction, Transfer};
+use drachma_protocol::rng::Rng;
+use drachma_sim::verify::{Verdict, clients};
+use drachma_workload::jobs::{Ended, Job, Jobs};
+use drachma_workload::{cycle, smallbank, tpcb, ycsb};
+use tokio::task::JoinSet;
+
+use crate::support::{PATIENCE, Rig, setting, text};
+
+/// Clients per workload.
+const CLIENTS: u64 = 4;
+/// The accounts of the bank, beyond those of the data set.
+const BANK: AccountId = AccountId(100_000);
+
+#[test]
+fn every_workload_keeps_its_promise_while_leaders_die() {
+    let mut rig = Rig::start_with("every_workload_keeps_its_promise_while_leaders_die", Settings::sample());
+    let ring = cycle::Settings { length: 30, prefix: "ring".to_owned() };
+    let bank = smallbank::Settings { customers: 30, ..smallbank::Settings::uniform(BANK) };
+    let branches = tpcb::Settings { accounts: 100, ..tpcb::Settings::new(3, 15) };
+    let mixes = [ycsb::Mix::A, ycsb::Mix::B, ycsb::Mix::C, ycsb::Mix::D, ycsb::Mix::E, ycsb::Mix::F];
+    let tables = mixes.map(|mix| {
+        let prefix = format!("{mix:?}");
+        ycsb::Settings { mix, records: 90, parts: 3, clients: 1, client: 0, prefix }
+    });
+    let mut rng = rig.rng.fork();
+    rig.block_on(open(&rig.client, &mut rng, &ring, &bank, &tables));
+
+    let file = rig.cluster.data().join("history.jsonl");
+    let recorder = Recorder::create(&file).unwrap();
+    let stop = Arc::new(AtomicBool::new(false));
+    let (mut clients, mut progress) = (JoinSet::new(), Vec::new());
+    let mut counter = || {
+        progress.push(Arc::new(AtomicU64::new(0)));
+        Arc::clone(&progress[progress.len() - 1])
+    };
+    let on = rig.runtime.handle().clone();
+    for number in 0..CLIENTS {
+        let mut start = |jobs: Box<dyn Jobs + Send>| {
+            let client = rig.connect(number as usize, None).recorded(&recorder);
+            clients.spawn_on(drive(client, jobs, |_| {}, (counter(), Arc::clone(&stop))), &on);
+        };
+        start(Box::new(cycle::Cycle::new(ring.clone(), rng.next_u64())));
+        start(Box::new(smallbank::Smallbank::new(bank.clone(), rng.next_u64())));
+        start(Box::new(tpcb::Tpcb::new(branches.clone(), rng.next_u64())));
+    }
+    // Not recorded: each read is checked by itself, and their scans would make the history large.
+    for table in &tables {
+        let jobs = Box::new(ycsb::Ycsb::new(table.clone(), rng.next_u64()));
+        let table = table.clone();
+        let whole = move |replies: &[Reply]| ycsb::check(&table, &replies[0]).unwrap();
+        clients.spawn_on(drive(rig.client.clone(), jobs, whole, (counter(), Arc::clone(&stop))), &on);
+    }
+    let looks = (counter(), Arc::clone(&stop));
+    let watcher = on.spawn(watch(rig.client.recorded(&recorder), ring.clone(), bank.clone(), looks));
+
+    let done = || progress.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<u64>>();
+    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+        // Every workload makes progress between two failures.
+        let before = done();
+        rig.until("every client goes on", || done().iter().zip(&before).all(|(now, before)| *now >= before + 5));
+        let group = rig.groups()[round as usize % rig.groups().len()];
+        let killed = rig.await_leader(group, None);
+        rig.cluster.kill(killed).unwrap();
+        rig.await_leader(group, Some(killed));
+        rig.start_node(killed);
+    }
+    stop.store(true, Ordering::SeqCst);
+    let ends = async { (clients.join_all().await, watcher.await) };
+    let ends = rig.block_on(async { tokio::time::timeout(PATIENCE, ends).await });
+    let (all, watched) = ends.expect("every operation has ended");
+    watched.expect("the watcher saw complete states");
+    all.iter().for_each(|done| println!("{done:?}"));
+    rig.block_on(async {
+        look(&rig.client, &ring, &bank).await;
+        sums(&rig.client, &branches).await.check().unwrap();
+    });
+    recorder.flush().unwrap();
+    let recorded = clients::read(&std::fs::read_to_string(&file).unwrap()).unwrap();
+    assert!(matches!(recorded.judge(&|| false), Verdict::Good), "{} is not linearizable", file.display());
+    good(&rig, &["audit", "--timeout", "30s"]);
+}
+
+/// A command that must succeed without findings.
+fn good(rig: &Rig, words: &[&str]) {
+    let done = rig.cli(words);
+    let said = text(&done.stdout) + &text(&done.stderr);
+    println!("{said}");
+    assert_eq!(done.status.code(), Some(0), "{words:?}: {said}");
+}
+
+/// The number of operations of a client.
+#[derive(Debug, Default)]
+struct Done {
+    committed: u64,
+    rejected: u64,
+    read: u64,
+}
+
+/// Runs jobs until it is stopped, and counts those that read or committed. Without deadlines, every job has a final
+/// result.
+async fn drive(
+    client: Client,
+    mut jobs: Box<dyn Jobs + Send>,
+    check: impl Fn(&[Reply]) + Send,
+    (progress, stop): (Arc<AtomicU64>, Arc<AtomicBool>),
+) -> Done {
+    let mut done = Done::default();
+    while !stop.load(Ordering::SeqCst) {
+        let ended = match jobs.next().expect("the last one has ended") {
+            Job::Query(reads) => {
+                let replies = client.query(&reads, None).await.unwrap();
+                check(&replies);
+                done.read += 1;
+                progress.fetch_add(1, Ordering::SeqCst);
+                Ended::Replies(replies)
+            }
+            Job::Transact(transaction) => {
+                let answer = client.transact(&transaction, None).await;
+                match answer.status {
+                    Status::Committed => {
+                        done.committed += 1;
+                        progress.fetch_add(1, Ordering::SeqCst);
+                        Ended::Replies(answer.replies.unwrap_or_default())
+                    }
+                    Status::Rejected(reason) => {
+                        done.rejected += 1;
+                        Ended::Rejected(reason)
+                    }
+                    status => panic!("{status:?} of {transaction:?}"),
+                }
+            }
+        };
+        jobs.ended(&ended);
+    }
+    done
+}
+
+/// Repeatedly reads the ring and the bank, each as one snapshot.
+async fn watch(
+    client: Client,
+    ring: cycle::Settings,
+    bank: smallbank::Settings,
+    (times, stop): (Arc<AtomicU64>, Arc<AtomicBool>),
+) {
+    while !stop.load(Ordering::SeqCst) {
+        look(&client, &ring, &bank).await;
+        times.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+async fn look(client: &Client, ring: &cycle::Settings, bank: &smallbank::Settings) {
+    let keys: Vec<Operation> = (0..ring.length).map(|node| Operation::Get(ring.key(node))).collect();
+    cycle::check(ring, &client.query(&keys, None).await.unwrap()).unwrap();
+    let accounts: Vec<Operation> = bank.opening().iter().map(|account| Operation::Read(account.id)).collect();
+    let found: Vec<Account> = client.query(&accounts, None).await.unwrap().iter().map(account).collect();
+    smallbank::check(bank, found).unwrap();
+}
+
+fn account(reply: &Reply) -> Account {
+    match reply {
+        Reply::Account(account) => *account,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Writes the initial data of the workloads.
+async fn open(
+    client: &Client,
+    rng: &mut Rng,
+    ring: &cycle::Settings,
+    bank: &smallbank::Settings,
+    tables: &[ycsb::Settings],
+) {
+    let mut all = ring.opening(10);
+    for table in tables {
+        all.push((0..table.records).flat_map(|record| table.insert(record, rng)).collect());
+    }
+    for operations in all {
+        let transaction = Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations);
+        committed(client.transact(&transaction, None).await.status, &transaction.id);
+    }
+    let created = client.create_accounts(&bank.opening(), None).await;
+    assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
+    let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
+    client.transfers(&funding, None).await.iter().for_each(|answer| committed(answer.status, answer));
+}
+
+fn committed(status: Status, of: &impl Debug) {
+    assert_eq!(status, Status::Committed, "{of:?}");
+}
+
+/// All rows of the branches, page by page; there are no more writes.
+async fn sums(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums {
+    let mut sums = tpcb::Sums::default();
+    for branch in 0..branches.branches {
+        let mut next = Some(branches.part(branch));
+        while let Some(from) = next {
+            let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
+            let replies = client.query(&[scan], None).await.unwrap();
+            let Reply::Rows(page) = &replies[0] else { panic!("{replies:?}") };
+            page.rows.iter().for_each(|(key, value)| sums.add(key, value).unwrap());
+            next = page.next.clone();
+        }
+    }
+    sums
+}

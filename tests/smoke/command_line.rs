@@ -1,0 +1,272 @@
+//! The binary from a user's point of view: exit statuses, and the errors for wrong input. No cluster is needed here.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use crate::support::{Scratch, command};
+
+fn drachma(directory: &Path, arguments: &str) -> Output {
+    command(directory, &arguments.split_whitespace().collect::<Vec<_>>()).output().unwrap()
+}
+
+#[track_caller]
+fn refused(scratch: &Scratch, arguments: &str, status: i32, part: &str) {
+    let output = drachma(&scratch.0, arguments);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(status), "{arguments}: {said}");
+    assert!(said.contains(part), "{arguments}: {said}");
+    assert!(output.stdout.is_empty(), "{arguments}: {}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
+    let scratch = Scratch::new("usage");
+    std::fs::write(scratch.0.join("bad.toml"), "[cluster]\nnmae = \"x\"\n").unwrap();
+    refused(&scratch, "frobnicate", 2, "unrecognized subcommand");
+    refused(&scratch, "config check --config missing.toml", 2, "missing.toml: No such file");
+    refused(
+        &scratch,
+        "config check --config bad.toml",
+        2,
+        "bad.toml:2:1: unknown field `nmae`, expected one of `name`",
+    );
+    refused(&scratch, "up --config bad.toml", 2, "bad.toml:2:1: ");
+    refused(&scratch, "node --id n77", 2, "there is no node n77");
+    refused(&scratch, "node --id n1", 2, "drachma node --id n1 --format");
+    refused(&scratch, "stop n77", 2, "there is no node n77");
+    refused(&scratch, "stop everything", 2, "got `everything`");
+    refused(&scratch, "ping --timeout 5", 2, "a whole number with a unit");
+    refused(&scratch, "transfer 1 2 x", 2, "invalid value 'x'");
+    refused(&scratch, "shell --config bad.toml", 2, "bad.toml:2:1: ");
+    refused(&scratch, "shell file", 2, "unexpected argument 'file'");
+}
+
+#[test]
+fn no_command_takes_a_remote_location_for_a_local_path() {
+    let scratch = Scratch::new("locations");
+    let of_backups = "backup,backup verify,restore,changes --backup,export x --backup,recover merge x --backup";
+    let of_files = "export,recover --data x --into,recover collect --data x,restore x --prepare,reshard export,reshard plan,\
+                    cert create --dir,log all --txn ff --html,run x --history,get k --session,config check --data,man";
+    for (commands, place) in [(of_backups, "s3:/vault"), (of_backups, "user@host:x"), (of_files, "s3://vault/x")] {
+        commands
+            .split(',')
+            .for_each(|it| refused(&scratch, &format!("{it} {place}"), 2, "looks like a remote location"));
+    }
+    assert!(scratch.content().is_empty());
+}
+
+#[test]
+fn programs_read_errors_as_json_whatever_is_wrong() {
+    let scratch = Scratch::new("json");
+    std::fs::write(scratch.0.join("bad.toml"), "[cluster]\n\"n\\u001b[31m\\u202e\" = 1\n").unwrap();
+    for (line, status, error, other) in [
+        ("frobnicate --output json", 2, "unrecognized subcommand 'frobnicate'", ("hint", "Usage: drachma")),
+        ("balance x --output=json", 2, "invalid value 'x'", ("hint", "")),
+        (
+            "config check --config bad.toml --output json",
+            2,
+            "unknown field `n\u{1b}[31m\u{202e}`",
+            ("at", "bad.toml:2:1"),
+        ),
+        ("balance 1 --endpoints 127.0.0.1:1 --timeout 300ms --output json", 3, "no node", ("hint", "drachma up")),
+        ("run missing.csv --output json", 2, "missing.csv", ("hint", "")),
+    ] {
+        let output = drachma(&scratch.0, line);
+        let said = String::from_utf8(output.stderr).unwrap();
+        let object: serde_json::Value = serde_json::from_str(&said).unwrap_or_else(|wrong| panic!("{wrong}: {said}"));
+        assert_eq!((output.status.code(), &object["exit_status"]), (Some(status), &status.into()), "{said}");
+        assert!(object["error"].as_str().unwrap().contains(error), "{line}: {said}");
+        assert!(object[other.0].as_str().unwrap_or_default().contains(other.1), "{line}: {said}");
+        assert!(!said.contains(['\u{1b}', '\u{202e}']), "{said:?}");
+    }
+    refused(&scratch, "config check --config bad.toml", 2, "unknown field `n\\u{1b}[31m\\u{202e}`");
+}
+
+#[test]
+fn an_empty_environment_variable_is_none() {
+    let scratch = Scratch::new("empty");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
+    command.current_dir(&scratch.0).env("DRACHMA_CONFIG", "").env("DRACHMA_ENDPOINTS", "");
+    let output = command.args(["config", "check"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    assert!(String::from_utf8(output.stdout).unwrap().contains("the built-in sample"));
+    let output = command.args(["--data", "d"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
+
+#[test]
+fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
+    let scratch = Scratch::new("down");
+    refused(&scratch, "down", 3, "no cluster was started with `drachma up`");
+    refused(&scratch, "stop n1", 3, "start it with `drachma up`");
+    refused(&scratch, "start all", 3, "start it with `drachma up`");
+}
+
+/// Hazard S25: a wiped disk is not formatted again like a new one.
+#[test]
+fn a_partly_formatted_set_of_directories_is_refused_with_which() {
+    let scratch = Scratch::new("partly");
+    std::fs::create_dir_all(scratch.0.join("data/n2/something")).unwrap();
+    refused(&scratch, "up", 2, "found data of n2, but none of n1, n3, n4");
+    assert!(scratch.0.join("data/n2/something").exists());
+    assert!(!scratch.0.join("data/n1").exists());
+}
+
+#[test]
+fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
+    let scratch = Scratch::new("grown");
+    let write = |nodes: usize| {
+        let node = |number| format!("[[node]]\nid = \"n{number}\"\n");
+        let ids: Vec<String> = (1..=nodes).map(|number| format!("\"n{number}\"")).collect();
+        let nodes: String = (1..=nodes).map(node).collect();
+        let text = format!("{nodes}[[group]]\nid = \"g1\"\nnodes = [{}]\n", ids.join(", "));
+        std::fs::write(scratch.0.join("cluster.toml"), text).unwrap();
+    };
+    write(1);
+    assert_eq!(drachma(&scratch.0, "node --id n1 --format").status.code(), Some(0));
+    write(3);
+    let output = drachma(&scratch.0, "config check");
+    assert_eq!(output.status.code(), Some(0));
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("  + node n2\n") && !said.contains("--fresh"), "{said}");
+    refused(&scratch, "up --fresh", 2, "this deletes the data of n1 in");
+    assert!(scratch.0.join("data/n1/identity").exists());
+}
+
+#[test]
+fn a_node_of_a_parent_that_has_ended_does_not_start() {
+    let scratch = Scratch::new("orphan");
+    refused(&scratch, "node --id n1 --die-with-parent 999999999", 3, "has ended");
+}
+
+#[test]
+fn the_configuration_is_checked_and_described() {
+    let scratch = Scratch::new("check");
+    let output = drachma(&scratch.0, "config check --output json");
+    assert_eq!(output.status.code(), Some(0));
+    let text = String::from_utf8(output.stdout).unwrap();
+    let value: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!((value["nodes"].as_u64(), value["groups"].as_u64()), (Some(9), Some(3)), "{text}");
+    let sample = include_str!("../../cluster.toml").replacen("\"n3\"]", "\"n3\", \"n4\"]", 1);
+    std::fs::write(scratch.0.join("cluster.toml"), sample).unwrap();
+    let output = drachma(&scratch.0, "config check");
+    assert_eq!(output.status.code(), Some(0));
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("warning: cluster.toml: g1 has 4 replicas"), "{said}");
+}
+
+#[test]
+fn config_check_shows_the_http_settings_and_warns_if_they_have_no_effect() {
+    let scratch = Scratch::new("check-http");
+    let check = |tables: &str| {
+        let text = format!("[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n{tables}\nthreads = 3\n");
+        std::fs::write(scratch.0.join("cluster.toml"), text).unwrap();
+        let output = drachma(&scratch.0, "config check --output json");
+        let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(value["http_threads"].as_u64(), Some(3));
+        (value["http"].to_string(), String::from_utf8(output.stderr).unwrap().contains("[http] has no effect"))
+    };
+    assert_eq!(check("[http]"), ("null".to_owned(), true));
+    assert_eq!(check("[tls]\n[http]\naddress = '127.0.0.1:7100'"), (r#"["127.0.0.1:7100"]"#.to_owned(), false));
+}
+
+#[test]
+fn version_and_completions_need_nothing() {
+    let scratch = Scratch::new("version");
+    let version = drachma(&scratch.0, "version --output json");
+    let value: serde_json::Value = serde_json::from_slice(&version.stdout).unwrap();
+    assert_eq!(value["drachma"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(value["build"], if cfg!(debug_assertions) { "debug" } else { "release" });
+    let completions = drachma(&scratch.0, "completions bash");
+    assert!(String::from_utf8(completions.stdout).unwrap().contains("_drachma"));
+}
+
+#[test]
+fn commands_and_their_subcommands_have_manual_pages() {
+    let scratch = Scratch::new("man");
+    assert!(drachma(&scratch.0, "man new/man1").status.success());
+    let page = |name: &str| std::fs::read_to_string(scratch.0.join("new/man1").join(name)).unwrap();
+    assert!(page("drachma.1").contains("DRACHMA_IDENTITY"));
+    assert!(page("drachma-member-replace-disk.1").contains("Readmit a node"));
+    assert!(page("drachma-member-replace-disk.1").contains(env!("CARGO_PKG_VERSION")));
+    refused(&scratch, "man new/man1/drachma.1", 2, "cannot write to new/man1/drachma.1");
+}
+
+#[test]
+fn a_reader_that_has_gone_away_is_no_error() {
+    let scratch = Scratch::new("closed");
+    let closed = || {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        writer
+    };
+    std::fs::write(scratch.0.join("even.toml"), EVEN).unwrap();
+    for (arguments, status) in [
+        ("version", 0),
+        ("--help", 0),
+        ("completions bash", 0),
+        ("config check --config even.toml", 0),
+        ("config check --config missing.toml", 2),
+    ] {
+        // Standard error is closed, too.
+        let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
+        command.args(arguments.split(' ')).current_dir(&scratch.0).stdout(closed()).stderr(closed());
+        assert_eq!(command.status().unwrap().code(), Some(status), "{arguments}");
+    }
+}
+
+/// A configuration with a warning.
+const EVEN: &str = "[[node]]\nid = \"n1\"\n[[node]]\nid = \"n2\"\n[[group]]\nid = \"g1\"\nnodes = [\"n1\", \"n2\"]\n\
+    [placement]\nmode = \"hash\"\n";
+
+/// Saved on Windows, on an old Mac, or as UTF-16.
+#[test]
+fn files_are_read_however_their_lines_end() {
+    let scratch = Scratch::new("files");
+    let check = |name: &str, bytes: &[u8], arguments: &str| {
+        std::fs::write(scratch.0.join(name), bytes).unwrap();
+        let output = drachma(&scratch.0, arguments);
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    let shards = "[placement]\nmode = \"range\"\nshards_file = \"shards.csv\"\n";
+    std::fs::write(scratch.0.join("shards.csv"), "\u{feff}Shard,Cluster,Range\rD1,C1,1-10\r").unwrap();
+    let by_range = EVEN.split("[placement]").next().unwrap().to_owned() + shards;
+    for end in ["\n", "\r\n", "\r"] {
+        let text = format!("\u{feff}{}", by_range.replace('\n', end));
+        let (status, said) = check("a.toml", text.as_bytes(), "config check --config a.toml");
+        assert_eq!(status, Some(0), "{end:?}: {said}");
+    }
+    let wide: Vec<u8> = by_range.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (name, command) in [
+        ("b.toml", "config check --config b.toml"),
+        ("b.csv", "run --embedded b.csv"),
+        ("b.json", "run --embedded --expect b.json b.json"),
+    ] {
+        let (status, said) = check(name, &wide, command);
+        assert!(status == Some(2) && said.contains(&format!("{name}: the file is UTF-16")), "{said}");
+    }
+}
+
+#[test]
+fn a_command_whose_tool_is_not_built_says_how_to_build_it() {
+    let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("without-tools-{}", std::process::id()));
+    for (folder, line) in [
+        ("release", "`cargo build --release --workspace`\n"),
+        ("debug", "`cargo build --workspace`\n"),
+        ("dist", "`cargo build --profile dist --workspace`\n"),
+        ("bin", "`cargo build --release --workspace` in Drachma's sources, and copy it"),
+    ] {
+        // A link, because a fresh copy cannot be executed while another test's child process has inherited it open.
+        let alone = root.join(folder).join("drachma");
+        std::fs::create_dir_all(root.join(folder)).unwrap();
+        std::fs::hard_link(env!("CARGO_BIN_EXE_drachma"), &alone).unwrap();
+        for command in ["sim", "check", "chaos", "verify", "bench"] {
+            let output = Command::new(&alone).args([command, "--help"]).output().unwrap();
+            let said = String::from_utf8(output.stderr).unwrap();
+            let tool = if command == "bench" { "drachma-bench" } else { "drachma-verification" };
+            assert_eq!(output.status.code(), Some(2), "{command}: {said}");
+            assert!(said.contains(&format!("{folder}/{tool}, which does not exist")) && said.contains(line), "{said}");
+        }
+    }
+    std::fs::remove_dir_all(root).unwrap();
+}

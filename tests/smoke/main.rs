@@ -1,0 +1,14 @@
+//! The quick tests of the binary `drachma`: each main use once on real processes, the command line, and the
+//! repository's structure.
+//!
+//! They use fixed seeds, and no result depends on the machine's speed. The thorough tests are in `tests/cluster/`.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+#[path = "../support/mod.rs"]
+#[allow(dead_code, unused_imports, reason = "the tests in tests/cluster use the rest")]
+mod support;
+
+mod command_line;
+mod docs;
+mod imports;

@@ -1,0 +1,475 @@
+//! The test rig: clusters of real node processes, and the ways to use, disturb and check them.
+
+mod checks;
+pub(crate) mod company;
+mod line;
+pub(crate) mod load;
+mod scratch;
+mod skip;
+pub(crate) mod tls;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use drachma::local::{LocalCluster, LocalOptions};
+use drachma_client::{Client, Options};
+use drachma_config::{Settings, TlsMode};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_protocol::message::command::Entry;
+use drachma_protocol::message::operator::{
+    InDoubtPage, NoArguments, OperatorAnswer, OperatorCall, PageCall, ReplicaStatus,
+};
+use drachma_protocol::model::Transfer;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::wire::codec::from_slice;
+use rustix::process::Pid;
+use tokio::runtime::{Builder, Runtime};
+
+pub(crate) use line::{Heard, Line, batch, client_hello, hello_frame, raw_command, raw_frame, seal};
+pub(crate) use scratch::{Scratch, command, command_as, content, drachma, read_log, text};
+pub(crate) use skip::skip;
+
+/// Timeout for everything that must happen eventually; reaching it fails the test.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for a response of a node that may be down.
+const ANSWER: Duration = Duration::from_secs(2);
+/// Polling interval.
+const PAUSE: Duration = Duration::from_millis(2);
+/// The binary under test.
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_drachma");
+
+/// Accounts 1 to 1000 and 100000 to 199999 belong to g1, 1001 to 2000 and 200000 to 299999 to g2. Of these, 1 to 2000
+/// exist, with 10 each.
+const PLACEMENT: &str = r#"
+[placement]
+mode = "range"
+ranges = [
+  { first = 1, last = 1000, group = "g1" },
+  { first = 1001, last = 2000, group = "g2" },
+  { first = 100000, last = 199999, group = "g1" },
+  { first = 200000, last = 299999, group = "g2" },
+]
+[data_set]
+accounts = 2000
+initial_balance = 10
+[timers]
+leader_timeout = "1s"
+"#;
+
+/// A configuration with this many nodes and these groups.
+pub(crate) fn configuration(nodes: u16, groups: &[&[u16]]) -> String {
+    let mut text = "[cluster]\nname = \"bad-input\"\n".to_owned();
+    (1..=nodes).for_each(|n| text += &format!("[[node]]\nid = \"n{n}\"\n"));
+    for (index, members) in groups.iter().enumerate() {
+        let members: Vec<String> = members.iter().map(|n| format!("\"n{n}\"")).collect();
+        text += &format!("[[group]]\nid = \"g{}\"\nnodes = [{}]\n", index + 1, members.join(", "));
+    }
+    text + PLACEMENT
+}
+
+/// The number in an environment variable, or `usual`.
+pub(crate) fn setting(name: &str, usual: u64) -> u64 {
+    match std::env::var(name) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} must be a number")),
+        Err(_) => usual,
+    }
+}
+
+/// A seed: from the environment, or a new one. Printed with the command that uses it again.
+pub(crate) fn seed(test: &str) -> u64 {
+    let seed = setting("DRACHMA_SEED", drachma::id::random().unwrap() as u64);
+    println!(
+        "seed {seed}; again: DRACHMA_SEED={seed} cargo test --workspace --test cluster {test} -- --include-ignored --nocapture"
+    );
+    seed
+}
+
+/// Polls until a condition holds.
+#[track_caller]
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// A process that is killed when this is dropped.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The directory of a `drachma up --detach`, whose nodes are stopped when this is dropped.
+pub(crate) struct Detached(pub(crate) PathBuf);
+
+impl Drop for Detached {
+    fn drop(&mut self) {
+        let _ = command(&self.0, &["down"]).output();
+    }
+}
+
+/// A running cluster on free ports, in its own directory, used from one thread. Dropping it removes everything.
+pub(crate) struct Rig {
+    // Dropped in this order: connections, nodes, files.
+    pub(crate) client: Client,
+    pub(crate) cluster: LocalCluster,
+    _detached: Option<Detached>,
+    pub(crate) runtime: Runtime,
+    pub(crate) rng: Rng,
+    pub(crate) scratch: Scratch,
+    /// The program that runs its commands.
+    pub(crate) program: PathBuf,
+    // The first processes, for `assert_unharmed`; recorded only by `start_as`.
+    processes: BTreeMap<NodeId, u32>,
+}
+
+impl Rig {
+    /// Nodes n1 to n3 with replicas of g1 and g2 each.
+    pub(crate) fn small(name: &str) -> Rig {
+        Rig::start(name, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]))
+    }
+
+    /// Nine nodes in three groups, with accounts 1 to 9000 by range.
+    pub(crate) fn by_range(name: &str) -> Rig {
+        Rig::start_with(name, Settings::by_range())
+    }
+
+    /// The cluster that this configuration describes.
+    pub(crate) fn start(name: &str, text: &str) -> Rig {
+        Rig::start_as(Path::new(BINARY), name, text)
+    }
+
+    /// The same with nodes that run `executable`.
+    pub(crate) fn start_as(executable: &Path, name: &str, text: &str) -> Rig {
+        let mut rig =
+            Rig::new(executable, name, Settings::parse(text, "cluster.toml").expect("a valid configuration"), false);
+        rig.processes = rig.pids();
+        rig
+    }
+
+    /// The cluster with these settings.
+    pub(crate) fn start_with(name: &str, settings: Settings) -> Rig {
+        Rig::new(Path::new(BINARY), name, settings, false)
+    }
+
+    /// The cluster that this configuration describes, with TLS and HTTP; see [`Rig::http`] and [`Rig::tokens`].
+    pub(crate) fn with_http(name: &str, text: &str) -> Rig {
+        let settings =
+            Settings::parse(text, "cluster.toml").expect("a valid configuration").with_tls(TlsMode::Required);
+        let mut rig = Rig::new(Path::new(BINARY), name, settings, true);
+        rig.processes = rig.pids();
+        rig
+    }
+
+    /// Formats and starts the nodes, and waits until every group has a leader.
+    fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> Rig {
+        let scratch = Scratch::new(name);
+        let options = LocalOptions { executable: Some(executable.into()), ..LocalOptions::embedded() };
+        let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
+        if http {
+            cluster.enable_http().expect("free ports");
+        }
+        cluster.format_all().expect("formatted");
+        Rig::launch(name, scratch, cluster)
+    }
+
+    /// The cluster whose `cluster.toml` and `data` are in this directory already, with HTTP.
+    pub(crate) fn resume(name: &str, scratch: Scratch) -> Rig {
+        let settings = Settings::load(Some(&scratch.0.join("cluster.toml"))).expect("a valid configuration");
+        let options = LocalOptions { executable: Some(BINARY.into()), ..LocalOptions::embedded() };
+        let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
+        cluster.join().expect("readable directories");
+        cluster.enable_http().expect("free ports");
+        Rig::launch(name, scratch, cluster)
+    }
+
+    /// The cluster that another program founds with `up --detach`. That program also runs the commands.
+    pub(crate) fn up_as(program: &Path, name: &str, text: &str) -> Rig {
+        let scratch = Scratch::new(name);
+        scratch.file("cluster.toml", text);
+        let detached = Detached(scratch.0.clone());
+        let output = command_as(program, &scratch.0, &["up", "--detach", "--timeout", "60s"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let data = scratch.0.join("data");
+        let settings = Settings::load(Some(&data.join("cluster.toml"))).expect("a valid configuration");
+        let cluster = LocalCluster::attach(settings, data).expect("a cluster");
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
+        let (rng, program) = (Rng::new(seed(name)), program.into());
+        Rig { client, cluster, _detached: Some(detached), runtime, rng, scratch, program, processes: BTreeMap::new() }
+    }
+
+    fn launch(name: &str, scratch: Scratch, mut cluster: LocalCluster) -> Rig {
+        let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(bring_up(&mut cluster));
+        // It needs all its nodes only for its founding.
+        until("the placement group is founded", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
+        let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
+        Rig {
+            client,
+            cluster,
+            _detached: None,
+            runtime,
+            rng,
+            scratch,
+            program: BINARY.into(),
+            processes: BTreeMap::new(),
+        }
+    }
+
+    /// Waits until a condition holds; clients and nodes continue meanwhile.
+    pub(crate) fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
+        let end = Instant::now() + PATIENCE;
+        self.block_on(async {
+            while !is_so() {
+                assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+                tokio::time::sleep(PAUSE).await;
+            }
+        });
+    }
+
+    /// Starts every node that is down, and waits until every group has a leader.
+    pub(crate) fn start_all(&mut self) {
+        self.runtime.block_on(bring_up(&mut self.cluster));
+    }
+
+    /// Starts the cluster that `drachma recover` has made in this directory, in place of the stopped one. Keep the returned old
+    /// cluster: it reserves the ports, which the new one has, too.
+    #[must_use]
+    pub(crate) fn start_recovered(&mut self, directory: &Path) -> LocalCluster {
+        let settings = Settings::load(Some(&directory.join("cluster.toml"))).unwrap();
+        let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
+        let cluster = LocalCluster::create(settings.clone(), settings.data_dir().to_owned(), options).unwrap();
+        let old = std::mem::replace(&mut self.cluster, cluster);
+        self.cluster.join().unwrap();
+        self.start_all();
+        self.client = self.connect(0, Some(PATIENCE));
+        old
+    }
+
+    /// Starts one node and waits until it has caught up.
+    pub(crate) fn start_node(&mut self, node: NodeId) {
+        self.cluster.start(node).unwrap();
+        self.runtime.block_on(async {
+            self.cluster.wait_ready(node, PATIENCE).await.unwrap();
+            // A debug build takes a long time for a snapshot, and other clusters may be running at the same time.
+            assert!(self.cluster.wait_caught_up(node, 4 * PATIENCE).await, "{node} has not caught up");
+        });
+    }
+
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.cluster.settings().groups().iter().map(|group| group.id).collect()
+    }
+
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
+    }
+
+    fn pids(&self) -> BTreeMap<NodeId, u32> {
+        self.nodes().into_iter().map(|node| (node, self.pid(node))).collect()
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.cluster.settings().nodes().iter().map(|node| node.id).collect()
+    }
+
+    pub(crate) fn address(&self, node: NodeId) -> String {
+        self.cluster.settings().node_address(node).expect("a node of the cluster").to_owned()
+    }
+
+    /// Sends a request to one node until it responds.
+    pub(crate) fn ask(&self, node: NodeId, group: u16, call: OperatorCall) -> OperatorAnswer {
+        let end = Instant::now() + PATIENCE;
+        loop {
+            // A connection to a killed process is only found to be broken when it is used again.
+            match self.block_on(self.client.operator(node, GroupId(group), call.clone(), PATIENCE)) {
+                Ok(answer) => return answer,
+                Err(error) => assert!(Instant::now() < end, "{node}: {error}"),
+            }
+        }
+    }
+
+    /// The status of a node's replica of a group.
+    pub(crate) fn replica(&self, node: NodeId, group: u16) -> ReplicaStatus {
+        match self.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})) {
+            OperatorAnswer::ReplicaStatus(status) => status,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// A node's own copy of the cluster map.
+    pub(crate) fn map_of(&self, node: NodeId) -> ClusterMap {
+        match self.ask(node, GroupId::NONE.0, OperatorCall::Cluster(NoArguments {})) {
+            OperatorAnswer::Cluster(page) => page.map,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// A node's process id, as reported by the node.
+    pub(crate) fn pid(&self, node: NodeId) -> u32 {
+        match self.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) {
+            OperatorAnswer::NodeStatus(status) => status.process,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The same, to send signals.
+    pub(crate) fn process(&self, node: NodeId) -> Pid {
+        Pid::from_raw(self.pid(node) as i32).expect("not 0")
+    }
+
+    /// The value of a node's counter.
+    pub(crate) fn count(&self, node: NodeId, name: &str) -> u64 {
+        counter(self.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})), name)
+    }
+
+    pub(crate) fn leader(&mut self, group: u16) -> NodeId {
+        self.await_leader(GroupId(group), None)
+    }
+
+    pub(crate) fn members(&self, group: GroupId) -> Vec<NodeId> {
+        self.cluster.settings().group(group).unwrap().nodes.clone()
+    }
+
+    /// The leader of the group, as soon as there is one other than `not`.
+    pub(crate) fn await_leader(&mut self, group: GroupId, not: Option<NodeId>) -> NodeId {
+        let end = Instant::now() + PATIENCE;
+        let found = self.runtime.block_on(async {
+            loop {
+                match self.cluster.leader_of(group).await {
+                    Some(node) if Some(node) != not => return Some(node),
+                    _ if Instant::now() >= end => return None,
+                    _ => tokio::time::sleep(PAUSE).await,
+                }
+            }
+        });
+        found.unwrap_or_else(|| {
+            let running = self.cluster.running();
+            for node in self.members(group) {
+                println!("{node}: running {}", running.contains(&node));
+                println!("  {:?}", self.try_ask(node, group, OperatorCall::LeaderStatus(NoArguments {})));
+                println!("  {:?}", self.try_ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})));
+            }
+            panic!("{group} finds no leader other than {not:?}")
+        })
+    }
+
+    /// A client with its own connection, which contacts the node at this index of the configuration first.
+    pub(crate) fn connect(&self, first: usize, deadline: Option<Duration>) -> Client {
+        self.block_on(connect(&self.cluster, first, deadline))
+    }
+
+    /// Sends a request to one node, once; `None` if it does not respond soon.
+    pub(crate) fn try_ask(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Option<OperatorAnswer> {
+        self.block_on(self.client.operator(node, group, call, ANSWER)).ok()
+    }
+
+    /// The chosen entries of a log that no snapshot has shortened.
+    pub(crate) fn entries(&self, node: NodeId, group: GroupId) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        loop {
+            let call = OperatorCall::Log(PageCall { from: entries.len() as u64, limit: 256 });
+            let Some(OperatorAnswer::Log(page)) = self.try_ask(node, group, call) else {
+                panic!("{node} does not tell its log")
+            };
+            entries.extend(page.entries.iter().map(|bytes| from_slice::<Entry>(bytes).unwrap()));
+            if page.entries.is_empty() || entries.len() as u64 >= page.chosen.0 {
+                return entries;
+            }
+        }
+    }
+
+    /// The transactions in doubt at one replica.
+    pub(crate) fn in_doubt(&self, node: NodeId, group: GroupId) -> Option<InDoubtPage> {
+        match self.try_ask(node, group, OperatorCall::InDoubt(NoArguments {}))? {
+            OperatorAnswer::InDoubt(page) => Some(page),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = command_as(&self.program, &self.scratch.0, &["--config"]);
+        command.arg(self.cluster.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a command on this cluster.
+    pub(crate) fn cli(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().expect("the binary runs")
+    }
+
+    /// Starts a command line, and does not wait for it.
+    pub(crate) fn spawn(&self, line: &str) -> Child {
+        let mut command = self.command(&line.split(' ').collect::<Vec<_>>());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs")
+    }
+
+    /// Runs a command line that must end with this status. Returns standard output, then standard error.
+    pub(crate) fn says(&self, status: i32, line: &str) -> String {
+        let timeout = if status == 3 { "1s" } else { "30s" };
+        let words: Vec<&str> = line.split(' ').chain(["--timeout", timeout]).collect();
+        let output = self.cli(&words);
+        let said = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{line}:\n{said}");
+        said
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&self, status: i32, line: &str, part: &str) {
+        let said = self.says(status, line);
+        assert!(said.contains(part), "{line}: no `{part}` in:\n{said}");
+    }
+
+    /// A new connection, before Hello. With TLS it is the owner's.
+    pub(crate) fn line(&self, node: NodeId) -> Line {
+        match self.cluster.settings().tls_mode() {
+            TlsMode::Off => Line::open(&self.address(node)),
+            TlsMode::Both | TlsMode::Required => self.line_as("owner", node),
+        }
+    }
+
+    /// A connection that has sent Hello as a client.
+    pub(crate) fn caller(&self, node: NodeId) -> Line {
+        let mut line = self.line(node);
+        line.hello();
+        line
+    }
+}
+
+/// A transfer of ledger 1.
+pub(crate) fn transfer(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
+    let (id, debit, credit) = (TransferId(id), AccountId(debit), AccountId(credit));
+    Transfer { id, debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
+}
+
+/// The value of a counter in a node's status.
+fn counter(answer: OperatorAnswer, name: &str) -> u64 {
+    let OperatorAnswer::NodeStatus(status) = answer else { panic!("{answer:?}") };
+    status.counters.iter().find(|counter| counter.name == name).expect("a counter").value
+}
+
+async fn bring_up(local: &mut LocalCluster) {
+    local.start_all().unwrap();
+    let settings = local.settings().clone();
+    for node in settings.nodes() {
+        local.wait_ready(node.id, PATIENCE).await.unwrap();
+    }
+    let groups: Vec<GroupId> = settings.groups().iter().map(|group| group.id).collect();
+    assert!(local.wait_leaders(&groups, PATIENCE).await, "a group finds no leader");
+}
+
+async fn connect(local: &LocalCluster, first: usize, deadline: Option<Duration>) -> Client {
+    let mut endpoints = local.endpoints();
+    endpoints.rotate_left(first);
+    let options = Options { endpoints, ..local.client_options(deadline) };
+    Client::connect(options).await.unwrap()
+}
