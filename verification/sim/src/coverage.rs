@@ -161,6 +161,8 @@ const GROWTH: &[&str] = &[
     "deposed placer orders",
     "placement group replaced",
     "access list stored",
+    "erasure checked",
+    "erasure had no deadline",
     "accounts moved",
     "node upgraded",
     "node downgraded",

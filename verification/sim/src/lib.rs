@@ -11,7 +11,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`run`] | a seed from the draw to the verdict; hunting over many seeds |
+//! | [`run`], [`ending`] | a seed from the draw to the verdict; hunting over many seeds |
 //! | [`plan`], [`shrink`] | a seed with parts left out; the smallest plan that still fails |
 //! | [`failover`] | how long a group is unavailable after losing its leader |
 //! | [`world`] | the event queue; running the roles and carrying out their effects and the faults |
@@ -31,6 +31,7 @@ pub mod clock;
 pub mod coverage;
 pub mod disk;
 mod draw;
+pub mod ending;
 pub mod failover;
 pub mod faults;
 pub mod greedy_client;

@@ -113,7 +113,7 @@ pub fn by_trial(bug: Bug, trial: fn()) -> Option<Violation> {
     Some(Violation { checker: "trial", class: Class::Safety, text })
 }
 
-/// Plants a bug and looks for it. Seeds that also fail without the bug are ignored. A bug that only a model or a trial
+/// Plants a bug and looks for it. Seeds that do not pass without the bug are ignored. A bug that only a model or a trial
 /// finds has seed 0, after 0 seeds.
 #[expect(clippy::disallowed_methods, reason = "the duration of a hunt does not affect any run")]
 pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
@@ -134,7 +134,7 @@ pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
         }
         let left = Seeds { from, count: end - from, ..seeds };
         let Some((seed, violation)) = look(simulation, bug, left) else { break None };
-        if without_bug(simulation, &overrides(bug), Seeds { from: seed, count: 1, threads: 1 }).is_none() {
+        if passes_without_bug(simulation, &Plan { seed, with: overrides(bug) }) {
             break Some((seed, violation));
         }
         from = seed + 1;
@@ -168,14 +168,9 @@ fn by_plan(bug: Bug, seed: u64) -> Option<Violation> {
     with.filter(|_| without.is_none())
 }
 
-/// Runs seeds without any planted bug; returns the first one that fails.
-pub fn control(simulation: &Simulation<'_>, seeds: Seeds) -> Option<(u64, Violation)> {
-    without_bug(simulation, &Overrides::default(), seeds)
-}
-
-fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> Option<(u64, Violation)> {
+fn passes_without_bug(simulation: &Simulation<'_>, plan: &Plan) -> bool {
     let _planting = Planting::new(None);
-    first(simulation, with, seeds, |_| true)
+    simulation.run_plan(plan, Keep::NOTHING, u64::MAX).ending.has_passed()
 }
 
 /// Only plain transfers and reads, and no operators.
@@ -399,7 +394,7 @@ fn first(
                 return;
             }
             let outcome = simulation.run_plan(&Plan { seed, with: with.clone() }, Keep::lines(0), u64::MAX);
-            let Some(violation) = outcome.violation.filter(&wanted) else { continue };
+            let Some(violation) = outcome.ending.violation().cloned().filter(&wanted) else { continue };
             let mut best = lock();
             if best.as_ref().is_none_or(|(found, _)| seed < *found) {
                 *best = Some((seed, violation));

@@ -91,9 +91,9 @@ impl Outcome {
     /// The viewer page of a run that has kept its rows ([`Keep::rows`](crate::trace::Keep::rows)). The rows move into
     /// the page.
     pub fn page(&mut self, plan: &Plan) -> Page {
-        let verdict = match &self.violation {
+        let verdict = match self.ending.violation() {
             Some(Violation { checker, class, text }) => (format!("{checker} ({class})"), text.clone(), true),
-            None => ("nothing found".to_owned(), String::new(), false),
+            None => (self.ending.to_string(), String::new(), false),
         };
         let note = format!(
             "The trace is larger than --trace-limit allows: the first {} rows are left out, the last {} are here.",

@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::checkers::{Checkers, Class, Violation};
 use crate::coverage::{Coverage, Kind, READINGS};
+use crate::ending::{Ending, NotJudged};
 use crate::faults::Swarm;
 use crate::node::Assembly;
 use crate::plan::{Overrides, Plan};
@@ -127,7 +128,7 @@ pub struct Progress {
 impl Progress {
     fn add(&self, outcome: &Outcome) {
         self.seeds.fetch_add(1, Ordering::Relaxed);
-        self.failed.fetch_add(outcome.violation.is_some().into(), Ordering::Relaxed);
+        self.failed.fetch_add(outcome.ending.has_failed().into(), Ordering::Relaxed);
         self.events.fetch_add(outcome.events, Ordering::Relaxed);
         self.length.fetch_add(outcome.length, Ordering::Relaxed);
     }
@@ -147,19 +148,6 @@ impl Simulation<'_> {
         world.keep(keep).until_bored(most_events).run()
     }
 
-    /// Runs one seed; if it fails, runs it again with its trace.
-    ///
-    /// # Errors
-    /// The failure with its trace.
-    pub fn check(&self, seed: u64) -> Result<Outcome, Box<Failure>> {
-        let plan = Plan::of(seed);
-        let outcome = self.run_plan(&plan, Keep::NOTHING, u64::MAX);
-        match &outcome.violation {
-            None => Ok(outcome),
-            Some(violation) => Err(Box::new(self.explain(&plan, &outcome, violation, LINES, None))),
-        }
-    }
-
     /// Prepares the report of a failed run: shrinks it if requested, then runs it again with its trace.
     pub fn explain(
         &self,
@@ -172,8 +160,8 @@ impl Simulation<'_> {
         let shrunk = shrinking.and_then(|(limits, stop)| shrink(self, plan, outcome, limits, stop));
         let smallest = shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan);
         let again = self.run_plan(smallest, Keep::lines(lines), u64::MAX);
-        let violation = match again.violation {
-            Some(found) if (found.checker, found.class) == (violation.checker, violation.class) => found,
+        let violation = match again.ending {
+            Ending::Failed(found) if (found.checker, found.class) == (violation.checker, violation.class) => found,
             _ => {
                 let text =
                     format!("another run of it ends otherwise: the simulator is not deterministic; {violation:?}");
@@ -211,8 +199,7 @@ impl Simulation<'_> {
                 let outcome = self.run_plan(&plan, Keep::NOTHING, u64::MAX);
                 hunt.progress.add(&outcome);
                 summary.add(plan.seed, &outcome);
-                let Some(violation) = &outcome.violation else { continue };
-                summary.failed.push((plan.seed, violation.clone()));
+                let Some(violation) = outcome.ending.violation() else { continue };
                 let key = (violation.checker, violation.class as u8);
                 let is_first = told.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
                 report(&self.explain_one(hunt, &plan, &outcome, violation, is_first));
@@ -231,6 +218,7 @@ impl Simulation<'_> {
             all
         });
         summary.failed.sort_by_key(|(seed, _)| *seed);
+        summary.not_judged.sort_by_key(|(seed, _)| *seed);
         summary
     }
 
@@ -272,8 +260,8 @@ pub struct Summary {
     pub committed: u64,
     /// Reads that were answered.
     pub reads: u64,
-    /// Runs with a group that could not recover even with all nodes healed. Their ends are not checked for liveness.
-    pub hopeless: u64,
+    /// The seeds that neither passed nor failed, with the reasons.
+    pub not_judged: Vec<(u64, NotJudged)>,
     /// The longest recovery after the healing, in simulated microseconds, and its seed.
     pub longest_rest: (u64, u64),
     /// The longest recovery relative to the bound of its run, in thousandths, and its seed.
@@ -287,18 +275,35 @@ pub struct Summary {
 impl Summary {
     fn add(&mut self, seed: u64, outcome: &Outcome) {
         let history = &outcome.history;
-        self.passed += u64::from(outcome.violation.is_none());
         self.length += outcome.length;
         self.events += outcome.events;
         self.transfers += history.transfers.len() as u64;
         self.committed += history.transfers.values().filter(|record| record.committed_at().is_some()).count() as u64;
         self.reads += history.reads.len() as u64;
-        self.hopeless += u64::from(outcome.hopeless);
         self.coverage.merge(&outcome.coverage);
-        if !outcome.hopeless && outcome.violation.is_none() {
-            self.longest_rest = self.longest_rest.max((outcome.rest, seed));
-            self.tightest_rest = self.tightest_rest.max((outcome.rest * 1000 / outcome.bound.max(1), seed));
+        match &outcome.ending {
+            Ending::Passed(_) => {
+                self.passed += 1;
+                self.longest_rest = self.longest_rest.max((outcome.rest, seed));
+                self.tightest_rest = self.tightest_rest.max((outcome.rest * 1000 / outcome.bound.max(1), seed));
+            }
+            Ending::Failed(violation) => self.failed.push((seed, violation.clone())),
+            Ending::NotJudged(reason) => self.not_judged.push((seed, *reason)),
         }
+    }
+
+    /// The number of seeds that have run.
+    pub fn seeds(&self) -> u64 {
+        self.passed + self.failed.len() as u64 + self.not_judged.len() as u64
+    }
+
+    /// Whether so few seeds were judged that the hunt proves nothing.
+    ///
+    /// Now and then the faults of a seed destroy a group, so 2 % of the seeds may lack a verdict, and two more for the
+    /// sake of short hunts: 4 of 100, for example. In any case, most seeds must have one.
+    pub fn is_inconclusive(&self) -> bool {
+        let not_judged = self.not_judged.len() as u64;
+        not_judged > 2 + self.seeds() / 50 || 2 * not_judged >= self.seeds()
     }
 
     fn merge(&mut self, other: Summary) {
@@ -308,7 +313,7 @@ impl Summary {
         self.transfers += other.transfers;
         self.committed += other.committed;
         self.reads += other.reads;
-        self.hopeless += other.hopeless;
+        self.not_judged.extend(other.not_judged);
         self.coverage.merge(&other.coverage);
         self.longest_rest = self.longest_rest.max(other.longest_rest);
         self.tightest_rest = self.tightest_rest.max(other.tightest_rest);
@@ -325,12 +330,14 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.coverage)?;
-        let (failed, seconds) = (self.failed.len(), self.length / 1_000_000);
         write!(
             f,
-            "{} seeds passed, {failed} failed; {seconds} simulated seconds, {} events; ",
-            self.passed, self.events
+            "{} seeds passed, {} failed, {} not judged; ",
+            self.passed,
+            self.failed.len(),
+            self.not_judged.len()
         )?;
+        write!(f, "{} simulated seconds, {} events; ", self.length / 1_000_000, self.events)?;
         writeln!(f, "{} transfers ({} committed), {} reads", self.transfers, self.committed, self.reads)?;
         for (kind, names) in [(Kind::PaymentSeeds, COMMITS), (Kind::BooksSeeds, READINGS)] {
             let seeds = names.iter().map(|name| format!("{name} {}", self.coverage.count(kind, name)));
@@ -342,14 +349,26 @@ impl fmt::Display for Summary {
         let (rest, seed) = self.longest_rest;
         write!(f, "longest time to come to rest: {:.3} s (seed {seed}), ", rest as f64 / 1e6)?;
         let (share, seed) = self.tightest_rest;
-        write!(f, "at most {}.{} % of a run's bound (seed {seed}); ", share / 10, share % 10)?;
-        write!(f, "{} hopeless: too many disks were lost to ask for an end", self.hopeless)
+        write!(f, "at most {}.{} % of a run's bound (seed {seed})", share / 10, share % 10)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn too_many_seeds_without_a_verdict_make_a_hunt_inconclusive() {
+        let is_inconclusive = |passed, not_judged| {
+            let not_judged = vec![(1, NotJudged::TooManyDisksLost); not_judged];
+            Summary { passed, not_judged, ..Summary::default() }.is_inconclusive()
+        };
+        assert!(!is_inconclusive(1, 0));
+        assert!(!is_inconclusive(96, 4));
+        assert!(is_inconclusive(95, 5));
+        assert!(is_inconclusive(1, 1));
+        assert!(is_inconclusive(0, 0));
+    }
 
     #[test]
     fn the_worst_of_several_failures_is_told() {

@@ -103,7 +103,7 @@ pub fn shrink(
     limits: Limits,
     stop: &AtomicBool,
 ) -> Option<Shrunk> {
-    let violation = outcome.violation.as_ref()?;
+    let violation = outcome.ending.violation()?;
     let mut search = Search {
         simulation,
         stop,
@@ -175,7 +175,7 @@ impl Search<'_> {
     }
 
     fn is_wanted(&self, outcome: &Outcome) -> bool {
-        outcome.violation.as_ref().is_some_and(|found| (found.checker, found.class) == self.wanted)
+        outcome.ending.violation().is_some_and(|found| (found.checker, found.class) == self.wanted)
     }
 
     /// With less time to recover, a healthy run would fail, too. So this one must also fail with the original time.

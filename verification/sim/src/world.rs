@@ -65,6 +65,7 @@ use crate::clock::Clock;
 use crate::coverage::Coverage;
 use crate::disk::Crash;
 use crate::draw::permille;
+use crate::ending::{Ending, NotJudged};
 use crate::faults::{Fall, Injector, Point, Swarm};
 use crate::greedy_client::GreedyClient;
 use crate::history::History;
@@ -167,7 +168,8 @@ pub struct World<'a> {
     history: History,
     trace: Trace,
     coverage: Coverage,
-    violation: Option<Violation>,
+    // The verdict, if the run were to stop now.
+    ending: Ending,
     // The number of events after which the run is abandoned.
     patience: u64,
     strike: Option<strike::Strike>,
@@ -179,8 +181,8 @@ pub struct World<'a> {
 /// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The violation that ended it.
-    pub violation: Option<Violation>,
+    /// Whether it has passed.
+    pub ending: Ending,
     /// Equal for equal runs.
     pub hash: u64,
     /// The number of events.
@@ -193,8 +195,6 @@ pub struct Outcome {
     pub rest: u64,
     /// The longest permitted recovery, in simulated microseconds.
     pub bound: u64,
-    /// Some group could not recover even with all nodes healed, so liveness was not checked.
-    pub hopeless: bool,
     /// The counts of everything that happened: faults, messages, transitions, timers, events of roles.
     pub coverage: Coverage,
     /// The requests and responses of the clients.
@@ -265,7 +265,7 @@ impl<'a> World<'a> {
             history: History { has_users: swarm.rights.is_some(), ..History::default() },
             trace: Trace::new(Keep::lines(lines)),
             coverage: Coverage::default(),
-            violation: None,
+            ending: Ending::NotJudged(NotJudged::Unfinished),
             patience: u64::MAX,
             strike: None,
             scripted: None,
@@ -291,9 +291,9 @@ impl<'a> World<'a> {
     /// in a second world.
     pub fn run(mut self) -> Outcome {
         self.play();
-        let is_whole = self.violation.is_none() && !self.hopeless && self.trace.events() < self.patience;
         let recovered = self.newest.disasters.to_restore();
-        let restores = is_whole && self.swarm.restores && (recovered.is_some() || !self.history.backup.is_empty());
+        let restores =
+            self.ending.has_passed() && self.swarm.restores && (recovered.is_some() || !self.history.backup.is_empty());
         let (mut rng, has_text) = (self.rng.fork(), !self.trace.has_states());
         let mut outcome = self.outcome();
         if restores {
@@ -367,16 +367,20 @@ impl<'a> World<'a> {
         self.at(self.now + SAMPLE_EVERY, Event::BreakLink);
         self.schedule_fault();
         decay::begin(self);
-        while self.violation.is_none() && self.trace.events() < self.patience {
+        while !self.ending.has_failed() && self.trace.events() < self.patience {
             let Some((at, event)) = self.queue.pop() else { break };
             self.now = at;
             if matches!(event, Event::Rest) && self.is_finished() {
-                break;
+                return;
             }
             self.happen(event);
             if self.trace.events() > EVENT_LIMIT {
                 self.fail("world", Class::Liveness, "a role spins: too many events".to_owned());
             }
+        }
+        // The checks of erasure and of a corrupted state follow the final checks, and may have been cut short.
+        if !self.ending.has_failed() {
+            self.ending = Ending::NotJudged(NotJudged::Unfinished);
         }
     }
 
@@ -384,13 +388,12 @@ impl<'a> World<'a> {
         let rested = self.altered.as_ref().map_or(self.now, |altered| altered.rested);
         let rested = self.newest.erasure.as_ref().map_or(rested, |deadline| deadline.rested);
         Outcome {
-            violation: self.violation,
+            ending: self.ending,
             hash: self.trace.hash(),
             events: self.trace.events(),
             length: self.now,
             rest: rested.saturating_sub(self.since + self.swarm.safety),
             bound: self.swarm.bound(),
-            hopeless: self.hopeless,
             coverage: self.coverage,
             history: self.history,
             faults: self.injector.drawn(),
@@ -408,9 +411,11 @@ impl<'a> World<'a> {
     }
 
     fn check(&mut self, found: Result<(), Violation>) {
-        if let (Err(violation), None) = (found, &self.violation) {
+        if let Err(violation) = found
+            && !self.ending.has_failed()
+        {
             self.trace.violation(self.now, &violation);
-            self.violation = Some(violation);
+            self.ending = Ending::Failed(violation);
         }
     }
 
@@ -665,7 +670,7 @@ impl<'a> World<'a> {
         while self.is_current(node, boot)
             && !self.nodes[node].paused
             && !self.nodes[node].busy
-            && self.violation.is_none()
+            && !self.ending.has_failed()
         {
             let Some(role_slot) = self.nodes[node].next_role_slot() else { return };
             let waiting = self.nodes[node].role_slots[role_slot].mailbox.len();

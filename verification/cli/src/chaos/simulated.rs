@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
+use drachma_sim::ending::Ending;
 use drachma_sim::history::History;
 use drachma_sim::roles::REAL;
 use drachma_sim::run::LINES;
@@ -32,24 +33,24 @@ pub(super) fn run(plan: &Plan) -> Report {
     let (outcome, performed) = simulate(plan, 0);
     let micros = Duration::from_micros;
     let event = |(at, length, text)| Event { at: micros(at), length: Some(micros(length)), text };
-    let found = match &outcome.violation {
-        Some(violation) => {
+    let simulator = match &outcome.ending {
+        Ending::Failed(_) => {
             // Formatting a trace takes a quarter of the time, so only a run that failed is repeated with one. Lines are
             // shortened, because long batches in hexadecimal are useless.
             let (again, _) = simulate(plan, LINES);
             again.lines.iter().for_each(|line| eprintln!("{}", line.chars().take(400).collect::<String>()));
-            Err(format!("{} ({}): {}", violation.checker, violation.class, violation.text))
+            Verdict::of("simulator", Err(outcome.ending.to_string()))
         }
-        None => {
+        Ending::NotJudged(_) => {
+            Verdict { checker: "simulator", state: State::Undecided, text: outcome.ending.to_string() }
+        }
+        Ending::Passed(_) => {
             let names = (REAL.checkers)().names().join(", ");
-            Ok(format!("at rest {} after the last fault ended; {names} hold", shown(micros(outcome.rest))))
+            let rest = shown(micros(outcome.rest));
+            Verdict::of("simulator", Ok(format!("at rest {rest} after the last fault ended; {names} hold")))
         }
     };
-    let mut verdicts = vec![Verdict::of("simulator", found), judgement::judge(&clients::of(&outcome.history))];
-    if outcome.hopeless {
-        let text = "a group has lost too many disks to recover: the final state was not checked".to_owned();
-        verdicts.push(Verdict { checker: "liveness", state: State::Undecided, text });
-    }
+    let verdicts = vec![simulator, judgement::judge(&clients::of(&outcome.history))];
     let mut report = Report {
         script: file.clone(),
         otherwise: otherwise.clone(),

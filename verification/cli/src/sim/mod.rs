@@ -28,15 +28,16 @@ use watch::Watch;
 /// `drachma sim`.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Exit status: 0 nothing found; 1 safety violated; 4 a cluster did not come to rest (liveness); 5 an \
-                  assertion failed; if several apply, the first of 1, 5, 4; 2 wrong usage; 130 interrupted."
+    after_help = "Exit status: 0 passed; 1 safety violated; 4 a cluster did not come to rest (liveness); 5 an assertion \
+                  failed; 3 the seed, or too many seeds, could not be judged; if several apply, the first of 1, 5, 4, 3; \
+                  2 wrong usage; 130 interrupted."
 )]
 pub(crate) struct SimArgs {
     /// Run only this seed, and print the trace if it fails
     #[arg(long, value_name = "SEED")]
     pub seed: Option<u64>,
     /// Number of seeds to run [default: 100]
-    #[arg(long, value_name = "COUNT", conflicts_with = "seed")]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..), conflicts_with = "seed")]
     pub seeds: Option<u64>,
     /// First seed
     #[arg(long, value_name = "SEED", default_value_t = 0, conflicts_with = "seed")]
@@ -63,7 +64,7 @@ pub(crate) struct SimArgs {
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = units::parse)]
     pub shrink_for: Duration,
     /// Instead measure the downtime of a group that loses its leader, this many times
-    #[arg(long, value_name = "COUNT", conflicts_with_all = ["seed", "seeds", "with", "trace"])]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["seed", "seeds", "with", "trace"])]
     pub failovers: Option<u64>,
     /// Instead count the messages of idle clusters with this many groups, and of a shard's move, such as `3,30,100`
     #[arg(
@@ -75,7 +76,7 @@ pub(crate) struct SimArgs {
     )]
     pub scale: Vec<u16>,
     /// Check that planted bugs are found, these or all, one at a time; with `--seed` and one name, run that seed as its hunt
-    /// does, unless `--with` replaces the hunt's options. Needs a build with the feature `planted`
+    /// does, unless `--with` replaces the hunt's options. Needs a debug build, or one with the feature `planted`
     #[arg(long, value_name = "NAME", num_args = 0..)]
     pub planted: Option<Vec<String>>,
 }
@@ -155,13 +156,11 @@ fn limits(args: &SimArgs) -> Option<Limits> {
     (!args.no_shrink).then(|| Limits { time: args.shrink_for, ..Limits::default() })
 }
 
-fn exit_of(worst: Option<Class>, stop: &AtomicBool) -> Exit {
-    match worst {
-        Some(Class::Safety) => Exit::Failed,
-        Some(Class::Crash) => Exit::Crashed,
-        Some(Class::Liveness) => Exit::Stuck,
-        None if stop.load(Ordering::Relaxed) => Exit::Interrupted,
-        None => Exit::Done,
+fn exit_of(class: Class) -> Exit {
+    match class {
+        Class::Safety => Exit::Failed,
+        Class::Crash => Exit::Crashed,
+        Class::Liveness => Exit::Stuck,
     }
 }
 
@@ -187,7 +186,12 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
     });
     let totals = Totals { count, seconds: began.elapsed().as_secs_f64(), threads, from: args.from };
     output::line(report::summary(&summary, &totals, format))?;
-    Ok(if stop.load(Ordering::Relaxed) { Exit::Interrupted } else { exit_of(summary.worst(), stop) })
+    Ok(match summary.worst() {
+        _ if stop.load(Ordering::Relaxed) => Exit::Interrupted,
+        Some(class) => exit_of(class),
+        None if summary.is_inconclusive() => Exit::Unavailable,
+        None => Exit::Done,
+    })
 }
 
 fn one(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> Outcome {
@@ -209,16 +213,19 @@ fn one(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> Outcom
             eprintln!("{}: {}", path.display(), report::left_out(&run, args.trace_limit));
         }
     }
-    let Some(violation) = &run.violation else {
+    let Some(violation) = run.ending.violation() else {
         let shown = args.lines.unwrap_or(0).min(run.lines.len());
         output::line(report::run(plan, &run, &run.lines[run.lines.len() - shown..], format))?;
-        return Ok(exit_of(None, stop));
+        if stop.load(Ordering::Relaxed) {
+            return Ok(Exit::Interrupted);
+        }
+        return Ok(if run.ending.has_passed() { Exit::Done } else { Exit::Unavailable });
     };
     // With `--with` the run was shrunk already or chosen by hand, so it is shown unchanged.
     let shrinking = limits(args).filter(|_| args.with.is_empty()).map(|limits| (limits, stop));
     let failure = REAL.explain(plan, &run, violation, lines, shrinking);
     output::line(report::failure(&failure, format))?;
-    Ok(exit_of(Some(failure.violation.class), stop))
+    Ok(exit_of(failure.violation.class))
 }
 
 fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
@@ -236,10 +243,7 @@ fn write_trace(file: File, plan: &Plan, run: &Run, limit: usize) -> std::io::Res
     }
     writeln!(out, "# {plan}: {} events, trace {:016x}", run.events, run.hash)?;
     run.lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
-    match &run.violation {
-        Some(violation) => writeln!(out, "# {} ({}): {}", violation.checker, violation.class, violation.text)?,
-        None => writeln!(out, "# nothing found")?,
-    }
+    writeln!(out, "# {}", run.ending)?;
     out.flush()
 }
 

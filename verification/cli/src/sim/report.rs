@@ -53,10 +53,11 @@ pub(super) fn failure(failure: &Failure, format: Format) -> String {
 }
 
 pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> String {
-    let seeds = summary.passed + summary.failed.len() as u64;
+    let seeds = summary.seeds();
     let (hours, rate) = (summary.length as f64 / 3.6e9, seeds as f64 / totals.seconds.max(0.001));
     if format == Format::Json {
         let failed: Vec<u64> = summary.failed.iter().map(|(seed, _)| *seed).collect();
+        let not_judged: Vec<u64> = summary.not_judged.iter().map(|(seed, _)| *seed).collect();
         return json!({
             "kind": "summary",
             "from": totals.from,
@@ -64,6 +65,8 @@ pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> Str
             "asked_for": totals.count,
             "passed": summary.passed,
             "failed": failed,
+            "not_judged": not_judged,
+            "inconclusive": summary.is_inconclusive(),
             "simulated_us": summary.length,
             "events": summary.events,
             "transfers": summary.transfers,
@@ -74,7 +77,6 @@ pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> Str
             "threads": totals.threads,
             "counts": counts(&summary.coverage),
             "never_happened": summary.coverage.zeros().iter().map(|(_, name)| *name).collect::<Vec<_>>(),
-            "hopeless": summary.hopeless,
             "longest_rest_us": summary.longest_rest.0,
         })
         .to_string();
@@ -84,6 +86,12 @@ pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> Str
     for (seed, violation) in &summary.failed {
         let _ = writeln!(text, "seed {seed}: {} ({})", violation.checker, violation.class);
     }
+    for (seed, reason) in &summary.not_judged {
+        let _ = writeln!(text, "seed {seed}: not judged, because {reason}");
+    }
+    if summary.is_inconclusive() {
+        let _ = writeln!(text, "INCONCLUSIVE: too few seeds reached their final checks");
+    }
     let _ = write!(
         text,
         "{seeds} of {} seeds from {} in {:.1} s on {} threads: {rate:.1} seeds/s, {hours:.2} simulated hours",
@@ -92,12 +100,14 @@ pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> Str
     text
 }
 
-/// A run that passed.
+/// A run that has passed, or was not judged.
 pub(super) fn run(plan: &Plan, run: &Outcome, lines: &[String], format: Format) -> String {
     if format == Format::Json {
         return json!({
             "kind": "run",
             "seed": plan.seed,
+            "passed": run.ending.has_passed(),
+            "verdict": run.ending.to_string(),
             "command": plan.to_string(),
             "events": run.events,
             "simulated_us": run.length,
@@ -114,8 +124,8 @@ pub(super) fn run(plan: &Plan, run: &Outcome, lines: &[String], format: Format) 
     let (events, length, hash) = (run.events, run.length as f64 / 1e6, run.hash);
     let _ = write!(
         text,
-        "seed {}: nothing found; {events} events, {length:.6} simulated seconds, trace {hash:016x}",
-        plan.seed
+        "seed {}: {}; {events} events, {length:.6} simulated seconds, trace {hash:016x}",
+        plan.seed, run.ending
     );
     text
 }

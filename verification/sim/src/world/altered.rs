@@ -38,7 +38,7 @@ impl World<'_> {
     /// Corrupts the state of a replica that has accounts and can be compared with others; false if there is none.
     fn alter_a_state(&mut self) -> bool {
         // A restored state is judged after the run.
-        if self.violation.is_some() || self.unrest().is_some() || self.newest.restorer.is_some() {
+        if !self.ending.has_passed() || self.unrest().is_some() || self.newest.restorer.is_some() {
             return false;
         }
         let has_accounts = |(_, ledger, _): &(_, &Ledger, _)| ledger.view().used().accounts > 0;

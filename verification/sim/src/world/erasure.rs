@@ -15,6 +15,7 @@ use super::World;
 use super::events::Event;
 use crate::checkers::{Checkers, Class};
 use crate::clock::EPOCH;
+use crate::coverage::Kind;
 use crate::disk::device::File;
 use crate::disk::wounds::Wounds;
 use crate::node::Node;
@@ -88,13 +89,14 @@ fn may_be_held(world: &World<'_>, node: &Node) -> bool {
 /// Returns false if there is no deadline: without the setting, or while a wrong clock has left dates in the future.
 fn begin_waiting(world: &mut World<'_>) -> bool {
     let is_set = |(_, ledger, _): (_, &Ledger, _)| ledger.view().capacity().retention().is_some();
-    if world.swarm.shape.erasure == 0 || world.violation.is_some() || world.hopeless || world.unrest().is_some() {
+    if world.swarm.shape.erasure == 0 || !world.ending.has_passed() {
         return false;
     }
     let entries = || world.chosen.values().flatten();
     if entries().filter_map(|bytes| Entry::date(bytes)).max() > Some(Date(EPOCH + world.now + SLACK / 10))
         || !world.healthy_replicas().all(is_set)
     {
+        world.count(Kind::Growth, "erasure had no deadline");
         return false;
     }
     // A leader's first entry is dated in 1970 if the clocks have not agreed yet, and then stays until a later entry is erased. It
@@ -102,6 +104,7 @@ fn begin_waiting(world: &mut World<'_>) -> bool {
     let may_stay = |bytes: &[u8]| Entry::leader(bytes).is_some() && Entry::date(bytes) < Some(Date(EPOCH / 2));
     let due = entries().filter(|bytes| !may_stay(bytes));
     let markers = due.filter_map(|bytes| Some(bytes.get(..MARKER)?.to_vec())).collect();
+    world.count(Kind::Growth, "erasure checked");
     world.newest.erasure = Some(Deadline { rested: world.now, markers });
     // They have given their verdicts on a history that has ended.
     world.checkers = Checkers::none();

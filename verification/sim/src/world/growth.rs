@@ -20,7 +20,6 @@ use super::decay::budget;
 use super::events::Event;
 use super::placing::Logged;
 use super::submitter::Submitter;
-use super::watching::{MayWait, waiting_moves};
 use crate::checkers::Class;
 use crate::coverage::{self, Kind};
 use crate::disk::Crash;
@@ -390,11 +389,8 @@ impl World<'_> {
     }
 
     /// The first change that is not complete, or that a healed node has not followed.
-    ///
-    /// A group must not close while a shard is on its way to it, so it may wait as long as that move may.
-    pub(super) fn unsettled(&self, may_wait: MayWait<'_>) -> Option<String> {
-        let awaits_shard = |group: GroupId| waiting_moves(self, group, may_wait).iter().any(|id| id.source != group);
-        if let Some(group) = self.operator.closing.filter(|group| !awaits_shard(*group)) {
+    pub(super) fn unsettled(&self) -> Option<String> {
+        if let Some(group) = self.operator.closing {
             return Some(format!("{group} does not close"));
         }
         let healthy = || self.nodes.iter().filter(|node| self.healthy.contains(&node.id) && self.is_inside(node.id));

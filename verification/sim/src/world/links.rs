@@ -117,8 +117,7 @@ impl World<'_> {
                 newest.insert(group, (node.id, ledger));
             }
         }
-        let of_groups =
-            || newest.iter().find_map(|(group, (node, ledger))| unfinished(*group, *node, ledger, &|_, _| false));
+        let of_groups = || newest.iter().find_map(|(group, (node, ledger))| unfinished(*group, *node, ledger));
         if let Some(stuck) = self.waiting_client().or_else(of_groups).filter(|_| self.can_do_without_link()) {
             return Some(format!("while the link from {a} to {b} is broken, {stuck}"));
         }

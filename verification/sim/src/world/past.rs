@@ -39,8 +39,7 @@ impl Past {
 
 impl<'a> World<'a> {
     /// A world that continues from these disks. `absent` nodes stay down, and a `damaged` one may refuse to start. The
-    /// times of the swarm count from now on. If it does not recover, that is not a violation, and the checkers of the
-    /// end are not run.
+    /// times of the swarm count from now on. If it does not recover, it is not judged.
     pub fn from_past(
         (swarm, past): (&'a Swarm, Past),
         assembly: &'a dyn Assembly,

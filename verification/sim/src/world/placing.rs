@@ -18,11 +18,10 @@ use drachma_protocol::model::Grant;
 use drachma_protocol::placement::catalog::Catalog;
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
-use drachma_protocol::placement::event::{Event, Goal, Stage, Verb};
+use drachma_protocol::placement::event::{Goal, Stage, Verb};
 use drachma_protocol::role::Input;
 
 use super::census::Group;
-use super::watching::{MayWait, waiting_moves};
 use super::{World, balancing};
 use crate::checkers::Class;
 use crate::coverage::Kind;
@@ -86,28 +85,9 @@ fn untrue(world: &World<'_>, configuration: &Configuration) -> Option<String> {
 }
 
 /// An event that has not ended, or a change that the newest configuration lacks.
-pub(super) fn unrest(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
+pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     let (group, catalog) = catalog(world)?;
-    let moves = |group| waiting_moves(world, group, may_wait).into_iter();
-    let waits = |goal: &Goal, stage: &Stage| match (goal, stage) {
-        (_, Stage::Done(_)) => false,
-        (Goal::Move(it), _) if may_wait(world.newest.map.owner(it.shard), it.to) => true,
-        // A shard must not leave while accounts move to or from it (rule M7), so its order waits as long as they may.
-        (Goal::Move(it), Stage::Sending(order)) if order.verb == Verb::Start => {
-            let mut source = world.healthy_replicas().filter(|(.., group)| *group == order.group);
-            source.any(|(_, ledger, _)| ledger.tenancy().moves_accounts_of(it.shard))
-                && moves(order.group).any(|id| id.is_of_accounts())
-        }
-        (Goal::Accounts(it), _) => may_wait(it.from, it.to),
-        // Nor must the target of a move close.
-        (Goal::Close(group), _) => moves(*group).any(|id| id.source != *group),
-        _ => false,
-    };
-    let is_held = |event: &Event| event.goals().any(|(goal, step)| waits(goal, &step.stage));
-    // An event that waits for another one is judged by that one.
-    let is_any_held = catalog.open().any(|event| is_held(event));
-    let is_queued = |event: &Event| is_any_held && catalog.open().any(|first| event.waits_for == Some(first.number));
-    if let Some(event) = catalog.open().find(|event| !(is_held(event) || is_queued(event))) {
+    if let Some(event) = catalog.open().next() {
         return Some(format!("an event of {group} does not end: {event:?}"));
     }
     if !balancing::orders(world, catalog).is_empty() {

@@ -29,6 +29,7 @@ use crate::clock::EPOCH;
 use crate::coverage::Kind;
 use crate::disk::Crash;
 use crate::draw::{between, exponential, pick, shuffle};
+use crate::ending::Ending;
 use crate::faults::{FaultKind, Swarm};
 use crate::history::{ClosingRecord, History};
 use crate::roles::RealRoles;
@@ -121,12 +122,13 @@ pub(super) fn after_run(
         Ok(second) => {
             outcome.coverage.merge(&second.coverage);
             (outcome.hash, outcome.events) = (outcome.hash ^ second.hash, outcome.events + second.events);
-            outcome.violation = second.violation.map(|found| {
+            outcome.ending = second.ending;
+            if let Ending::Failed(violation) = &mut outcome.ending {
+                violation.text = format!("in the restored cluster: {}", violation.text);
                 outcome.lines.extend(second.lines);
-                Violation { text: format!("in the restored cluster: {}", found.text), ..found }
-            });
+            }
         }
-        Err(text) => outcome.violation = Some(Violation { checker: "restore", class: Class::Safety, text }),
+        Err(text) => outcome.ending = Ending::Failed(Violation { checker: "restore", class: Class::Safety, text }),
     }
 }
 
@@ -162,7 +164,7 @@ pub(super) fn restore(
     world.newest.restorer = Some(Box::new(restorer));
     world.at(world.now + TURN, Event::Restore);
     world.play();
-    if let Some(restorer) = world.newest.restorer.take().filter(|_| world.violation.is_none() && !world.hopeless) {
+    if let Some(restorer) = world.newest.restorer.take().filter(|_| world.ending.has_passed()) {
         let ledgers = world.healthy_replicas().map(|(_, ledger, group)| (group, ledger)).collect();
         if let Err(text) = expected.judge(&swarm.shape, &ledgers, &restorer.answers, &world.history) {
             world.fail("restore", Class::Safety, format!("at {cut:?}: {text}"));

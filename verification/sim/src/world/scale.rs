@@ -84,7 +84,7 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
     peers.retain(|node, _| world.leaders.get(&GroupId(0)) != Some(node));
     let links = peers.values().map(|peers| peers.len() as u64).max().unwrap_or(0);
     let scale = Scale { nodes, idle: idle.all / (nodes * WINDOW), links, announced, lost };
-    world.violation.map_or(Ok(scale), |violation| Err(violation.text))
+    world.ending.violation().map_or(Ok(scale), |violation| Err(violation.text.clone()))
 }
 
 fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
@@ -104,7 +104,7 @@ fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
 fn run(world: &mut World<'_>, length: u64, loses_announcements: bool) -> Traffic {
     let (end, epoch) = (world.now + length, world.newest.map.epoch);
     let (mut traffic, mut committed, mut has_crashed) = (Traffic::default(), None, false);
-    while world.queue.next_at().is_some_and(|at| at < end) && world.violation.is_none() {
+    while world.queue.next_at().is_some_and(|at| at < end) && !world.ending.has_failed() {
         let Some((at, event)) = world.queue.pop() else { break };
         world.now = at;
         let is_save = matches!(event, Event::MapSaved { .. });

@@ -202,10 +202,12 @@ impl World<'_> {
         if self.healed { u64::MAX } else { (self.since + self.swarm.safety + 1).saturating_sub(self.now) }
     }
 
-    /// The order that lets a move end in time, if it needs one. It is only cancelled if it waits for the dates.
+    /// The order that lets a move end in time, if it needs one. It is only cancelled if it waits for the dates, or for
+    /// a format level that cannot be raised.
     fn finish(&self, record: &Departure) -> Option<Order> {
         let mut source = self.healthy_replicas().filter(|(.., group)| *group == record.id.source);
-        if source.any(|(_, ledger, _)| ledger.date() > Date(EPOCH + self.now) + AHEAD) {
+        let waits_for_dates = source.any(|(_, ledger, _)| ledger.date() > Date(EPOCH + self.now) + AHEAD);
+        if waits_for_dates || super::upgrade::blocks_moves(self, record.id.source, record.to.target) {
             return Some(about(record, MoveAction::Cancel(Nothing {})));
         }
         let usual = Destination::new(record.to.target);

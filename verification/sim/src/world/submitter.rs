@@ -1,7 +1,7 @@
 //! An operator who submits events to the placement group, pauses, resumes and cancels them, and now and then replaces that group.
 //!
 //! It works against the operators who order moves and changes of members directly, and only makes the kinds of changes that they
-//! make in the run. After the healing it resumes what it has paused.
+//! make in the run. After the healing it resumes what it has paused, and cancels the events whose moves cannot end.
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::client::{Call, Request};
@@ -10,13 +10,15 @@ use drachma_protocol::message::placer::CatalogCall;
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::placement::catalog::CatalogOrder;
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupFact, GroupStage};
-use drachma_protocol::placement::event::{EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal, Pace};
+use drachma_protocol::placement::event::{
+    EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal, Pace, Stage,
+};
 use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::rng::Rng;
 
 use super::census::Group;
 use super::events::Event;
-use super::{World, balancing, placing};
+use super::{World, balancing, placing, upgrade};
 use crate::coverage::Kind;
 use crate::draw::{between, exponential, pick};
 use crate::faults::Swarm;
@@ -75,7 +77,10 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         _ if !settings.is_empty() => settings,
         _ if world.healed => {
             let is_patient = !open.is_empty() && catalog.policy.get(Setting::DeadAfter) > DEAD_AFTER;
-            paused.chain(is_patient.then(|| dead_after(DEAD_AFTER))).collect()
+            let blocked =
+                catalog.open().filter(|event| event.goals().any(|(goal, step)| is_blocked(world, goal, &step.stage)));
+            let cancels = blocked.map(|event| CatalogOrder::Cancel(event.number));
+            paused.chain(cancels).chain(is_patient.then(|| dead_after(DEAD_AFTER))).collect()
         }
         (0..10, _) => vec![dead_after(between(&mut rng, DEAD_AFTER, 6 * DEAD_AFTER))],
         (10..20, false) => vec![CatalogOrder::Pause(pick(&mut rng, &open).0)],
@@ -87,6 +92,16 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     };
     for order in orders {
         send(world, &mut rng, group, OperatorCall::Catalog(CatalogCall { order }));
+    }
+}
+
+/// Whether a goal waits for a format level that cannot be raised.
+fn is_blocked(world: &World<'_>, goal: &Goal, stage: &Stage) -> bool {
+    match (goal, stage) {
+        (_, Stage::Done(_)) => false,
+        (Goal::Move(goal), _) => upgrade::blocks_moves(world, world.newest.map.owner(goal.shard), goal.to),
+        (Goal::Accounts(goal), _) => upgrade::blocks_moves(world, goal.from, goal.to),
+        _ => false,
     }
 }
 

@@ -143,7 +143,7 @@ fn ping_pong() -> Fakes {
 #[test]
 fn what_is_sent_arrives_later_in_alternation() {
     let (outcome, diary) = run(&calm(), &ping_pong(), 5);
-    assert_eq!(outcome.violation, None);
+    assert_eq!(outcome.ending.violation(), None);
     assert!(diary.len() > 10, "{}", diary.len());
     let expected = |index: usize| format!("n{} {} ", 2 - index % 2, index + 1);
     assert!(diary.iter().enumerate().all(|(index, line)| line.starts_with(&expected(index))), "{diary:?}");
@@ -206,7 +206,7 @@ fn crash_at(point: Point, crash: Crash, seed: u64) -> Vec<String> {
 #[test]
 fn a_role_is_told_when_its_records_are_durable() {
     let (outcome, diary) = run(&one_node(), &persister(), 1);
-    assert_eq!(outcome.violation, None);
+    assert_eq!(outcome.ending.violation(), None);
     assert_eq!(diary, ["n1 found 0", "n1 persisted 1"]);
 }
 
@@ -346,7 +346,7 @@ fn damaged_frames_are_refused_and_connections_go_on() {
             }
         });
         let (outcome, _) = run(&swarm, &fakes, seed);
-        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert_eq!(outcome.ending.violation(), None, "seed {seed}");
         refused += outcome.coverage.count(Kind::Wire, "Corrupted");
         cut += outcome.coverage.count(Kind::Wire, "Truncated");
     }
@@ -403,5 +403,5 @@ fn what_roles_of_a_node_say_to_each_other_stays_on_it() {
         }
     });
     let (outcome, _) = run(&calm(), &fakes, 1);
-    assert_eq!(outcome.violation.map(|violation| violation.checker), Some("wire"));
+    assert_eq!(outcome.ending.violation().map(|violation| violation.checker), Some("wire"));
 }

@@ -194,13 +194,18 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     Some(format!("the format level of {} is not raised", group.id()))
 }
 
-/// What has not come to rest, apart from moves between groups of different levels. Without all its replicas a group keeps its
-/// level, and these moves wait for an operator who replaces the missing one. That is the design; [`unrest`] finds any other group
-/// that is not raised.
-pub(super) fn unrest_besides_moves(world: &World<'_>) -> Option<String> {
+/// Whether no move between two groups can end after the healing, so that the operators must cancel it.
+///
+/// A move waits while its groups have different levels, and a group that has lost a replica keeps its level until that
+/// one is replaced. Any other group must be raised, and its moves must then end without help.
+pub(super) fn blocks_moves(world: &World<'_>, source: GroupId, target: GroupId) -> bool {
     let level = |group: GroupId| world.census.members(group).map(|members| members.level);
-    let differ = |one: GroupId, other: GroupId| level(one).zip(level(other)).is_some_and(|(one, other)| one != other);
-    super::watching::unrest_except(world, &differ)
+    let lower = match (level(source), level(target)) {
+        (Some(of_source), Some(of_target)) if of_source < of_target => source,
+        (Some(of_source), Some(of_target)) if of_source > of_target => target,
+        _ => return false,
+    };
+    !unraised(world).any(|group| group.id() == lower && is_whole(world, group))
 }
 
 /// Fails unless a group may have the new level.

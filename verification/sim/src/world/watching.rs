@@ -1,8 +1,8 @@
 //! Feeds the checkers, counts events, and decides when a run is over.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, MoveId, NodeId, ShardId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::ledger::commit::table::Row;
 use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
@@ -21,6 +21,7 @@ use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State}
 use crate::client::key_ranges::KeyRanges;
 use crate::clock::EPOCH;
 use crate::coverage::Kind;
+use crate::ending::{Ending, NotJudged};
 use crate::node::{Node, RoleSlot};
 
 /// Up to this slot, the state of every replica is hashed after each slice of entries; later only at multiples of
@@ -148,39 +149,19 @@ impl World<'_> {
         self.check(found);
     }
 
-    /// Whether everything has recovered, or has failed to in time. The checkers of the end have run then.
+    /// Whether everything has recovered, or has failed to in time. The run has its verdict then.
     pub(super) fn is_over(&mut self) -> bool {
-        let mut stuck = self.unrest_with_broken_link().or_else(|| self.unrest());
+        let stuck = self.unrest_with_broken_link().or_else(|| self.unrest());
         if stuck.is_some() && self.is_within_bound() {
             return false;
         }
         for node in 0..self.nodes.len() {
             self.count_rows(node, None);
         }
-        if self.hopeless || (stuck.is_some() && self.patient) {
-            return true;
+        match judge(self, stuck.as_deref()) {
+            Ending::Failed(violation) => self.check(Err(violation)),
+            ending => self.ending = ending,
         }
-        if let Some(unrest) = self.unrest() {
-            let Some(unexcused) = upgrade::unrest_besides_moves(self) else { return true };
-            // The diagnosis of a broken link stays.
-            stuck = stuck.filter(|first| *first != unrest).or(Some(unexcused));
-        }
-        // The checkers of the end read all rows, so none may have a hole.
-        decay::checks::at_end(self, stuck.as_deref());
-        if self.violation.is_some() {
-            return true;
-        }
-        let parts = self.parts();
-        let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
-        for (node, ledger, group) in self.healthy_replicas() {
-            groups.entry(group).or_default().push(view(node.id, ledger, all_keys(ledger, group, &parts)));
-        }
-        let mut end = End::new(&self.swarm.shape, &self.history, &groups, stuck.as_deref());
-        (end.map, end.whole, end.dates) = (&self.newest.map, Some(&self.newest.whole), self.dates());
-        end.hosts = self.newest.hosts().clone();
-        end.facts = self.census.open().map(Group::fact).collect();
-        let found = self.checkers.ask(|checker| checker.at_end(&end));
-        self.check(found);
         true
     }
 
@@ -256,81 +237,81 @@ impl World<'_> {
 
     /// The first thing among the healed nodes and the clients that has not recovered yet.
     pub(super) fn unrest(&self) -> Option<String> {
-        unrest_except(self, &|_, _| false)
-    }
-}
-
-/// Says whether a move from one group to another may stay undecided.
-pub(super) type MayWait<'a> = &'a dyn Fn(GroupId, GroupId) -> bool;
-
-/// The moves from and to a group that may wait.
-pub(super) fn waiting_moves(world: &World<'_>, group: GroupId, may_wait: MayWait<'_>) -> Vec<MoveId> {
-    let mut moves = Vec::new();
-    for (_, ledger, _) in world.healthy_replicas().filter(|(.., of)| *of == group) {
-        let departures = ledger.view().departures().into_iter().filter(|it| !it.phase.is_decided());
-        moves.extend(departures.filter(|it| may_wait(group, it.to.target)).map(|it| it.id));
-        moves.extend(ledger.view().arrivals().iter().map(|it| it.stream.id).filter(|id| may_wait(id.source, group)));
-    }
-    moves
-}
-
-/// The number of moves to a group that may wait.
-fn waiting_offers(world: &World<'_>, target: GroupId, may_wait: MayWait<'_>) -> u64 {
-    let sources = world.healthy_replicas().filter(|(.., source)| may_wait(*source, target));
-    let departures = sources.flat_map(|(_, ledger, _)| ledger.view().departures());
-    let waiting = departures.filter(|it| it.to.target == target && !it.phase.is_decided());
-    waiting.map(|it| it.id).collect::<BTreeSet<_>>().len() as u64
-}
-
-/// As [`World::unrest`], apart from the moves that may wait.
-pub(super) fn unrest_except(world: &World<'_>, may_wait: MayWait<'_>) -> Option<String> {
-    // Everything else may wait for a repair.
-    if let Some(waiting) = decay::checks::unrest(world).or_else(|| world.waiting_client()) {
-        return Some(waiting);
-    }
-    if let Some(down) = world.nodes.iter().find(|node| world.healthy.contains(&node.id) && !node.is_up()) {
-        return Some(format!("{} has not come back", down.id));
-    }
-    if let Some((node, group)) = world.unnoticed() {
-        return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
-    }
-    if let Some(unsettled) = world.unsettled(may_wait).filter(|_| world.swarm.clients.changing) {
-        return Some(unsettled);
-    }
-    if let Some(unfinished) = upgrade::unrest(world) {
-        return Some(unfinished);
-    }
-    if let Some(unknown) =
-        world.unknown_owner().or_else(|| placing::unrest(world, may_wait)).or_else(|| super::access::unrest(world))
-    {
-        return Some(unknown);
-    }
-    if let Some(unfinished) =
-        restorer::unrest(world).or_else(|| follower::unrest(world)).or_else(|| bookkeeper::unrest(world))
-    {
-        return Some(unfinished);
-    }
-    if world.now < world.since + world.swarm.safety + CLOCKS {
-        return Some("the clocks were set right just now".to_owned());
-    }
-    let mut lengths: BTreeMap<GroupId, Slot> = BTreeMap::new();
-    for (node, ledger, group) in world.healthy_replicas() {
-        if let Some(unfinished) = unfinished(group, node.id, ledger, may_wait) {
+        // Everything else may wait for a repair.
+        if let Some(waiting) = decay::checks::unrest(self).or_else(|| self.waiting_client()) {
+            return Some(waiting);
+        }
+        if let Some(down) = self.nodes.iter().find(|node| self.healthy.contains(&node.id) && !node.is_up()) {
+            return Some(format!("{} has not come back", down.id));
+        }
+        if let Some((node, group)) = self.unnoticed() {
+            return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
+        }
+        if let Some(unsettled) = self.unsettled().filter(|_| self.swarm.clients.changing) {
+            return Some(unsettled);
+        }
+        if let Some(unfinished) = upgrade::unrest(self) {
             return Some(unfinished);
         }
-        let applied = ledger.applied();
-        let length = *lengths.entry(group).or_insert(applied);
-        // A waiting move repeats its offer every second, and the target logs it. So one entry for each may be on its way, while a
-        // replica that is stuck falls further behind.
-        if length != applied && length.0.abs_diff(applied.0) > waiting_offers(world, group, may_wait) {
-            return Some(format!("{group} on {} has applied {applied}, another replica {length}", node.id));
+        if let Some(unknown) =
+            self.unknown_owner().or_else(|| placing::unrest(self)).or_else(|| super::access::unrest(self))
+        {
+            return Some(unknown);
         }
+        if let Some(unfinished) =
+            restorer::unrest(self).or_else(|| follower::unrest(self)).or_else(|| bookkeeper::unrest(self))
+        {
+            return Some(unfinished);
+        }
+        if self.now < self.since + self.swarm.safety + CLOCKS {
+            return Some("the clocks were set right just now".to_owned());
+        }
+        let mut lengths: BTreeMap<GroupId, Slot> = BTreeMap::new();
+        for (node, ledger, group) in self.healthy_replicas() {
+            if let Some(unfinished) = unfinished(group, node.id, ledger) {
+                return Some(unfinished);
+            }
+            let applied = ledger.applied();
+            let length = *lengths.entry(group).or_insert(applied);
+            if length != applied {
+                return Some(format!("{group} on {} has applied {applied}, another replica {length}", node.id));
+            }
+        }
+        None
     }
-    None
+}
+
+/// Runs the final checks. `stuck` describes what has not recovered in time, if anything.
+fn judge(world: &mut World<'_>, stuck: Option<&str>) -> Ending {
+    if world.ending.has_failed() {
+        return world.ending.clone();
+    }
+    if world.hopeless {
+        return Ending::NotJudged(NotJudged::TooManyDisksLost);
+    }
+    if stuck.is_some() && world.patient {
+        return Ending::NotJudged(NotJudged::NotRecovered);
+    }
+    // The checkers read all rows, so none may have a hole.
+    if let Err(violation) = decay::checks::at_end(world, stuck) {
+        return Ending::Failed(violation);
+    }
+    let parts = world.parts();
+    let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
+    for (node, ledger, group) in world.healthy_replicas() {
+        groups.entry(group).or_default().push(view(node.id, ledger, all_keys(ledger, group, &parts)));
+    }
+    let mut end = End::new(&world.swarm.shape, &world.history, &groups, stuck);
+    end.map = &world.newest.map;
+    end.whole = Some(&world.newest.whole);
+    end.dates = world.dates();
+    end.hosts = world.newest.hosts().clone();
+    end.facts = world.census.open().map(Group::fact).collect();
+    Ending::judge(&mut world.checkers, &end)
 }
 
 /// What a replica's group still has to do.
-pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger, may_wait: MayWait<'_>) -> Option<String> {
+pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger) -> Option<String> {
     if ledger.is_busy() {
         return Some(format!("{group} on {node} is in the midst of an entry"));
     }
@@ -338,9 +319,8 @@ pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger, may_wait
     if totals.in_doubt + totals.coordinated + totals.waiting > 0 {
         return Some(format!("{group} on {node} is not at rest: {totals:?}"));
     }
-    let (mut departures, mut arrivals) = (ledger.view().departures(), ledger.view().arrivals());
-    departures.retain(|it| it.phase.is_decided() || !may_wait(group, it.to.target));
-    arrivals.retain(|it| !may_wait(it.stream.id.source, group));
+    let departures = ledger.view().departures();
+    let arrivals = ledger.view().arrivals();
     if !departures.is_empty() || !arrivals.is_empty() {
         return Some(format!("{group} on {node} still has moves: {departures:?} {arrivals:?}"));
     }

@@ -233,7 +233,7 @@ impl World<'_> {
             // correct.
             stream.tainted = tainted && !stream.bytes.is_empty();
             self.receive((link, number), &bytes[..whole], tainted);
-            if !self.network.holds(link, life) || self.violation.is_some() {
+            if !self.network.holds(link, life) || self.ending.has_failed() {
                 return; // It was rejected.
             }
         }

@@ -15,6 +15,7 @@ use drachma_sim::checkers::{
 };
 use drachma_sim::clock::Drift;
 use drachma_sim::disk::device::File;
+use drachma_sim::ending::Ending;
 use drachma_sim::faults::Swarm;
 use drachma_sim::network::NetworkOptions;
 use drachma_sim::roles::RealRoles;
@@ -101,7 +102,8 @@ fn go(swarm: &Swarm, past: Past, absent: &[NodeId], damaged: Option<NodeId>, see
     let absent: BTreeSet<NodeId> = absent.iter().copied().collect();
     let world = World::from_past((swarm, past), &roles, checkers(&kept), &mut Rng::new(seed), (&absent, damaged));
     let (outcome, past) = world.run_and_keep();
-    (outcome.violation.map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), past)
+    assert!(!past.rested || !matches!(outcome.ending, Ending::NotJudged(_)), "{}", outcome.ending);
+    (outcome.ending.violation().map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), past)
 }
 
 /// The worlds in which bytes are changed: one completely recovered, and one in which `LAGGING` has missed the end.

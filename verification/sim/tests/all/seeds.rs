@@ -10,7 +10,7 @@ use drachma_sim::checkers::{Checkers, Class, canary::Canary};
 use drachma_sim::coverage::{Kind, READINGS};
 use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::roles::REAL;
-use drachma_sim::run::{Hunt, Progress, Simulation};
+use drachma_sim::run::{Hunt, LINES, Progress, Simulation};
 use drachma_sim::shrink::{Limits, shrink};
 use drachma_sim::trace::Keep;
 
@@ -27,6 +27,7 @@ fn every_seed_keeps_every_promise() {
     let summary = REAL.hunt(from, count, threads, &|failure| println!("{failure}\n"));
     println!("{summary}");
     assert!(summary.failed.is_empty(), "{} of {count} seeds failed", summary.failed.len());
+    assert!(!summary.is_inconclusive(), "{:?}", summary.not_judged);
     assert!(summary.committed > count * 20 && summary.reads > count, "the runs did something");
     for kind in ["payment", "capture", "sweep", "reversal", "closing"] {
         let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
@@ -68,7 +69,7 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
     for seed in 0..2 {
         let outcome =
             REAL.run_plan(&Plan { seed, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
-        assert_eq!(outcome.violation, None);
+        assert!(outcome.ending.has_passed(), "{}", outcome.ending);
         let count = |name| outcome.coverage.count(Kind::Backup, name);
         assert!(count("check stored") > 0 && count("restored") + count("restored without keys") == 1);
         readings += outcome.coverage.count(Kind::Books, "read after a restore");
@@ -86,7 +87,7 @@ fn the_access_list_changes_with_and_without_users() {
             format!("rights={rights},placement=1,format=2,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
         let outcome =
             REAL.run_plan(&Plan { seed: 2, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
-        assert_eq!(outcome.violation, None);
+        assert!(outcome.ending.has_passed(), "{}", outcome.ending);
         assert!(outcome.coverage.count(Kind::Growth, "access list stored") > 0, "{with}");
     }
 }
@@ -98,7 +99,7 @@ fn b17_recoveries_keep_their_promises_and_do_not_disturb_the_run() {
         REAL.run_plan(&Plan { seed, with }, Keep::NOTHING, u64::MAX)
     };
     let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
-    outcomes.iter().for_each(|outcome| assert_eq!(outcome.violation, None));
+    outcomes.iter().for_each(|outcome| assert!(outcome.ending.has_passed(), "{}", outcome.ending));
     assert_eq!(outcomes[0].hash, run(0, 0).hash);
     for name in ["nothing lost", "majority lost"] {
         assert!(outcomes.iter().any(|outcome| outcome.coverage.count(Kind::Disaster, name) > 0), "never: {name}");
@@ -130,7 +131,7 @@ fn the_load_does_not_grow_without_end_where_all_is_fast() {
     // No faults, and delays of 50 us: each operation is answered at once and starts several others.
     let plan = Plan { seed: 988, with: "safety=15s".parse().expect("it is allowed") };
     let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
-    assert_eq!(outcome.violation, None);
+    assert!(outcome.ending.has_passed(), "{}", outcome.ending);
     assert!(outcome.events < 1_000_000, "{} events", outcome.events);
 }
 
@@ -151,7 +152,7 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
     assert_eq!(all, one);
     let few = REAL.run_plan(&plan(seed, "clients=1,operations=3,batch=1,safety=0.5s"), Keep::NOTHING, u64::MAX);
     assert!(few.history.transfers.len() + few.history.reads.len() <= 20, "{:?}", few.history);
-    assert_eq!(few.violation, None);
+    assert!(few.ending.has_passed(), "{}", few.ending);
 }
 
 /// Very short runs, for tests of the hunt itself.
@@ -168,7 +169,9 @@ fn only_a_canary() -> Checkers {
 #[test]
 fn a_canary_is_reported_with_its_seed_and_how_to_see_it_again() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
-    let failure = simulation.check(4).expect_err("the canary always fails");
+    let outcome = simulation.run(4, 0);
+    let violation = outcome.ending.violation().expect("the canary always fails");
+    let failure = simulation.explain(&Plan::of(4), &outcome, violation, LINES, None);
     assert_eq!((failure.seed, failure.violation.checker), (4, "canary"));
     assert!(failure.lines.len() > 50);
     assert!(failure.to_string().contains("again: drachma sim --seed 4\n"), "{failure}");
@@ -185,7 +188,10 @@ fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     let said = shrunk.plan.with.to_string();
     let again = Plan { seed: 4, with: said.parse().expect("it is the reported run") };
     let outcome = simulation.run_plan(&again, Keep::NOTHING, u64::MAX);
-    assert_eq!((outcome.events, outcome.violation.map(|found| found.checker)), (shrunk.events, Some("canary")));
+    assert_eq!(
+        (outcome.events, outcome.ending.violation().map(|found| found.checker)),
+        (shrunk.events, Some("canary"))
+    );
 }
 
 fn canary_hunt(stop: &AtomicBool, count: u64) -> (u64, Option<Class>, u64) {

@@ -118,7 +118,7 @@ fn retries_of_a_report_do_not_extend_the_time_to_recover() {
         let _planting = Planting::new(Some(Bug::NeverResolved));
         REAL.run_plan(&plan, Keep::NOTHING, u64::MAX)
     };
-    assert_eq!(outcome.violation.map(|it| it.checker), Some("liveness"));
+    assert_eq!(outcome.ending.violation().map(|it| it.checker), Some("liveness"));
     assert!(outcome.rest < 5 * outcome.bound, "{} us, with a bound of {}", outcome.rest, outcome.bound);
 }
 

@@ -125,7 +125,7 @@ fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) ->
     let with = if gets_stuck { SMALL.parse().expect("it is allowed") } else { Overrides::default() };
     let found = (0..2000).map(|seed| Plan { seed, with: with.clone() }).find_map(|plan| {
         let outcome = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX);
-        outcome.violation.is_some().then_some((plan, outcome))
+        outcome.ending.violation().is_some().then_some((plan, outcome))
     });
     let Some((plan, outcome)) = found else { panic!("{name} was not found in 2000 seeds") };
     // Limited by runs and not by time, so that the result does not depend on the machine.
@@ -133,7 +133,7 @@ fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) ->
     let Some(shrunk) = shrink(simulation, &plan, &outcome, limits, &never) else { panic!("{name}: nothing to shrink") };
     let again = simulation.run_plan(&shrunk.plan, Keep::NOTHING, u64::MAX);
     let finding =
-        |outcome: &drachma_sim::world::Outcome| outcome.violation.as_ref().map(|found| (found.checker, found.class));
+        |outcome: &drachma_sim::world::Outcome| outcome.ending.violation().map(|found| (found.checker, found.class));
     assert_eq!(finding(&again), finding(&outcome), "{name}: {}", shrunk.plan);
     println!(
         "{name}: {:?}, {} events of {} after {} runs: {}",

@@ -108,5 +108,5 @@ fn every_lie_about_a_payment_is_found() {
         "groups=1,kinds=none,loss=0,members=0,shard-moves=0,upgrade=0,rights=0,stream=0,disasters=0,operations=0";
     let with = format!("{calm},payments=30000,controls=0,safety=3s").parse().unwrap();
     let outcome = Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 1, with }, Keep::NOTHING, u64::MAX);
-    assert_eq!(outcome.violation.unwrap().text, "all were found");
+    assert_eq!(outcome.ending.violation().unwrap().text, "all were found");
 }

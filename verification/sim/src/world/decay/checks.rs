@@ -11,7 +11,7 @@ use drachma_protocol::role::Input;
 
 use super::super::World;
 use super::destroy;
-use crate::checkers::Class;
+use crate::checkers::{Class, Violation};
 use crate::coverage::Kind;
 use crate::disk::device::File;
 use crate::disk::wounds::{Loss, Risk, Spot};
@@ -168,12 +168,15 @@ pub(in crate::world) fn unrest(world: &World<'_>) -> Option<String> {
 
 /// Checks at the end that the disks are clean, and that the rows of every replica add up to the sums that it has kept since it applied
 /// them. `stuck` says what has not come to rest.
-pub(in crate::world) fn at_end(world: &mut World<'_>, stuck: Option<&str>) {
+pub(in crate::world) fn at_end(world: &World<'_>, stuck: Option<&str>) -> Result<(), Violation> {
     if let Some(stuck) = stuck.filter(|_| unrest(world).is_some()) {
-        return world.fail(NAME, Class::Liveness, stuck.to_owned());
+        return Err(Violation { checker: NAME, class: Class::Liveness, text: stuck.to_owned() });
     }
-    let wrong = world.healthy_replicas().find(|(_, ledger, _)| !readable(|| ledger.files().add_up()).unwrap_or(false));
-    if let Some(text) = wrong.map(|(host, _, group)| format!("the rows of {group} on {} do not add up", host.id)) {
-        world.fail(NAME, Class::Safety, text);
+    for (host, ledger, group) in world.healthy_replicas() {
+        if !readable(|| ledger.files().add_up()).unwrap_or(false) {
+            let text = format!("the rows of {group} on {} do not add up", host.id);
+            return Err(Violation { checker: NAME, class: Class::Safety, text });
+        }
     }
+    Ok(())
 }
