@@ -29,6 +29,11 @@ impl Plan {
         Plan { seed, with: Overrides::default() }
     }
 
+    /// The size of the run: the requested one, or else the one that the seed draws.
+    pub fn size(&self) -> Size {
+        self.with.size.unwrap_or_else(|| Size::draw(self.seed))
+    }
+
     /// The parameters of the run, and the random stream from which all others are forked.
     pub fn draw(&self) -> (Swarm, Rng) {
         let mut rng = Rng::new(self.seed);
@@ -53,11 +58,52 @@ impl Plan {
         swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || own.chance(50));
         swarm.shape.parts = pick(&mut own, &[1, 1, 1, 2, 4]);
         swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
+        self.size().apply(&mut swarm);
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
         }
         (swarm, rng)
+    }
+}
+
+/// How large the cluster of a run may be, and how long its faults last.
+///
+/// Most bugs show in a small cluster within seconds, so most seeds are small, and a hunt tries more combinations of
+/// faults in the same time. The other sizes are for bugs that need a third group, five replicas or a long sequence.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Size {
+    /// At most two groups of three replicas at first, and 20 seconds of faults: 70 % of the seeds.
+    Small,
+    /// At most three groups of five replicas at first, and 20 seconds of faults: 20 % of the seeds.
+    Medium,
+    /// The same clusters, and 60 seconds of faults: 10 % of the seeds.
+    Large,
+}
+
+impl Size {
+    const ALL: [Size; 3] = [Size::Small, Size::Medium, Size::Large];
+
+    fn draw(seed: u64) -> Size {
+        // From its own stream, so that requesting another size changes no other draw.
+        match Rng::new(seed ^ 0x7369_7a65).below(100) {
+            0..70 => Size::Small,
+            70..90 => Size::Medium,
+            _ => Size::Large,
+        }
+    }
+
+    /// Reduces a run, which is drawn large, to this size.
+    fn apply(self, swarm: &mut Swarm) {
+        const SHORT_SAFETY_PHASE: u64 = 20_000_000;
+        if self != Size::Large {
+            swarm.safety = SHORT_SAFETY_PHASE;
+        }
+        if self == Size::Small {
+            swarm.shape.restrict(2, 3);
+            // The number of spare nodes depends on the number of other nodes.
+            swarm.change_members(swarm.members);
+        }
     }
 }
 
@@ -177,6 +223,7 @@ const LONGEST: u64 = 3_600_000_000;
 /// [`Overrides::HELP`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Overrides {
+    size: Option<Size>,
     numbers: BTreeMap<&'static str, u64>,
     kinds: Option<BTreeSet<FaultKind>>,
     places: Option<BTreeSet<Place>>,
@@ -189,7 +236,8 @@ pub struct Overrides {
 impl Overrides {
     /// The help text of the command line.
     pub const HELP: &'static str = "\
-clients=N operations=N (of each) pace=N (of each, per second) in-flight=N batch=N; groups=N replicas=N (at most what the seed draws); \
+clients=N operations=N (of each) pace=N (of each, per second) in-flight=N batch=N; \
+size=SIZE (small, medium or large) groups=N replicas=N (at most what the seed draws for that size); \
 kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, counted from 0) \
 gap=N (microseconds between two faults); safety=DURATION (of faults and load) liveness=DURATION (to come \
 to rest: too short, and a sound run fails); \
@@ -327,7 +375,8 @@ fn join(items: impl Iterator<Item = String>) -> String {
 impl fmt::Display for Overrides {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let numbers = KNOBS.iter().filter_map(|knob| Some(format!("{}={}", knob.name, self.numbers.get(knob.name)?)));
-        let mut parts: Vec<String> = numbers.collect();
+        let size = self.size.iter().map(|size| format!("size={}", kind_name(size)));
+        let mut parts: Vec<String> = size.chain(numbers).collect();
         match &self.kinds {
             Some(kinds) if kinds.is_empty() => parts.push("kinds=none".to_owned()),
             Some(kinds) => parts.push(format!("kinds={}", join(kinds.iter().map(|kind| kind_name(*kind))))),
@@ -358,6 +407,7 @@ impl FromStr for Overrides {
                 return Err(format!("`{part}` is not NAME=VALUE; there are: {}", Overrides::HELP));
             };
             with = match name {
+                "size" => Overrides { size: Some(parse_name(value, "size", &Size::ALL)?), ..with },
                 "kinds" if value == "none" => with.only(BTreeSet::new()),
                 "kinds" => with.only(parse_list(value, "kind of fault", &FaultKind::ALL)?),
                 "damage-in" => {
@@ -384,13 +434,15 @@ fn number(text: &str) -> Result<u64, String> {
 }
 
 fn parse_list<T: Copy + Ord + fmt::Debug>(text: &str, what: &str, all: &[T]) -> Result<BTreeSet<T>, String> {
-    let known = |name: &str| all.iter().copied().find(|kind| kind_name(*kind) == name);
-    text.split('+')
-        .map(|name| {
-            let all = || join(all.iter().map(kind_name));
-            known(name).ok_or_else(|| format!("there is no {what} `{name}`; there are: {}", all()))
-        })
-        .collect()
+    text.split('+').map(|name| parse_name(name, what, all)).collect()
+}
+
+fn parse_name<T: Copy + fmt::Debug>(name: &str, what: &str, all: &[T]) -> Result<T, String> {
+    let known = all.iter().copied().find(|kind| kind_name(kind) == name);
+    known.ok_or_else(|| {
+        let names: Vec<String> = all.iter().map(kind_name).collect();
+        format!("there is no {what} `{name}`; there are: {}", names.join(", "))
+    })
 }
 
 /// Parses a duration such as `1.2s`, `300ms` or `15us` into microseconds.
@@ -418,7 +470,7 @@ mod tests {
             "",
             "clients=1,operations=5,faults=2,kinds=kill+pause,safety=1.2s",
             "in-flight=1,batch=1,groups=1,replicas=3,loss=0,duplicate=0,straggler=0,slow=0,torn=0,vary=17",
-            "kinds=none",
+            "size=large,kinds=none",
             "damage=500000,damage-in=rows+log,damage-by=read-error",
             "kinds=one-way+client-cut+power-loss,skip=0+3+12,safety=0.000015s,liveness=100s",
         ] {
@@ -440,8 +492,9 @@ mod tests {
             ("loss=1001", "loss is 1001, not from 0 to 1000"),
             ("colour=3", "there is no `colour`; there are: clients=N"),
             ("colour=red", "there is no `colour`; there are: clients=N"),
-            ("kinds=kill+fire", "there is no kind of fault `fire`; there are: partition+one-way"),
-            ("damage-in=roof", "there is no place `roof`; there are: rows+indexes"),
+            ("kinds=kill+fire", "there is no kind of fault `fire`; there are: partition, one-way"),
+            ("damage-in=roof", "there is no place `roof`; there are: rows, indexes"),
+            ("size=huge", "there is no size `huge`; there are: small, medium, large"),
             ("skip=1-2", "`1-2` is not a number"),
             ("safety=5", "`5` is not a duration"),
             ("safety=1.2us", "not a duration"),
@@ -464,6 +517,14 @@ mod tests {
         let (swarm, _) = Plan { seed: 3, with }.draw();
         assert!(swarm.withheld.kinds.contains(&FaultKind::Pause) && !swarm.withheld.kinds.contains(&FaultKind::Kill));
         assert_eq!((swarm.withheld.numbers, swarm.safety), (BTreeSet::from([4]), 2_000_000));
+    }
+
+    #[test]
+    fn most_seeds_are_small_and_some_are_as_large_as_possible() {
+        let runs: Vec<Swarm> = (0..500).map(|seed| Plan::of(seed).draw().0).collect();
+        let count = |is_wanted: fn(&Swarm) -> bool| runs.iter().filter(|run| is_wanted(run)).count();
+        assert!(count(|run| run.shape.groups.len() <= 2 && replicas(run) == 3 && run.safety == 20_000_000) > 300);
+        assert!(count(|run| run.shape.groups.len() == 3 && replicas(run) == 5 && run.safety == 60_000_000) > 0);
     }
 
     #[test]
