@@ -5,19 +5,17 @@
 # To use a binary that you have built, add `--build-context binary=DIR`, where DIR contains `drachma`.
 # deploy/packages/build.sh does that, and replaces the stage `licences` to add those of the dependencies.
 
-# Needs cargo, a C compiler and bash.
+# Needs cargo and a C compiler.
 ARG BUILD_IMAGE=rust:1.95-slim-trixie
 # Needs bash, coreutils, setpriv, and a C library at least as new as the one that the binary was built with.
 ARG BASE_IMAGE=debian:trixie-slim
 
 FROM ${BUILD_IMAGE} AS build
-# `dist` also optimises audits, exports and restores fully, and builds for longer.
-ARG PROFILE=release
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/cache \
-    CARGO_HOME=/cache/cargo cargo build --locked --profile "$PROFILE" --target-dir /cache/target \
-    && cp "/cache/target/$PROFILE/drachma" /drachma
+    CARGO_HOME=/cache/cargo cargo build --locked --release --target-dir /cache/target \
+    && cp /cache/target/release/drachma /drachma
 
 FROM scratch AS binary
 COPY --from=build /drachma /drachma

@@ -5,7 +5,7 @@
 #
 #   PART                 tarball, deb, image, wheel, npm or crates. Default: all for which this machine has the tools
 #   --out DIR            where the packages go. Default: target/packages
-#   --binaries DIR       take the binaries from here, instead of building them with the profile `dist`
+#   --binaries DIR       take the binaries from here, instead of building them
 #   --image NAME         the image's name. Default: localhost/drachma:VERSION
 #   --base-image NAME    default: that of deploy/docker/Dockerfile
 #
@@ -69,8 +69,8 @@ tree=$work/drachma-$version
 stage() {
   [ ! -d "$tree" ] || return 0
   if [ -z "$binaries" ]; then
-    (cd "$root" && cargo build --locked --profile dist --workspace --target-dir "$target")
-    binaries=$target/dist
+    (cd "$root" && cargo build --locked --release --workspace --target-dir "$target")
+    binaries=$target/release
   fi
   local program drachma=$tree/bin/drachma share=$tree/share doc=$tree/share/doc/drachma
   for program in "${programs[@]}"; do

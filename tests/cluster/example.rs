@@ -51,11 +51,10 @@ fn build(directory: &Path) -> PathBuf {
     target.join("debug/outside")
 }
 
-/// The workspace's profile, so that the C library of TLS is not compiled again. Our own crates are, so they stay unoptimised.
+/// The workspace's profile, so that the C library of TLS is not compiled again.
 fn profile(root: &Path) -> String {
     let manifest: toml::Table = std::fs::read_to_string(root.join("Cargo.toml")).unwrap().parse().unwrap();
-    let mut dev = manifest["profile"]["dev"].clone();
-    dev["package"].as_table_mut().unwrap().retain(|name, _| !name.starts_with("drachma"));
+    let dev = manifest["profile"]["dev"].clone();
     toml::to_string(&BTreeMap::from([("profile", BTreeMap::from([("dev", dev)]))])).unwrap()
 }
 
