@@ -28,6 +28,14 @@ use crate::globals::Globals;
 use crate::local::data;
 use crate::output;
 
+/// The end of the help text, which `drachma node` also prints if it has no arguments.
+pub(crate) const FIRST_START: &str = "\
+`drachma up` starts all nodes of ./cluster.toml. To start a new cluster by hand instead, run:
+  drachma cert create
+  drachma node --id n1 --format
+  drachma node --id n1
+Repeat the last two commands for every other node, each in its own terminal.";
+
 /// `drachma node`.
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
@@ -91,7 +99,7 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     if seeds.is_some() {
         block_on(applicant.join())?;
     }
-    let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
+    let settings = settings_of(id, written.clone(), &root, globals)?.with_node_identity(globals.identity.clone());
     let (settings, directory) = (settings.of_node(id, &own)?, data::directory(&root, id));
     let Some(config) = settings.node_config(id, directory.clone()) else {
         return Err(match settings.cluster_map().node(id) {
@@ -158,15 +166,43 @@ fn identity(globals: &Globals) -> Option<PathBuf> {
 }
 
 /// The settings of a node that has a data directory.
-fn settings_of(node: NodeId, mut settings: Settings, root: &Path) -> Result<Settings, Failure> {
+fn settings_of(node: NodeId, mut settings: Settings, root: &Path, globals: &Globals) -> Result<Settings, Failure> {
     let directory = data::directory(root, node);
     let adopted = storage::settings_file(&directory);
     if settings.is_sample() && adopted.exists() {
         settings = Settings::load(Some(&adopted))?.without_addresses();
-    } else if settings.node_address(node).is_none() && data::is_empty(&directory)? {
-        return Err(missing(node, settings.origin()));
+    } else if data::is_empty(&directory)? {
+        return Err(match settings.node_address(node) {
+            Some(_) => not_formatted(node, &settings, root, globals),
+            None => missing(node, settings.origin()),
+        });
     }
     Ok(data::joined(&settings, root, node)?)
+}
+
+/// Lists every step to a running node. The node takes none of them itself: only the user knows whether it is new, or
+/// has lost its disk and with it its promises (hazard S25).
+fn not_formatted(node: NodeId, settings: &Settings, root: &Path, globals: &Globals) -> Failure {
+    let location = globals.location();
+    // The built-in sample formats no single node.
+    let options = if settings.is_sample() { format!(" --config FILE{location}") } else { location.clone() };
+    let mut lines = vec![format!(
+        "for a new cluster, `drachma up{location}` formats and starts all nodes. To start them by hand instead, run:"
+    )];
+    if settings.tls_config(node, root).is_some_and(|tls| !tls.identity.exists()) {
+        lines.push(format!("  drachma cert create{options}"));
+    }
+    lines.extend([
+        format!("  drachma node --id {node} --format{options}"),
+        format!("  drachma node --id {node}{options}"),
+        "Repeat the last two commands for every other node. For several machines, see docs/guides/deploy.md."
+            .to_owned(),
+        format!(
+            "If {node} has run before, its disk is lost: run `drachma member replace-disk {node}{location}` instead."
+        ),
+        "To add a node to a running cluster, use --join.".to_owned(),
+    ]);
+    Failure::usage(format!("{} is missing or empty", data::directory(root, node).display())).hint(lines.join("\n"))
 }
 
 fn failure(error: &NodeError) -> Failure {

@@ -207,12 +207,7 @@ pub fn set_aside(data: &Path, node: NodeId) -> Result<Option<PathBuf>, LocalErro
 pub fn joined(settings: &Settings, data: &Path, node: NodeId) -> Result<Settings, LocalError> {
     let directory = directory(data, node);
     if is_empty(&directory)? {
-        return Err(LocalError::Data(format!(
-            "{} is missing or empty. For a new cluster, run `drachma up`, or `drachma node --id {node} --format` for \
-             this node alone. If this node was part of a running cluster, its disk is lost: run `drachma member \
-             replace-disk {node}`. To add it to a running cluster, use --join",
-            directory.display()
-        )));
+        return Err(LocalError::Data(format!("{} is missing or empty", directory.display())));
     }
     // Starting the node says what is wrong with a directory without an identity.
     read(&directory)?.map_or_else(|| Ok(settings.clone()), |found| join(settings, &directory, found))
@@ -302,7 +297,7 @@ mod tests {
         let data = scratch.path().join("data");
         let settings = Settings::sample().with_id(ClusterId(7));
         let missing = joined(&settings, &data, NodeId(1)).unwrap_err().to_string();
-        assert!(missing.contains("is missing or empty") && missing.contains("node --id n1 --format"), "{missing}");
+        assert!(missing.contains("is missing or empty"), "{missing}");
         [1, 2].map(NodeId).into_iter().for_each(|node| format(&settings, &data, node).unwrap());
 
         let edited = |from: &str, to: &str| Settings::parse(&SAMPLE.replace(from, to), "edited.toml").unwrap();

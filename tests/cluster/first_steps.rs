@@ -77,7 +77,7 @@ impl Drop for Desk {
 }
 
 /// The first of `count` ports in a row, which stay reserved while the first value exists.
-fn row_of_ports(count: usize) -> (ports::Ports, u16) {
+pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
     let taken = ports::take(45, drachma::id::random().unwrap() as u64).unwrap();
     let is_row = |row: &&[u16]| row.windows(2).all(|pair| pair[1] == pair[0] + 1);
     let first = taken.ports.windows(count).find(is_row).expect("ports in a row")[0];
@@ -103,6 +103,32 @@ fn the_example_in_the_help_works_beside_another_cluster() {
     assert_eq!(format!("prints {}", desk.says(balance).trim()), expected);
     assert_eq!(other.says(balance), "10\n");
     assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
+}
+
+#[test]
+fn a_node_without_data_lists_the_commands_that_start_it() {
+    for (file, line) in [("cluster.toml", "node"), ("other.toml", "node --id n1 --config other.toml --data disk")] {
+        let scratch = Scratch::new("by-hand");
+        let (_ports, port) = row_of_ports(9);
+        let sample = include_str!("../../cluster.toml");
+        scratch.file(file, &sample.replace("base_port = 7101", &format!("base_port = {port}")));
+        let advice = scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &["`drachma up"]);
+        assert_eq!(scratch.content().len(), 1, "a node formats nothing unless it is told to");
+
+        let steps = advice.lines().filter_map(|line| line.strip_prefix("  drachma "));
+        let mut steps: Vec<Vec<&str>> = steps.map(|step| step.split(' ').collect()).collect();
+        let start = steps.pop().expect(&advice);
+        for step in steps {
+            let output = scratch.run(&step);
+            assert!(output.status.success(), "{step:?}: {output:?}");
+        }
+        let mut node = command(&scratch.0, &start).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut ready = String::new();
+        BufReader::new(node.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+        node.kill().unwrap();
+        let log = text(&node.wait_with_output().unwrap().stderr);
+        assert_eq!(ready, format!("ready n1 127.0.0.1:{port}\n"), "{log}");
+    }
 }
 
 #[test]
