@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::builder::Resettable;
+use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 pub(crate) use ask::Ask;
@@ -76,6 +77,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Member(MemberCommand),
     /// Run a node in the foreground, or list, drain or remove nodes
+    #[command(after_help = commands::node::FIRST_START)]
     Node(NodeLine),
     /// Run a file of transactions
     #[command(after_help = run::EXIT)]
@@ -174,17 +176,28 @@ fn wants_json(words: impl IntoIterator<Item = OsString>) -> bool {
 pub(crate) struct Elsewhere {
     /// Its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    arguments: Vec<OsString>,
+    pub(crate) arguments: Vec<OsString>,
 }
 
-/// Reads the command line of this process. If it requests help, prints it and ends the process.
+/// Reads the command line of this process. If it requests help, prints it and ends the process. If it is incomplete,
+/// `example` tells the user what to type.
 ///
 /// # Errors
 /// The exit status if the command line is wrong; the error was printed.
-pub fn command_line<P: Parser>() -> Result<P, ExitCode> {
+pub fn command_line<P: Parser>(example: Option<String>) -> Result<P, ExitCode> {
     parse(std::env::args_os()).map_err(|error| {
-        if error.use_stderr() && wants_json(std::env::args_os()) {
-            return Failure::from(error).report(Format::Json).into();
+        let format = if wants_json(std::env::args_os()) { Format::Json } else { Format::Table };
+        match (error.kind(), example) {
+            (ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand, Some(example)) => {
+                return Failure::usage("this command needs arguments").hint(example).report(format).into();
+            }
+            (ErrorKind::MissingRequiredArgument | ErrorKind::InvalidSubcommand, Some(example)) => {
+                return Failure::from(error).hint(example).report(format).into();
+            }
+            _ => {}
+        }
+        if error.use_stderr() && format == Format::Json {
+            return Failure::from(error).report(format).into();
         }
         // The parser would echo them unescaped, and a script may pass on a customer's text.
         if error.use_stderr() && !std::env::args_os().all(|it| it.to_string_lossy().chars().all(output::is_visible)) {
@@ -196,7 +209,7 @@ pub fn command_line<P: Parser>() -> Result<P, ExitCode> {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let cli: Cli = match command_line() {
+    let cli: Cli = match command_line(None) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
@@ -257,6 +270,11 @@ pub fn main() -> ExitCode {
         Command::Config(ConfigCommand::Export) => ask(globals, commands::config::export),
         Command::Sim(_) | Command::Check(_) | Command::Chaos(_) | Command::Verify(_) => {
             commands::beside::become_program("drachma-verification", std::env::args_os().skip(1))
+        }
+        // The load generator would not see them, and might load another cluster than the one they name.
+        Command::Bench(Elsewhere { arguments }) if std::env::args_os().skip(2).len() > arguments.len() => {
+            Err(Failure::usage("the options of `bench` belong at the end")
+                .hint("for example: `drachma bench run transfer --config cluster.toml`"))
         }
         Command::Bench(Elsewhere { arguments }) => commands::beside::become_program("drachma-bench", arguments),
         Command::Completions { shell } => completions(shell),

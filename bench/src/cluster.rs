@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use drachma::commands;
 use drachma::exit::Failure;
+use drachma::globals::Globals;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::Opening;
 use drachma_bench::http::Site;
@@ -19,7 +21,7 @@ use drachma_tls::{Keys, NewUser, USER_DAYS};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::options::Options;
+use crate::options::{FIRST_RUN, Options};
 use crate::result::Stored;
 
 /// How long nodes may take to start and to elect leaders.
@@ -68,9 +70,17 @@ impl Cluster {
             let cluster = Cluster::start(options.groups, options.replicas, options.accounts, options.data.clone(), tls);
             return Ok(Cluster { deadline: options.deadline, ..cluster.await? });
         }
-        let (endpoints, deadline) = (options.endpoints.clone(), options.deadline);
-        let identity = options.identity.clone().map_or(Identity::Discover, Identity::File);
-        Ok(Cluster { local: None, endpoints, identity, deadline, _detached: None, _directory: None })
+        let globals =
+            Globals { config: options.config.clone(), identity: options.identity.clone(), ..Globals::default() };
+        let settings = commands::present(&globals, &commands::settings(&globals)?);
+        Ok(Cluster {
+            local: None,
+            endpoints: if options.endpoints.is_empty() { settings.seeds(None) } else { options.endpoints.clone() },
+            identity: commands::identity(&globals, &settings),
+            deadline: options.deadline,
+            _detached: None,
+            _directory: None,
+        })
     }
 
     /// Starts a cluster with this many replicas per group.
@@ -172,8 +182,13 @@ impl Cluster {
             token: None,
         };
         Client::connect(reach).await.map_err(|error| match error {
-            ClientError::Identity(_) => Failure::usage(error),
-            _ => Failure::unavailable(format!("no cluster: {error}\nstart one with `drachma up`, or use --embedded")),
+            ClientError::Identity(_) | ClientError::Protocol(_) => Failure::usage(error),
+            ClientError::Unreachable(_) if self.local.is_some() => Failure::unavailable(error),
+            ClientError::Unreachable(_) => Failure::unavailable(error).hint(format!(
+                "is a cluster running at {}? Start one with `drachma up --detach`, or measure a temporary one:\n  \
+                 {FIRST_RUN}",
+                self.endpoints[0]
+            )),
         })
     }
 

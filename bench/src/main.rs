@@ -20,8 +20,10 @@ mod run;
 mod stats;
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use drachma::exit::Outcome;
+use clap::CommandFactory;
+use drachma::exit::{Failure, Outcome};
 use drachma::output::Format;
 use tokio::task::LocalSet;
 
@@ -46,13 +48,19 @@ fn main() -> ExitCode {
     {
         return drachma::cli::main();
     }
-    let cli = drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let is_experiment = Cli::command()
+        .get_subcommands()
+        .any(|command| command.get_name() != "run" && is_word(1, &[command.get_name()]));
+    let cli: Cli = match drachma::cli::command_line((!is_experiment).then(options::example)) {
+        Ok(cli) => cli,
+        Err(status) => return status,
+    };
     if drachma::commands::version::is_debug_build() {
         eprintln!(
             "note: this is a debug build, which is several times slower; measure with `cargo build --release --workspace`"
         );
     }
-    let outcome = match cli.command {
+    let outcome = fail_on_panic(|| match cli.command {
         Command::Run(options) => run::main(&options),
         Command::Move(options) => on_one_thread(moves::measure(&options)),
         Command::Reclaim(options) => on_one_thread(reclaim::measure(&options)),
@@ -77,11 +85,43 @@ fn main() -> ExitCode {
         Command::Figures(options) => figures::main(&options),
         #[cfg(feature = "compare")]
         Command::Compare(options) => experiments::compare::main(&options),
-    };
+    });
     outcome.unwrap_or_else(|failure| failure.report(Format::Table)).into()
+}
+
+/// Fails a measurement in which any task has panicked. The runtime catches such a panic, so the measurement would
+/// otherwise pass without that task's load and checks. Aborting instead would leave temporary clusters behind.
+fn fail_on_panic(measure: impl FnOnce() -> Outcome) -> Outcome {
+    static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        HAS_PANICKED.store(true, Ordering::Relaxed);
+        print(info);
+    }));
+    let exit = measure()?;
+    if HAS_PANICKED.load(Ordering::Relaxed) {
+        return Err(Failure::failed("a task of the load generator panicked (see above), so the results are invalid"));
+    }
+    Ok(exit)
 }
 
 fn on_one_thread(measurement: impl Future<Output = Outcome>) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, measurement)
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma::exit::Exit;
+
+    use super::*;
+
+    #[test]
+    fn a_client_that_panics_fails_the_measurement() {
+        let measurement = async {
+            drop(tokio::spawn(async { panic!("a client's assertion") }).await);
+            Ok(Exit::Done)
+        };
+        assert!(fail_on_panic(|| on_one_thread(measurement)).is_err());
+    }
 }

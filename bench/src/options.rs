@@ -12,6 +12,17 @@ use serde::{Serialize, Serializer};
 
 use crate::experiments;
 
+/// A short run that needs no cluster, and suits a debug build.
+pub(crate) const FIRST_RUN: &str = "drachma bench run transfer --embedded --batch 1 --clients 16 --duration 5s";
+
+/// What to type for a first run.
+pub(crate) fn example() -> String {
+    format!(
+        "this measures transfers on a temporary cluster:\n  {FIRST_RUN}\n\
+         Without --embedded, it uses the cluster of `drachma up`. `drachma bench --help` lists all measurements."
+    )
+}
+
 /// Load tests for Drachma
 #[derive(Clone, Debug, Parser)]
 #[command(name = "drachma-bench", version)]
@@ -110,17 +121,15 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR", requires = "embedded")]
     #[serde(skip)]
     pub(crate) data: Option<PathBuf>,
-    /// Node addresses of a running cluster, `host:port`, comma-separated
-    #[arg(
-        long,
-        env = "DRACHMA_ENDPOINTS",
-        value_name = "LIST",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:7101"
-    )]
+    /// Configuration of a running cluster [default: ./cluster.toml, else the built-in sample]
+    #[arg(long, value_name = "FILE", conflicts_with = "embedded")]
+    #[serde(skip)]
+    pub(crate) config: Option<PathBuf>,
+    /// Node addresses of a running cluster, `host:port`, comma-separated [default: from the configuration]
+    #[arg(long, env = "DRACHMA_ENDPOINTS", value_name = "LIST", value_delimiter = ',')]
     #[serde(skip)]
     pub(crate) endpoints: Vec<String>,
-    /// Identity file for a running cluster [default: data/tls/owner.pem, if it exists]
+    /// Identity file for a running cluster [default: owner.pem in the configuration's TLS directory]
     #[arg(long, env = "DRACHMA_IDENTITY", value_name = "FILE")]
     #[serde(skip)]
     pub(crate) identity: Option<PathBuf>,

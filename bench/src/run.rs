@@ -84,6 +84,11 @@ async fn all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<Meas
         let measuring = Measuring { cluster: &cluster, client: &client, history: history.as_ref(), seed };
         let measured = measuring.run(name, options).await?;
         drachma::output::line(measured.text())?;
+        if measured.stats.counts.unknown > 0 {
+            drachma::output::remark(
+                "hint: some requests timed out. If the cluster is overloaded, lower --batch or --clients, or raise --deadline",
+            );
+        }
         let interrupted = measured.interrupted;
         results.push(measured);
         if interrupted {

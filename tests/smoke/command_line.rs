@@ -33,6 +33,7 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
     refused(&scratch, "up --config bad.toml", 2, "bad.toml:2:1: ");
     refused(&scratch, "node --id n77", 2, "there is no node n77");
     refused(&scratch, "node --id n1", 2, "drachma node --id n1 --format");
+    refused(&scratch, "--endpoints a:1 bench run transfer", 2, "the options of `bench` belong at the end");
     refused(&scratch, "stop n77", 2, "there is no node n77");
     refused(&scratch, "stop everything", 2, "got `everything`");
     refused(&scratch, "ping --timeout 5", 2, "a whole number with a unit");
@@ -253,7 +254,6 @@ fn a_command_whose_tool_is_not_built_says_how_to_build_it() {
     for (folder, line) in [
         ("release", "`cargo build --release --workspace`\n"),
         ("debug", "`cargo build --workspace`\n"),
-        ("dist", "`cargo build --profile dist --workspace`\n"),
         ("bin", "`cargo build --release --workspace` in Drachma's sources, and copy it"),
     ] {
         // A link, because a fresh copy cannot be executed while another test's child process has inherited it open.

@@ -25,7 +25,7 @@ use verify::VerifyArgs;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
-#[command(name = "drachma", version, max_term_width = 120)]
+#[command(name = "drachma", bin_name = "drachma", version, max_term_width = 120)]
 struct Cli {
     #[command(flatten)]
     globals: Globals,
@@ -63,7 +63,8 @@ fn main() -> ExitCode {
     {
         return drachma::cli::main();
     }
-    let Cli { globals, command } = match drachma::cli::command_line() {
+    let example = std::env::args_os().any(|word| word == "chaos").then(chaos::example);
+    let Cli { globals, command } = match drachma::cli::command_line(example) {
         Ok(cli) => cli,
         Err(status) => return status,
     };

@@ -7,6 +7,7 @@
 
 mod commands;
 mod controls;
+mod effects;
 mod growth;
 mod judgement;
 mod leaders;
@@ -20,7 +21,7 @@ mod sequels;
 mod shop;
 mod simulated;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -103,6 +104,21 @@ impl Plan {
     }
 }
 
+/// What to type for a first run. Outside the repository, that includes the script.
+pub(crate) fn example() -> String {
+    const PATH: &str = "examples/faults/kill-leader.toml";
+    const SCRIPT: &str = include_str!("../../../../examples/faults/kill-leader.toml");
+    let commands = if Path::new(PATH).exists() {
+        format!("  drachma chaos run {PATH}")
+    } else {
+        format!("cat > kill-leader.toml <<'END'\n{SCRIPT}END\ndrachma chaos run kill-leader.toml")
+    };
+    format!(
+        "name a fault script. This one starts a temporary cluster, and kills a leader under load:\n{commands}\n\
+         docs/guides/inject-faults.md explains how to write your own."
+    )
+}
+
 /// Runs a fault script.
 ///
 /// # Errors
@@ -114,7 +130,10 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
         None => built_in("")?,
     };
     let file = args.file.display().to_string();
-    let text = text_file::read(&args.file).map_err(Failure::usage)?;
+    let text = text_file::read(&args.file).map_err(|error| {
+        let failure = Failure::usage(error);
+        if args.file.is_file() { failure } else { failure.hint(example()) }
+    })?;
     let mut script = read::read(&text, &file, &settings)?;
     if globals.config.is_none() && !args.sim && script.verbs().any(|verb| verb == Verb::Rot) {
         settings = built_in(ROTTING)?;

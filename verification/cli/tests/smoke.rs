@@ -1,8 +1,50 @@
-//! `drachma verify` from a user's point of view.
+//! `drachma chaos` and `drachma verify` from a user's point of view.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::process::Command;
+use std::path::Path;
+use std::process::{Command, Output};
+
+/// Runs lines of bash, in which `drachma` is the program under test.
+fn bash(directory: &Path, lines: &str) -> Output {
+    let script = format!("drachma() {{ \"$0\" \"$@\"; }}\n{lines}");
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", &script, env!("CARGO_BIN_EXE_drachma-verification")]);
+    bash.current_dir(directory).env_remove("DRACHMA_CONFIG").output().unwrap()
+}
+
+/// The commands that an incomplete command line suggests.
+fn suggestion(directory: &Path, line: &str) -> String {
+    let output = bash(directory, line);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{line}: {error}");
+    let hint: Vec<&str> = error.lines().skip_while(|line| !line.starts_with("hint: ")).collect();
+    let [_introduction, commands @ .., _further_reading] = &hint[..] else { panic!("{line}: {error}") };
+    commands.join("\n")
+}
+
+#[test]
+fn chaos_without_a_script_says_what_to_type() {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for arguments in ["", "run", "run --sim", "--output table", "script.toml", "run missing.toml"] {
+        let suggested = suggestion(&repository, &format!("drachma chaos {arguments}"));
+        assert_eq!(suggested, "  drachma chaos run examples/faults/kill-leader.toml");
+    }
+}
+
+#[test]
+fn the_suggested_script_passes_on_real_processes_outside_the_repository() {
+    let scratch = tempfile::tempdir().unwrap();
+    let suggested = suggestion(scratch.path(), "drachma chaos");
+    // On a slow machine, the script could end before a leader has been found. This fault waits for nothing.
+    let suggested = suggested.replace(r#"at = "1s""#, r#"at = "0s""#).replace(r#""leader""#, r#""n1""#);
+    let output = bash(scratch.path(), &format!("{suggested} --seed 1"));
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{}{report}", String::from_utf8_lossy(&output.stderr));
+    for part in ["9 replicas agree, money is conserved", "all faults were injected, 1 in total", "\nPASS: "] {
+        assert!(report.contains(part), "{report}");
+    }
+}
 
 #[test]
 fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
@@ -55,6 +97,7 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     let read = |value: &str| event(99, "invoke", "read", "nil") + &event(99, "ok", "read", value);
     let wild = read("{1 0, 2 0}") + &transfers("invoke") + &read("{1 -3, 2 3}") + &transfers("ok");
     assert_eq!(judge(&wild, "--timeout 1ms").0, Some(3));
+    assert_eq!(judge(&event(0, "invoke", "read", "nil"), "").0, Some(3), "no operation has returned");
     let zero = event(0, "invoke", "write", "3") + &read("0") + &event(0, "ok", "write", "3");
     assert_eq!((judge(&zero, "--initial 0").0, judge(&zero, "--initial nil").0), (Some(0), Some(1)));
     refused("verify history.edn", "history.edn: bad if the register held `nil` before the first operation");
@@ -63,4 +106,21 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     std::fs::write(scratch.path().join("history.edn"), event(0, "ok", "read", "7")).unwrap();
     refused("verify history.edn", "history.edn:1: process 0 returns from what it has not called");
     refused("verify missing.edn", "missing.edn: No such file");
+}
+
+#[test]
+fn a_model_passes_only_if_its_search_has_seen_enough() {
+    for (arguments, status, part) in [
+        ("commit --elections 0 --timers 0", 0, "\nPASS: "),
+        ("commit --elections 0 --timers 0", 0, " 0 crashes"),
+        ("paxos --elections 0 --crashes 0 --depth 3", 0, "\nPARTIAL: "),
+        ("paxos --depth 0", 3, "UNDECIDED: the search reached only 0 of 7"),
+        ("commit --commands 0 --elections 0", 3, "UNDECIDED: these bounds rule out"),
+        ("commit --invariant ends-are-known", 2, "add `--bundles`"),
+        ("commit --states 0", 2, "--states"),
+    ] {
+        let output = bash(Path::new("."), &format!("drachma check {arguments} 2>&1"));
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.code() == Some(status) && report.contains(part), "{arguments}: {report}");
+    }
 }
