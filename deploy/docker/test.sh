@@ -105,11 +105,12 @@ BUILDAH_FORMAT=docker "$engine" build --quiet --file Dockerfile --tag "$DRACHMA_
   --build-arg "BASE_IMAGE=localhost/$project-base" --build-arg "BUILD_IMAGE=localhost/$project-base" "$work"
 everything config --quiet
 
-step "Start, and pay from the host, with the commands of the README"
-# shellcheck disable=SC2329 # The README calls it.
+step "Start, and pay from the host, with the commands of the guide"
+# shellcheck disable=SC2329 # The guide calls it.
 docker() { shift; compose "$@"; }
-commands=$(sed -n '/^cd deploy\/docker$/,/^```$/p' "$root/README.md" | sed "\$d; s/7201/\$N1_PORT/; s/7202/\$N2_PORT/; s/7203/\$N3_PORT/")
-[ -n "$commands" ] || fail "the README has no commands for containers"
+commands=$(sed -n '/^cd deploy\/docker$/,/^```$/p' "$root/docs/guides/containers.md" |
+  sed "\$d; s/7201/\$N1_PORT/; s/7202/\$N2_PORT/; s/7203/\$N3_PORT/")
+[ -n "$commands" ] || fail "the guide has no commands that start the containers"
 cd "$work"
 eval "$commands"
 unset -f docker

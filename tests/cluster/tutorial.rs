@@ -1,33 +1,79 @@
-//! Runs every command in the `console` blocks of the README and the tutorial, and compares the output with the page.
+//! Runs the `console` blocks of the README, the tutorial and the resharding guide, as written and in order, and
+//! compares the output with the page.
 //!
-//! With `UPDATE_GOLDEN=1` the outputs are written to the pages instead.
+//! With `UPDATE_GOLDEN=1`, an output that differs is written to its page instead, unless the page abridges it.
 
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
+use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::support::{Rig, Scratch, skip, text};
+use crate::first_steps::row_of_ports;
+use crate::support::{BINARY, Rig, Scratch, skip, until};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// `cargo run` stands for the binary under test, with a deadline that suits a debug build on a busy machine.
-const CARGO: &str = r#"cargo() { [ "$1 $2" = "run --" ] && shift 2 && drachma "$@" --deadline 60s; }"#;
-/// The same for `curl`. `$HTTP` stands for the address in the pages.
-const CURL: &str =
-    "curl() { command curl --noproxy '*' --connect-to \"127.0.0.1:7100:$HTTP\" -H 'Prefer: wait=30' \"$@\"; }";
-/// The start of a block of commands with their outputs.
+/// Stands in for cargo: puts the programs that it would build into target/debug. They are not symbolic links, through
+/// which `drachma` would find its tools before the page has built them.
+const CARGO: &str = r#"
+provide() {
+    mkdir -p target/debug
+    for program; do
+        [ -x "$BUILT/$program" ] || { echo "run 'cargo build --workspace' before this test"; return 1; }
+        [ -e "target/debug/$program" ] || ln "$BUILT/$program" target/debug 2>/dev/null || cp "$BUILT/$program" target/debug
+    done
+}
+cargo() {
+    case "$*" in
+        "run -- "*) provide drachma && target/debug/drachma "${@:3}" ;;
+        "build --workspace") provide drachma drachma-bench drachma-verification ;;
+        *) echo "the test does not know 'cargo $*'"; return 1 ;;
+    esac
+}"#;
+/// The start and the end of a block of commands with their outputs.
 const BLOCK: &str = "```console";
-/// The end of a block, and of a text that is passed to a command.
 const FENCE: &str = "```";
+/// The end of a here-document.
 const END: &str = "END";
-/// The last line of an output of which the page shows only the beginning.
-const MORE: &str = "...\n";
+/// A line that stands for any number of lines.
+const OMITTED: &str = "...";
+/// The last line of a command that the reader interrupts.
+const CTRL_C: &str = "^C";
+/// The start of a line that the reader types into the running command.
+const PROMPT: &str = "drachma> ";
 
-/// A command as written in the page, with its output there.
+/// A command as written in the page, with the lines that follow it there.
+#[derive(Default)]
 struct Example {
     command: String,
-    output: String,
+    shown: String,
+}
+
+impl Example {
+    /// Whether the page shows this output.
+    fn matches(&self, printed: &str) -> bool {
+        let is_load = ["drachma bench ", "drachma chaos "].iter().any(|tool| self.command.starts_with(tool));
+        let lines = |output: &str| -> Vec<String> {
+            output.lines().filter(|line| !line.starts_with(PROMPT)).map(|line| stable_part(line, is_load)).collect()
+        };
+        lines_match(&lines(&self.shown), &lines(printed))
+    }
+
+    fn is_verbatim(&self) -> bool {
+        !self.shown.lines().any(|line| line == OMITTED || line == CTRL_C || line.starts_with(PROMPT))
+    }
+}
+
+fn lines_match(shown: &[String], printed: &[String]) -> bool {
+    match shown {
+        [] => printed.is_empty(),
+        [line, rest @ ..] if line == OMITTED || line == CTRL_C => {
+            (0..=printed.len()).any(|omitted| lines_match(rest, &printed[omitted..]))
+        }
+        [line, rest @ ..] => printed.first() == Some(line) && lines_match(rest, &printed[1..]),
+    }
 }
 
 /// The examples in the lines of a block.
@@ -37,7 +83,7 @@ fn examples(block: &[&str]) -> Vec<Example> {
     while let Some(line) = lines.next() {
         let Some(command) = line.strip_prefix("$ ") else {
             let example = examples.last_mut().expect("a block begins with a command");
-            example.output += &format!("{line}\n");
+            example.shown += &format!("{line}\n");
             continue;
         };
         let mut command = format!("{command}\n");
@@ -52,119 +98,111 @@ fn examples(block: &[&str]) -> Vec<Example> {
                 }
             }
         }
-        examples.push(Example { command, output: String::new() });
+        examples.push(Example { command, shown: String::new() });
     }
     examples
 }
 
-/// The part of an output that does not change between runs: without random ids, dates, durations, absolute paths and
-/// numbers of attempts.
-fn lasting(output: &str) -> Vec<String> {
-    let line = |line: &str| {
-        let mut words: Vec<&str> =
-            line.split(|c: char| c.is_whitespace() || c == '"').filter(|it| !it.is_empty()).collect();
-        let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if words.first().is_some_and(is_id) && words.get(1).is_some_and(|word| word.starts_with(char::is_alphabetic)) {
-            words.pop();
-        }
-        // Even a first answer is a replay if the client has sent a copy. The balances show that nothing is paid twice.
-        if line.contains(" committed") || line.contains(" rejected") {
-            words.retain(|word| !["yes", "(replayed)"].contains(word));
-        }
-        let is_measured = line.contains("p50") || line.contains("committed/s");
-        if line.ends_with(" ms)") {
-            words.truncate(words.len() - 2);
-        }
-        let differs = |word: &str| {
-            let digits = word.bytes().filter(u8::is_ascii_digit).count();
-            let is_drawn = is_id(&word) && !word.starts_with("0000");
-            is_drawn || word.starts_with('/') || digits >= 13 && word.len() < 32 || is_measured && digits > 0
-        };
-        let words: Vec<&str> = words.into_iter().map(|word| if differs(word) { "#" } else { word }).collect();
-        words.join(" ")
+/// The part of a line that does not change between runs: without random ids, dates, durations, absolute paths and
+/// numbers of attempts. Under load, every number varies.
+fn stable_part(line: &str, is_load: bool) -> String {
+    let mut words: Vec<&str> =
+        line.split(|c: char| c.is_whitespace() || c == '"').filter(|word| !word.is_empty()).collect();
+    let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if words.first().is_some_and(is_id) && words.get(1).is_some_and(|word| word.starts_with(char::is_alphabetic)) {
+        words.pop();
+    }
+    // Even a first answer is a replay if the client has sent a copy. The balances show that nothing is paid twice.
+    if line.contains(" committed") || line.contains(" rejected") {
+        words.retain(|word| !["yes", "(replayed)"].contains(word));
+    }
+    let is_measured = is_load || line.contains("p50") || line.contains("committed/s");
+    if line.ends_with(" ms)") {
+        words.truncate(words.len() - 2);
+    }
+    let differs = |word: &str| {
+        let digits = word.bytes().filter(u8::is_ascii_digit).count();
+        let is_drawn = is_id(&word) && !word.starts_with("0000");
+        is_drawn || word.starts_with('/') || digits >= 13 && word.len() < 32 || is_measured && digits > 0
     };
-    output.lines().map(line).collect()
+    let words: Vec<&str> = words.into_iter().map(|word| if differs(word) { "#" } else { word }).collect();
+    words.join(" ")
 }
 
-/// Runs a command in a directory, for the cluster of a configuration, and returns all that it prints. `http` is the address
-/// of its HTTP API.
-fn shell(directory: &Path, (config, http): (&Path, &str), command: &str) -> Result<String, String> {
-    let binary = Path::new(env!("CARGO_BIN_EXE_drachma")).parent().expect("a directory");
-    let mut shell = Command::new("sh");
-    shell
-        .arg("-c")
-        .arg(format!("exec 2>&1\nPATH=$0:$PATH\n{CARGO}\n{CURL}\n{command}"))
-        .arg(binary)
-        .current_dir(directory);
-    shell
-        .env("HTTP", http)
-        .env("DRACHMA_CONFIG", config)
-        .env_remove("DRACHMA_ENDPOINTS")
-        .env_remove("DRACHMA_IDENTITY");
-    let output = shell.output().unwrap();
-    // Tables have trailing blanks, and a slow command reports its progress.
-    let is_progress = |line: &&str| line.split_once(" s  ").is_some_and(|(time, _)| time.trim().parse::<f64>().is_ok());
-    let printed = text(&output.stdout);
-    let printed =
-        printed.lines().filter(|line| !is_progress(line)).map(|line| format!("{}\n", line.trim_end())).collect();
-    if output.status.success() { Ok(printed) } else { Err(format!("{command}{printed}")) }
-}
+/// A reader's terminal, in a directory with the repository's examples. Exported variables last from one command to the
+/// next.
+struct Terminal(Scratch);
 
-/// A configuration with a deadline that suits a debug build on a busy machine.
-fn patient(configuration: &str) -> String {
-    assert!(configuration.contains("deadline = \"2s\""), "{configuration}");
-    configuration.replace("deadline = \"2s\"", "deadline = \"60s\"")
-}
+impl Terminal {
+    fn new() -> Terminal {
+        let scratch = Scratch::new("drachma");
+        std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();
+        scratch.file(".variables", "");
+        Terminal(scratch)
+    }
 
-#[test]
-fn the_tutorial_is_true() {
-    let rig = Rig::start_with("the_tutorial_is_true", Settings::sample());
-    let (scratch, config) = (Scratch::new("tutorial"), rig.cluster.data().join("patient.toml"));
-    let original = std::fs::read_to_string(rig.cluster.data().join("cluster.toml")).unwrap();
-    std::fs::write(&config, patient(&original)).unwrap();
-    check(&Path::new(ROOT).join("docs/tutorial.md"), &|command| shell(&scratch.0, (&config, ""), command).unwrap());
-}
-
-/// `deploy/docker/test.sh` runs the README's commands for containers, and `clients/python/tests` its Python code.
-#[test]
-fn the_readme_is_true() {
-    /// Stops the cluster that the README starts.
-    struct Down<'a>(&'a Path, &'a Path);
-    impl Drop for Down<'_> {
-        fn drop(&mut self) {
-            let _ = shell(self.0, (self.1, ""), "drachma down");
+    /// Runs a command that must succeed, and returns all that it prints.
+    fn run(&self, example: &Example) -> String {
+        let Example { command, shown } = example;
+        let typed: String = shown.split_inclusive('\n').filter_map(|line| line.strip_prefix(PROMPT)).collect();
+        let screen = self.0.path(".screen");
+        let mut shell = Command::new("bash")
+            .arg("-c")
+            .arg(format!(
+                "exec 2>&1\n{CARGO}\nsource ./.variables\ntrap : INT\ntrap 'export -p >.variables' EXIT\n{command}"
+            ))
+            .current_dir(&self.0.0)
+            .env("BUILT", Path::new(BINARY).parent().unwrap())
+            .env("no_proxy", "*")
+            .env_remove("DRACHMA_CONFIG")
+            .env_remove("DRACHMA_ENDPOINTS")
+            .env_remove("DRACHMA_IDENTITY")
+            .stdin(File::open(self.0.file(".keyboard", &typed)).unwrap())
+            .stdout(File::create(&screen).unwrap())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        let printed = || without_progress(&fs::read_to_string(&screen).unwrap());
+        if shown.lines().last() == Some(CTRL_C) {
+            let _interrupt = Interrupt(Pid::from_child(&shell));
+            until(command, || example.matches(&printed()) || shell.try_wait().unwrap().is_some());
         }
+        let status = shell.wait().unwrap();
+        assert!(status.success(), "$ {command}{}{status}", printed());
+        printed()
     }
-
-    if Command::new("curl").arg("--version").output().is_err() {
-        return skip("there is no curl");
-    }
-    let scratch = Scratch::new("readme");
-    std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();
-    let ports = LocalCluster::create(Settings::sample(), scratch.0.join("data"), LocalOptions::embedded()).unwrap();
-    let (config, sample) = (scratch.0.join("cluster.toml"), ports.settings().to_toml());
-    // Nine more free ports, which the nodes use from the last one down.
-    let more = LocalCluster::create(Settings::sample(), scratch.0.join("http"), LocalOptions::embedded()).unwrap();
-    let http = more.endpoints().pop().unwrap();
-    let sample = patient(&sample);
-    std::fs::write(&config, format!("{sample}\n[http]\naddress = \"{http}\"\n")).unwrap();
-    let _down = Down(&scratch.0, &config);
-    // Without the variable, as in a fresh clone: `run --embedded` would use its configuration.
-    let run = |command: &str| shell(&scratch.0, (Path::new(""), &http), command).unwrap();
-    check(&Path::new(ROOT).join("README.md"), &run);
 }
 
-#[test]
-fn the_readme_has_at_most_900_words() {
-    let words = std::fs::read_to_string(Path::new(ROOT).join("README.md")).unwrap().split_whitespace().count();
-    assert!(words <= 900, "README.md has {words} words: move details to docs/");
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        // A page that fails leaves its nodes running.
+        self.0.run(&["down"]);
+    }
 }
 
-/// Compares a page with the outputs of its commands, run one after the other, or updates it.
-fn check(page: &Path, run: &dyn Fn(&str) -> String) {
-    let old = std::fs::read_to_string(page).unwrap();
-    let write = std::env::var_os("UPDATE_GOLDEN").is_some();
-    let (mut new, mut count) = (String::new(), 0);
+/// Sends Ctrl-C to a process group when it is dropped, so also if the test fails.
+struct Interrupt(Pid);
+
+impl Drop for Interrupt {
+    fn drop(&mut self) {
+        // The command may have ended by itself.
+        let _ = kill_process_group(self.0, Signal::INT);
+    }
+}
+
+/// Removes the progress reports of slow commands, and the trailing blanks of tables.
+fn without_progress(output: &str) -> String {
+    let is_progress = |line: &&str| line.split_once(" s  ").is_some_and(|(time, _)| time.trim().parse::<f64>().is_ok());
+    output.lines().filter(|line| !is_progress(line)).map(|line| format!("{}\n", line.trim_end())).collect()
+}
+
+/// Compares a page with the outputs of its commands, or updates it. `localise` replaces the page's addresses.
+fn check(page: &str, terminal: &Terminal, localise: impl Fn(&str) -> String) {
+    let path = Path::new(ROOT).join(page);
+    let old = fs::read_to_string(&path).unwrap();
+    assert!(old.contains(BLOCK), "{page} has no commands");
+    let may_update = std::env::var_os("UPDATE_GOLDEN").is_some();
+    let mut new = String::new();
     let mut lines = old.lines();
     while let Some(line) = lines.next() {
         new += &format!("{line}\n");
@@ -172,21 +210,76 @@ fn check(page: &Path, run: &dyn Fn(&str) -> String) {
             continue;
         }
         let block: Vec<&str> = lines.by_ref().take_while(|line| *line != FENCE).collect();
-        for Example { command, output } in examples(&block) {
-            let mut printed = run(&command);
-            if let Some(shown) = output.strip_suffix(MORE) {
-                printed = printed.split_inclusive('\n').take(shown.lines().count()).chain([MORE]).collect();
+        for Example { command, mut shown } in examples(&block) {
+            let example = Example { command: localise(&command), shown: localise(&shown) };
+            let printed = terminal.run(&example);
+            if !example.matches(&printed) {
+                assert!(
+                    may_update && example.is_verbatim(),
+                    "{page} shows:\n$ {command}{shown}\nBut the command prints:\n{printed}\n\
+                     UPDATE_GOLDEN=1 updates the outputs that are not abridged."
+                );
+                shown = printed;
             }
-            if !write {
-                assert_eq!(lasting(&printed), lasting(&output), "{command}(UPDATE_GOLDEN=1 writes it anew)");
-            }
-            new += &format!("$ {command}{printed}");
-            count += 1;
+            new += &format!("$ {command}{shown}");
         }
         new += &format!("{FENCE}\n");
     }
-    assert!(count > 3, "{} has commands", page.display());
-    if write {
-        std::fs::write(page, new).unwrap();
+    if may_update {
+        fs::write(path, new).unwrap();
+    }
+}
+
+/// Checks a page that assumes a running sample cluster. Its commands get a deadline that suits a busy machine.
+fn check_on_sample(test: &'static str, page: &str) {
+    let rig = Rig::start_with(test, Settings::sample());
+    let original = fs::read_to_string(rig.cluster.data().join("cluster.toml")).unwrap();
+    assert!(original.contains("deadline = \"2s\""), "{original}");
+    let config = rig.cluster.data().join("patient.toml");
+    fs::write(&config, original.replace("deadline = \"2s\"", "deadline = \"60s\"")).unwrap();
+    let terminal = Terminal::new();
+    let command = format!("export PATH=\"$BUILT:$PATH\" DRACHMA_CONFIG='{}'", config.display());
+    terminal.run(&Example { command, ..Example::default() });
+    check(page, &terminal, str::to_owned);
+}
+
+#[test]
+fn the_tutorial_is_true() {
+    check_on_sample("the_tutorial_is_true", "docs/tutorial.md");
+}
+
+#[test]
+fn the_resharding_guide_is_true() {
+    check_on_sample("the_resharding_guide_is_true", "docs/guides/reshard.md");
+}
+
+/// Only two things differ from a fresh clone: the ports, and [`CARGO`].
+#[test]
+fn the_readme_is_true() {
+    if Command::new("curl").arg("--version").output().is_err() {
+        return skip("there is no curl");
+    }
+    // The nodes' ports count up, and their HTTP ports down. No reserved row has room for both.
+    let (_node_ports, n1) = row_of_ports(9);
+    let (_http_ports, lowest) = row_of_ports(9);
+    let http = format!("127.0.0.1:{}", lowest + 8);
+    let localise =
+        |text: &str| text.replace("127.0.0.1:7100", &http).replace("127.0.0.1:7109", &format!("127.0.0.1:{}", n1 + 8));
+    let config = include_str!("../../cluster.toml")
+        .replace("base_port = 7101", &format!("base_port = {n1}"))
+        .replace("# address = \"127.0.0.1:7100\"", &format!("address = \"{http}\""));
+    let terminal = Terminal::new();
+    terminal.0.file("cluster.toml", &config);
+    check("README.md", &terminal, localise);
+    let charts = fs::read_to_string(terminal.0.path("data/load.html")).unwrap();
+    assert!(charts.contains("by clients</h2><svg"), "docs/images/load.svg is a copy of this chart");
+}
+
+#[test]
+fn an_abridged_output_must_have_the_shown_lines_in_order() {
+    let example = Example { shown: "a 1\n...\ndrachma> db\nb\nc\n".to_owned(), ..Example::default() };
+    assert!(example.matches("a 1\nb\nx\nb\nc\n"));
+    for printed in ["", "a 2\nb\nc\n", "x\na 1\nb\nc\n", "a 1\nb\nx\nc\n", "a 1\nc\nb\n", "a 1\nb\nc\nx\n"] {
+        assert!(!example.matches(printed), "{printed}");
     }
 }

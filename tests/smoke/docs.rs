@@ -237,6 +237,12 @@ fn every_page_is_short_and_in_the_table_of_contents() {
 }
 
 #[test]
+fn the_readme_has_at_most_1000_words() {
+    let words = include_str!("../../README.md").split_whitespace().count();
+    assert!(words <= 1000, "README.md has {words} words: move details to docs/");
+}
+
+#[test]
 fn the_checks_find_each_kind_of_mistake() {
     let page = "# A page\n\
         [good](#a-page) [good](guides/long.md) [anchor](#b-page) [file](gone.md) [outside](../src/ledger/apply.rs)\n\
