@@ -44,7 +44,7 @@ fn print(report: &AuditReport, format: Format) -> std::io::Result<()> {
     };
     let cells = vec![
         Cell::Text(verdict.to_owned()),
-        Cell::Bool(report.conserved),
+        report.conserved.map_or_else(|| Cell::Text("unknown".to_owned()), Cell::Bool),
         Cell::Number(report.replicas.to_string()),
         Cell::Number(report.missing.to_string()),
         Cell::Number(report.doubled.to_string()),

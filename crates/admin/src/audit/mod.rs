@@ -14,7 +14,8 @@
 //!   group. Ids only move with the debit account, so the credit account's group is only asked if no move has affected that
 //!   group, or none has affected the shards of the two accounts.
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
-//!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice.
+//!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice,
+//!   and a finding says so.
 //!
 //! All this counts only if each shard and each account is in exactly one group, and none moves meanwhile. Otherwise the
 //! audit begins again.
@@ -82,8 +83,8 @@ pub async fn audit(
         let Some(group) = audit.moved_since(&round).await else { break (round, judgement) };
         if passes == PASSES {
             let mut judgement = Judgement::default();
-            totals::judge(&round.groups, false, &mut judgement.report);
             judgement.report.incomplete(keeps_moving(group));
+            totals::judge(&round.groups, false, &mut judgement.report);
             break (round, judgement);
         }
         passes += 1;
@@ -101,6 +102,11 @@ fn keeps_moving(group: GroupId) -> String {
 
 fn unseen(silent: &Silent) -> String {
     format!("{}: {} does not respond: {}", silent.group, silent.node, silent.why)
+}
+
+/// A replica that has restarted since it reported its totals may not have applied all its postings again.
+fn fewer_postings(node: NodeId, group: GroupId, read: u64, reported: u64) -> Silent {
+    Silent { node, group, why: format!("it returned only {read} of its {reported} postings") }
 }
 
 struct Audit {
@@ -121,21 +127,20 @@ impl Audit {
     /// Checks everything but the acknowledged transfers.
     async fn judge(&self, Round { groups, still, placement }: &Round) -> Judgement {
         let mut judgement = Judgement::default();
-        totals::judge(groups, *still && placement.is_whole(), &mut judgement.report);
+        // The totals of a single group are always those of one moment.
+        let is_cut = placement.is_whole() && (*still || groups.len() == 1);
         placement.judge(*still && totals::is_quiet(groups), &mut judgement.report);
+        if !placement.is_whole() && totals::is_quiet(groups) {
+            judgement.report.skipped("not every group has listed its shards");
+        }
+        totals::judge(groups, is_cut, &mut judgement.report);
         for group in groups {
             if let Err(silent) = self.compare_group(group, &mut judgement).await {
                 judgement.report.incomplete(unseen(&silent));
             }
         }
-        if !placement.is_whole() {
-            if judgement.report.verdict == Verdict::Clean {
-                judgement.report.incomplete("not every group has listed its shards".to_owned());
-            }
-        } else if !still && groups.len() > 1 {
-            if judgement.report.verdict == Verdict::Clean {
-                judgement.report.incomplete("the groups kept changing, so their sums were not compared".to_owned());
-            }
+        if !is_cut || !totals::is_quiet(groups) {
+            judgement.report.skipped("the groups did not come to rest, so their postings were not matched");
         } else if let Err(silent) = self.match_groups(groups, &mut judgement).await {
             judgement.report.incomplete(unseen(&silent));
         }
@@ -232,7 +237,7 @@ impl Audit {
             let digest = self.fetch.digest(node, group, from, limit).await?;
             let rows = u32::try_from(digest.rows).unwrap_or(u32::MAX).min(limit);
             if rows == 0 {
-                break; // It has fewer than it reported; the other checks will find that.
+                return Err(fewer_postings(node, group, from, total));
             }
             ranges.push((from, rows, digest.digest));
             from += u64::from(rows);
@@ -342,12 +347,18 @@ impl Audit {
             groups.iter().filter_map(|view| view.reference().map(|(node, t)| (view.group, node, t.posted))).collect();
         let total: u64 = references.iter().map(|(_, _, posted)| posted).sum();
         let limit = if totals::sums_differ(groups) { NAME_LIMIT } else { MATCH_LIMIT };
-        if references.len() != groups.len() || !totals::is_quiet(groups) || total > limit {
+        if total > limit {
+            judgement.report.find(format!(
+                "{total} postings are too many to match one by one, so only their digests and sums were compared"
+            ));
             return Ok(());
         }
         let mut matching = Matching::default();
         for (group, node, end) in references {
-            self.each_posting(node, group, end, |row| matching.posted(group, row)).await?;
+            let read = self.each_posting(node, group, end, |row| matching.posted(group, row)).await?;
+            if read < end {
+                return Err(fewer_postings(node, group, read, end));
+            }
         }
         matching.judge(judgement);
         Ok(())
@@ -367,7 +378,6 @@ impl Audit {
             if batch.is_empty() {
                 return;
             }
-            judgement.report.acknowledged += batch.len() as u64;
             let answers = loop {
                 let answers = self.outcomes(&round, &batch).await;
                 // A group forgets the ids of a shard or account that leaves.
@@ -384,14 +394,20 @@ impl Audit {
                     return judgement.report.incomplete(keeps_moving(group));
                 }
             };
+            let mut checked = BTreeSet::new();
             for (group, node, places, outcomes) in answers {
                 match outcomes {
                     Ok(outcomes) => {
+                        checked.extend(places.iter().copied());
                         let found = places.into_iter().zip(outcomes);
                         judgement.outcomes(group, node, &batch, found);
                     }
                     Err(silent) => judgement.report.incomplete(unseen(&silent)),
                 }
+            }
+            judgement.report.acknowledged += checked.len() as u64;
+            if checked.len() < batch.len() {
+                judgement.report.skipped("no group has the accounts of some acknowledged transfers");
             }
         }
     }

@@ -21,8 +21,8 @@ pub enum Verdict {
 pub struct AuditReport {
     /// The worst finding.
     pub verdict: Verdict,
-    /// No money was created or lost, in each group and over all of them.
-    pub conserved: bool,
+    /// No money was created or lost, in each group and over all of them. `None` if that could not be checked.
+    pub conserved: Option<bool>,
     /// Acknowledged transfers that were checked.
     pub acknowledged: u64,
     /// Transfers, acknowledged or posted elsewhere, that are missing on some replica.
@@ -44,7 +44,7 @@ impl Default for AuditReport {
     fn default() -> AuditReport {
         AuditReport {
             verdict: Verdict::Clean,
-            conserved: true,
+            conserved: Some(true),
             acknowledged: 0,
             missing: 0,
             doubled: 0,
@@ -65,13 +65,29 @@ impl AuditReport {
     /// Adds something that could not be checked.
     pub fn incomplete(&mut self, finding: String) {
         self.verdict = self.verdict.max(Verdict::Incomplete);
+        self.merge_conserved(None);
         self.find(finding);
+    }
+
+    /// Records that a check did not run. The reason is only added if no finding explains the verdict yet.
+    pub(super) fn skipped(&mut self, reason: &str) {
+        self.merge_conserved(None);
+        if self.verdict == Verdict::Clean {
+            self.incomplete(reason.to_owned());
+        }
+    }
+
+    /// A violation outweighs an unknown result, which outweighs a good one.
+    fn merge_conserved(&mut self, other: Option<bool>) {
+        if self.conserved == Some(true) || other == Some(false) {
+            self.conserved = other;
+        }
     }
 
     /// Adds another audit: counts are summed, the worst verdict remains.
     pub fn merge(&mut self, other: AuditReport) {
         self.verdict = self.verdict.max(other.verdict);
-        self.conserved &= other.conserved;
+        self.merge_conserved(other.conserved);
         self.acknowledged += other.acknowledged;
         self.missing += other.missing;
         self.doubled += other.doubled;
@@ -80,7 +96,8 @@ impl AuditReport {
         other.findings.into_iter().for_each(|finding| self.find(finding));
     }
 
-    fn find(&mut self, finding: String) {
+    /// Adds a finding without changing the verdict.
+    pub(super) fn find(&mut self, finding: String) {
         match self.findings.len() {
             length if length < FINDINGS_LIMIT => self.findings.push(finding),
             FINDINGS_LIMIT => self.findings.push("more findings exist".to_owned()),

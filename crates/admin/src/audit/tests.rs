@@ -114,8 +114,17 @@ fn a_replica_that_does_not_answer_makes_the_audit_incomplete() {
     groups[1].replicas[0].totals = None;
     assert!(!is_quiet(&groups));
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.replicas, report.conserved), (Verdict::Incomplete, 5, true));
+    assert_eq!((report.verdict, report.replicas, report.conserved), (Verdict::Incomplete, 5, None));
     assert_eq!(report.findings, ["g2: n4 does not respond"]);
+}
+
+#[test]
+fn a_waiting_transaction_makes_the_audit_incomplete() {
+    let mut groups = cluster();
+    change(&mut groups, 0, 0, |totals| totals.waiting = 2);
+    let report = judged(&groups);
+    assert_eq!(report.verdict, Verdict::Incomplete);
+    assert_eq!(report.findings, ["g1: 2 transactions are waiting to be prepared"]);
 }
 
 #[test]
@@ -123,7 +132,7 @@ fn without_a_group_the_sums_say_nothing() {
     let mut groups = cluster();
     groups[1].replicas.iter_mut().for_each(|replica| replica.totals = None);
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Incomplete, true, 3));
+    assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Incomplete, None, 3));
     assert!(!sums_differ(&groups));
 }
 
@@ -132,7 +141,7 @@ fn money_from_nowhere_in_a_group_is_a_violation() {
     let mut groups = cluster();
     change(&mut groups, 0, 1, |totals| totals.ledgers[0].credits += 1);
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, false));
+    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, Some(false)));
     assert!(report.findings[0].starts_with("g1: n2 does not conserve ledger 1"), "{report:?}");
 }
 
@@ -141,7 +150,7 @@ fn money_from_a_reserved_account_is_a_violation_though_debits_equal_credits() {
     let mut groups = cluster();
     change(&mut groups, 0, 1, |totals| totals.reserved_moved = 1);
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Violated, false, 1));
+    assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Violated, Some(false), 1));
     assert!(report.findings[0].starts_with("g1: n2 has moved money to or from 1 reserved account"), "{report:?}");
 }
 
@@ -169,16 +178,20 @@ fn what_was_sent_must_have_been_received_once_nothing_is_under_way() {
     }
     assert!(sums_differ(&groups));
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, false));
+    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, Some(false)));
     assert_eq!(report.findings, ["ledger 1: 5 were sent between groups, but 4 were received"]);
     let mut moving = AuditReport::default();
     judge(&groups, false, &mut moving);
-    assert_eq!(moving.verdict, Verdict::Clean, "sums of different moments say nothing");
+    assert_eq!(
+        (moving.verdict, moving.conserved),
+        (Verdict::Incomplete, None),
+        "sums of different moments say nothing"
+    );
     for replica in 0..3 {
         change(&mut groups, 1, replica, |totals| totals.in_doubt = 1);
     }
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Incomplete, true));
+    assert_eq!((report.verdict, report.conserved), (Verdict::Incomplete, None));
 }
 
 #[test]
@@ -193,7 +206,7 @@ fn what_is_pending_as_debits_must_be_pending_as_credits() {
         change(&mut groups, 1, replica, |totals| totals.ledgers[0].credits_pending = 3);
     }
     let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, false));
+    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, Some(false)));
     assert_eq!(report.findings, ["ledger 1: 7 are pending as debits, but 3 as credits"]);
 }
 
@@ -392,13 +405,13 @@ fn an_acknowledged_transfer_must_be_committed_everywhere_and_counts_once() {
 #[test]
 fn audits_are_summed_and_the_worst_verdict_stays() {
     let mut sum = AuditReport { acknowledged: 3, replicas: 9, ..AuditReport::default() };
-    let mut violated = AuditReport { missing: 1, conserved: false, ..AuditReport::default() };
+    let mut violated = AuditReport { missing: 1, conserved: Some(false), ..AuditReport::default() };
     violated.violated("x".to_owned());
     sum.merge(violated);
     sum.merge(AuditReport { acknowledged: 4, replicas: 9, verdict: Verdict::Incomplete, ..AuditReport::default() });
     let expected = AuditReport {
         verdict: Verdict::Violated,
-        conserved: false,
+        conserved: Some(false),
         acknowledged: 7,
         missing: 1,
         replicas: 18,

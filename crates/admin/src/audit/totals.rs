@@ -71,9 +71,15 @@ pub(super) fn judge(groups: &[GroupView], still: bool, report: &mut AuditReport)
             report.in_doubt += in_doubt;
             report.incomplete(format!("{}: {in_doubt} transactions are in doubt", group.group));
         }
+        let waiting = group.seen().map(|(_, totals)| totals.waiting).max().unwrap_or(0);
+        if waiting > 0 && in_doubt == 0 {
+            report.incomplete(format!("{}: {waiting} transactions are waiting to be prepared", group.group));
+        }
     }
     if still {
         judge_sums(groups, report);
+    } else {
+        report.skipped("the groups kept changing, so their sums were not compared");
     }
 }
 
@@ -106,7 +112,7 @@ fn judge_digests(group: &GroupView, report: &mut AuditReport) {
 
 fn judge_replica(group: GroupId, node: NodeId, totals: &Totals, report: &mut AuditReport) {
     if totals.reserved_moved > 0 {
-        report.conserved = false;
+        report.conserved = Some(false);
         report.violated(format!(
             "{group}: {node} has moved money to or from {} reserved accounts, which only owe the opening balances",
             totals.reserved_moved
@@ -115,7 +121,7 @@ fn judge_replica(group: GroupId, node: NodeId, totals: &Totals, report: &mut Aud
     for ledger in &totals.ledgers {
         let LedgerTotals { ledger, debits, credits, sent, received, .. } = *ledger;
         if debits.wrapping_sub(credits) != sent.wrapping_sub(received) {
-            report.conserved = false;
+            report.conserved = Some(false);
             report.violated(format!(
                 "{group}: {node} does not conserve ledger {ledger}: debits {debits} less credits {credits} is not \
                  sent {sent} less received {received}"
@@ -127,17 +133,17 @@ fn judge_replica(group: GroupId, node: NodeId, totals: &Totals, report: &mut Aud
 /// Everything sent must have been received, if all groups responded and no transaction between them is in progress.
 fn judge_sums(groups: &[GroupView], report: &mut AuditReport) {
     if !has_sums(groups) {
-        return;
+        return report.skipped("not every group has final sums, so they were not compared");
     }
     for (ledger, (sent, received)) in sums(groups) {
         if sent != received {
-            report.conserved = false;
+            report.conserved = Some(false);
             report.violated(format!("ledger {ledger}: {sent} were sent between groups, but {received} were received"));
         }
     }
     let pending = sums_of(groups, |ledger| (ledger.debits_pending, ledger.credits_pending));
     for (ledger, (debits, credits)) in pending.into_iter().filter(|(_, (debits, credits))| debits != credits) {
-        report.conserved = false;
+        report.conserved = Some(false);
         report.violated(format!("ledger {ledger}: {debits} are pending as debits, but {credits} as credits"));
     }
 }
