@@ -63,16 +63,20 @@ impl Stage {
     /// Reads the remaining data after all writes have ended.
     ///
     /// # Errors
-    /// If there is no response.
+    /// If there is no response, or an account is missing.
     pub async fn close(&self, client: &Client) -> Result<Closing, Flaw> {
         let mut closing = Closing::default();
         match self.play.rest() {
             Rest::Accounts(ids) => {
-                let reads: Vec<Operation> = ids.into_iter().map(Operation::Read).collect();
+                let reads: Vec<Operation> = ids.iter().copied().map(Operation::Read).collect();
                 for reply in query(client, &reads).await? {
                     if let Reply::Account(account) = reply {
                         closing.accounts.insert(account.id, account);
                     }
+                }
+                // A sum over the remaining accounts could still be right.
+                if let Some(missing) = ids.iter().find(|id| !closing.accounts.contains_key(id)) {
+                    return Err(format!("account {missing} of the workload does not exist at the end"));
                 }
             }
             Rest::Keys(keys) => {
