@@ -2,9 +2,10 @@
 
 use std::io::IsTerminal;
 use std::net::TcpListener;
+use std::num::NonZeroUsize;
 
 use clap::Args;
-use drachma_sim::model::{self, Claim, Line, Name, Options, Progress, Report, Search, Verdict};
+use drachma_sim::model::{self, Claim, Conclusion, Line, Name, Options, Progress, Report, Search, Verdict};
 
 use drachma::exit::{Exit, Failure, Outcome};
 use drachma::output;
@@ -19,7 +20,7 @@ pub(crate) struct CheckArgs {
     pub depth: Option<usize>,
     /// Stop after about this many states [default: all; a simulation: 1000000]
     #[arg(long, value_name = "N")]
-    pub states: Option<usize>,
+    pub states: Option<NonZeroUsize>,
     /// Number of elections after the first; with several groups, failures of leaders
     #[arg(long, value_name = "N")]
     pub elections: Option<u8>,
@@ -141,7 +142,11 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
         eprintln!();
     }
     show(&report, &options, args.verbose)?;
-    Ok(if report.failed() { Exit::Failed } else { Exit::Done })
+    Ok(match report.conclusion() {
+        Conclusion::Complete | Conclusion::Partial => Exit::Done,
+        Conclusion::Undecided => Exit::Unavailable,
+        Conclusion::Unreachable | Conclusion::Violated => Exit::Failed,
+    })
 }
 
 fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
@@ -149,6 +154,9 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if let Some(unknown) = args.invariant.iter().find(|wanted| !name.invariants().contains(&wanted.as_str())) {
         let known = if name.invariants().is_empty() { "none".to_owned() } else { name.invariants().join(", ") };
         return Err(Failure::usage(format!("unknown invariant `{unknown}` of {}; expected {known}", name.as_str())));
+    }
+    if !args.bundles && args.invariant.iter().any(|wanted| wanted == "ends-are-known") {
+        return Err(Failure::usage("the invariant `ends-are-known` checks only bundles; add `--bundles`".to_owned()));
     }
     if name != Name::Paxos && args.doubt.is_some() {
         return Err(Failure::usage("`--doubt` works only with the model `paxos`".to_owned()));
@@ -206,7 +214,7 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
         retries: args.retries.unwrap_or(usual.retries),
         invariants: args.invariant.clone(),
         depth: args.depth,
-        states: args.states.or(args.simulate.then_some(SIMULATED_STATES)),
+        states: args.states.map(NonZeroUsize::get).or(args.simulate.then_some(SIMULATED_STATES)),
         // With one thread, a bound of depth leaves nothing out.
         threads: args.threads.map_or(if args.depth.is_some() { 1 } else { usual.threads }, usize::from),
         examples: args.verbose,
@@ -216,6 +224,9 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
 
 fn bounds(name: Name, options: &Options) -> String {
     let Options { elections, moves, crashes, doubts, timers, drops, duplicates, commands, retries, .. } = options;
+    // Only faults that can happen are listed. With several groups, a crash is one way in which a leader fails.
+    let crashes = if matches!(name, Name::Paxos | Name::Members) { crashes } else { crashes.min(elections) };
+    let doubts = doubts.min(crashes);
     let depth = options.depth.map_or("any depth".to_owned(), |depth| format!("at most {depth} steps"));
     let orders = match name {
         Name::Move => format!("{} orders", options.orders),
@@ -247,15 +258,30 @@ fn show(report: &Report, options: &Options, verbose: bool) -> Result<(), Failure
         (false, false) => format!("more states exist within these bounds: {}", limit(options)),
     })?;
     for verdict in &report.verdicts {
-        output::line(format!("  {}", judge(verdict, verbose)))?;
+        output::line(format!("  {}", judge(verdict, report.exhausted, verbose)))?;
         if let Some(path) = verdict.path.as_ref().filter(|_| verdict.is_broken() || verbose) {
             show_path(path)?;
         }
     }
-    if report.is_idle() {
-        output::line("something that should happen never does: the protocol or the model does too little")?;
-    }
+    output::line(conclusion(report))?;
     Ok(())
+}
+
+fn conclusion(report: &Report) -> String {
+    let (reached, possible) = report.reached();
+    let share = format!("{reached} of {possible} `sometimes` properties");
+    match report.conclusion() {
+        Conclusion::Complete => "PASS: no state within these bounds violates a property".to_owned(),
+        Conclusion::Partial => format!("PARTIAL: no violation in the visited states, which reach {share}"),
+        Conclusion::Undecided if possible == 0 => {
+            "UNDECIDED: these bounds rule out every `sometimes` property; add an option that one needs".to_owned()
+        }
+        Conclusion::Undecided => format!("UNDECIDED: the search reached only {share}; raise --depth or --states"),
+        Conclusion::Unreachable => {
+            "FAIL: something that should happen never does: the protocol or the model does too little".to_owned()
+        }
+        Conclusion::Violated => "FAIL: a property is violated".to_owned(),
+    }
 }
 
 /// The limit that ended a search before everything was visited.
@@ -270,10 +296,11 @@ fn limit(options: &Options) -> String {
     }
 }
 
-fn judge(verdict: &Verdict, verbose: bool) -> String {
+fn judge(verdict: &Verdict, exhausted: bool, verbose: bool) -> String {
     let name = verdict.name;
     match (verdict.claim, &verdict.path, verdict.needs) {
-        (Claim::Always, None, _) => format!("always     {name}: holds"),
+        (Claim::Always, None, _) if exhausted => format!("always     {name}: holds"),
+        (Claim::Always, None, _) => format!("always     {name}: holds in the visited states"),
         (Claim::Always, Some(path), _) => format!("always     {name}: VIOLATED in {} steps", path.len()),
         (Claim::Sometimes, None, Some(needs)) => format!("sometimes  {name}: ruled out by the bounds, needs {needs}"),
         (Claim::Sometimes, None, None) => format!("sometimes  {name}: NOT SEEN"),

@@ -128,20 +128,48 @@ pub struct Report {
     pub verdicts: Vec<Verdict>,
 }
 
+/// What a search has shown.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Conclusion {
+    /// Every state within the bounds is correct, and everything that should happen does.
+    Complete,
+    /// The search ended at a limit. The visited states are correct, and most of what should happen does.
+    Partial,
+    /// Too little has happened for the absence of a violation to mean anything.
+    Undecided,
+    /// Every state was visited, and something that should happen never does.
+    Unreachable,
+    /// An `Always` property is violated.
+    Violated,
+}
+
 impl Report {
     /// Whether a property is broken.
     pub fn is_broken(&self) -> bool {
         self.verdicts.iter().any(Verdict::is_broken)
     }
 
-    /// Whether everything was visited without finding something that should happen.
-    pub fn is_idle(&self) -> bool {
-        self.exhausted && self.verdicts.iter().any(Verdict::is_missing)
+    /// The numbers of `Sometimes` properties that were reached, and that the bounds allow.
+    pub fn reached(&self) -> (usize, usize) {
+        let is_reached = |verdict: &&Verdict| verdict.claim == Claim::Sometimes && verdict.path.is_some();
+        let reached = self.verdicts.iter().filter(is_reached).count();
+        (reached, reached + self.verdicts.iter().filter(|verdict| verdict.is_missing()).count())
     }
 
-    /// Whether the check failed.
-    pub fn failed(&self) -> bool {
-        self.is_broken() || self.is_idle()
+    /// What the search has shown.
+    pub fn conclusion(&self) -> Conclusion {
+        let (reached, possible) = self.reached();
+        if self.is_broken() {
+            Conclusion::Violated
+        } else if self.exhausted && reached < possible {
+            Conclusion::Unreachable
+        } else if 2 * reached <= possible {
+            Conclusion::Undecided
+        } else if self.exhausted {
+            Conclusion::Complete
+        } else {
+            Conclusion::Partial
+        }
     }
 
     fn shortest_counterexample(&self) -> Option<usize> {
@@ -269,7 +297,8 @@ fn report<M: Describe>(checker: &impl Checker<M>, progress: &Progress, options: 
     let mut verdicts: Vec<Verdict> = always.map(|property| verdict(property.name, Claim::Always, None)).collect();
     verdicts.extend(model.sometimes().into_iter().map(|one| verdict(one.name, Claim::Sometimes, one.needs)));
     let broken = verdicts.iter().any(Verdict::is_broken);
-    let deep = options.depth.is_some_and(|depth| progress.depth + 1 >= bound(depth));
+    // With several threads, the checker may lose updates of the greatest depth, so it may have reached the limit.
+    let deep = options.depth.is_some_and(|depth| options.threads > 1 || progress.depth + 1 >= bound(depth));
     let many = options.states.is_some_and(|states| progress.generated >= states);
     let exhaustive = !matches!(options.search, Search::Simulation { .. });
     // States beyond the bound were generated but not visited.

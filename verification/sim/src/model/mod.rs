@@ -30,7 +30,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::panic;
 
-pub use explore::{Claim, Line, Progress, Report, Verdict};
+pub use explore::{Claim, Conclusion, Line, Progress, Report, Verdict};
 
 /// The protocols that have a model.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
