@@ -18,6 +18,9 @@ use drachma::output::{self, Format};
 /// The default timeout of a check.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Explains [`Verdict::NothingRead`].
+pub(crate) const NOTHING_READ: &str = "no read has returned a value, so any order explains the history";
+
 /// `drachma verify`.
 #[derive(Args, Clone, Debug)]
 #[command(
@@ -25,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
                   or Porcupine: EDN, JSON or a table, of registers, key-value stores, lists, transactions or bank \
                   accounts. See docs/reference/histories.md for the formats.\nExit status: 0 linearizable; 1 not linearizable: \
                   prints the operations that contradict each other; 2 unknown or ambiguous format; 3 undecided within \
-                  --timeout (default 60 s)."
+                  --timeout (default 60 s), or nothing was read."
 )]
 pub(crate) struct VerifyArgs {
     /// The history
@@ -77,10 +80,10 @@ impl History {
     /// What was left out, with the number of occurrences.
     fn left_out(&self) -> impl Iterator<Item = (&'static str, usize)> {
         let left_out = match self {
-            History::Jepsen(registers) => Some(&registers.left_out),
-            History::Clients(_) => None,
+            History::Jepsen(registers) => &registers.left_out,
+            History::Clients(recorded) => recorded.left_out(),
         };
-        left_out.into_iter().flatten().map(|(what, count)| (*what, *count))
+        left_out.iter().map(|(what, count)| (*what, *count))
     }
 }
 
@@ -113,7 +116,7 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     Ok(match verdict {
         Verdict::Good => Exit::Done,
         Verdict::Bad { .. } => Exit::Failed,
-        Verdict::Undecided { .. } | Verdict::Unclear(_) => Exit::Unavailable,
+        Verdict::Undecided { .. } | Verdict::Unclear(_) | Verdict::NothingRead => Exit::Unavailable,
     })
 }
 
@@ -121,6 +124,7 @@ fn as_text(verdict: &Verdict, patience: Duration) -> Vec<String> {
     match verdict {
         Verdict::Good => vec!["linearizable".to_owned()],
         Verdict::Unclear(what) => vec![what.clone()],
+        Verdict::NothingRead => vec![format!("undecided: {NOTHING_READ}; record a workload with linearizable reads")],
         Verdict::Undecided { keys } => {
             vec![format!("undecided after {}: {}; --timeout gives more time", units::show(patience), keys.join(", "))]
         }
@@ -162,6 +166,7 @@ fn as_json(verdict: &Verdict, (operations, keys, accounts): (usize, usize, usize
     let mut object = match verdict {
         Verdict::Good => json!({ "verdict": "linearizable" }),
         Verdict::Unclear(what) => json!({ "verdict": "unclear", "message": what }),
+        Verdict::NothingRead => json!({ "verdict": "undecided", "undecided_keys": [], "message": NOTHING_READ }),
         Verdict::Undecided { keys } => json!({ "verdict": "undecided", "undecided_keys": keys }),
         Verdict::Bad { about, part, sources } => {
             let [part, sources] = [part, sources].map(|operations| operations.iter().map(source).collect::<Vec<_>>());

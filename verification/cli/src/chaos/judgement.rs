@@ -21,6 +21,7 @@ pub(super) fn judge(recorded: &Recorded) -> Verdict {
             (State::Undecided, format!("{} keys could not be checked within {} s", keys.len(), PATIENCE.as_secs()))
         }
         verify::Verdict::Unclear(what) => (State::Undecided, what),
+        verify::Verdict::NothingRead => (State::Undecided, crate::verify::NOTHING_READ.to_owned()),
         verify::Verdict::Bad { about, part, .. } => {
             let part: Vec<String> =
                 part.iter().map(|told| format!("process {}: {}", told.process, told.what)).collect();

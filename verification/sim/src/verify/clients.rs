@@ -47,6 +47,12 @@ pub struct Recorded {
 #[derive(Debug, Default)]
 struct Flow([Side; 2]);
 
+impl Flow {
+    fn was_read(&self) -> bool {
+        self.0.iter().any(|side| !side.reads.is_empty())
+    }
+}
+
 #[derive(Debug, Default)]
 struct Side {
     posted: Vec<Posted>,
@@ -104,6 +110,11 @@ impl Recorded {
         (self.operations, self.registers.keys.len(), self.accounts.len())
     }
 
+    /// What was left out, with the number of occurrences.
+    pub fn left_out(&self) -> &BTreeMap<&'static str, usize> {
+        &self.registers.left_out
+    }
+
     /// Checks each key and each account separately, see [`judge`], and then all of them together.
     pub fn judge(&self, is_over: IsOver<'_>) -> Verdict {
         let bad = |about: String, part: Vec<usize>| {
@@ -122,7 +133,7 @@ impl Recorded {
             }
         }
         let alone = judge(&self.registers, is_over);
-        if alone != Verdict::Good {
+        if !matches!(alone, Verdict::Good | Verdict::NothingRead) {
             return alone;
         }
         if let Some(found) = together::fracture(&self.reads, &self.moves) {
@@ -130,7 +141,8 @@ impl Recorded {
         }
         match together::cycle(&self.joints) {
             Some(found) => bad("several keys or accounts".to_owned(), found),
-            None => Verdict::Good,
+            None if self.accounts.values().any(Flow::was_read) => Verdict::Good,
+            None => alone,
         }
     }
 }
@@ -142,13 +154,17 @@ struct Reader {
     known: BTreeMap<(&'static str, Vec<u8>), usize>,
     // The ids of names whose outcome is a rejection.
     rejected: BTreeSet<TransferId>,
+    left_out: BTreeMap<&'static str, usize>,
 }
 
 impl Reader {
     fn begin(&mut self, line: usize, recorded: HistoryLine) -> Result<Begun, String> {
         let (client, start) = (recorded.client, recorded.start);
         let (function, transaction) = match begun(recorded)? {
-            (_, true) => return Ok(Begun::Weak),
+            (_, true) => {
+                *self.left_out.entry("reads at weaker consistency levels").or_default() += 1;
+                return Ok(Begun::Weak);
+            }
             (RecordedRequest::Transfer { content: transfer, .. }, _) => {
                 let operations = vec![Operation::Transfer(transfer)];
                 ("transfer", Transaction::new(transfer.id, Vec::new(), operations))
@@ -241,7 +257,7 @@ impl Reader {
             sources: Vec::new(),
             initial: Initial::Given(State::any()),
             counts: (0, 0),
-            left_out: BTreeMap::new(),
+            left_out: self.left_out.clone(),
         };
         let operations = self.asked.len();
         let mut recorded = Recorded {
@@ -427,7 +443,10 @@ impl Recorded {
                 self.source(asked, &format!("{} went out, {} came in", found.debits_posted, found.credits_posted));
             self.beyond.extend(within(found).is_err().then_some((found.id, name)));
             for (side, total) in [found.debits_posted, found.credits_posted].into_iter().enumerate() {
-                let Some(total) = i128::try_from(total).ok().filter(|total| *total < ANYTHING) else { continue };
+                let Some(total) = i128::try_from(total).ok().filter(|total| *total < ANYTHING) else {
+                    *self.registers.left_out.entry("totals that are too large to add up").or_default() += 1;
+                    continue;
+                };
                 let read = Read { name, call, returned, total };
                 self.accounts.entry(found.id).or_default().0[side].reads.push(read);
             }
@@ -559,6 +578,7 @@ mod tests {
                 let number = story.begin(at, "transact", to_hex(&transaction));
                 story.end(number, at + 1, outcome, None);
             }
+            story.query(30, vec![(Operation::Get(key("a")), found("1"))]);
             story.judged().map(|(about, _)| about)
         };
         assert_eq!(judged("committed", pay("a", 7, 1, None)), None);
@@ -750,5 +770,16 @@ mod tests {
         assert_eq!(line(&[&begin.replace("query", "theft")]), Some(1));
         assert_eq!(line(&[&begin.replace("\"content\":\"", "\"content\":\"9")]), Some(1));
         assert_eq!(line(&[begin, "", end]), Some(2));
+    }
+
+    #[test]
+    fn writes_and_weak_reads_alone_prove_nothing() {
+        let mut story = Story::default();
+        story.did(10, 1, vec![], vec![done(put("a", "1"))]);
+        story.query(20, vec![(Operation::Get(key("a")), found("2"))]);
+        story.lines[2] = story.lines[2].replace("linearizable", "any");
+        let recorded = read(&story.lines.join("\n")).expect("a history");
+        assert_eq!(recorded.judge(&|| false), Verdict::NothingRead);
+        assert_eq!(recorded.left_out()["reads at weaker consistency levels"], 1);
     }
 }

@@ -48,12 +48,21 @@ pub enum Verdict {
     },
     /// The result depends on this information, which the history does not have.
     Unclear(String),
+    /// No operation has returned a value or a balance, so any order would explain the history.
+    NothingRead,
 }
 
 /// Operations that are checked separately.
 struct Part<'a> {
     about: String,
     operations: &'a [Operation],
+}
+
+impl Part<'_> {
+    fn has_read(&self) -> bool {
+        let returned = self.operations.iter().filter(|operation| operation.returned.is_some());
+        returned.flat_map(|operation| &operation.steps).any(|(_, step)| step.observes().is_some())
+    }
 }
 
 /// Checks each key separately, because a history is linearizable if that of each key is (Herlihy and Wing, section
@@ -78,6 +87,7 @@ pub fn judge(registers: &Registers, is_over: IsOver<'_>) -> Verdict {
         },
     };
     match rounds(&parts, &initial, is_over) {
+        Ok(_) if !parts.iter().any(Part::has_read) => Verdict::NothingRead,
         Ok(undecided) if undecided.is_empty() => Verdict::Good,
         Ok(undecided) => {
             Verdict::Undecided { keys: undecided.into_iter().map(|index| parts[index].about.clone()).collect() }

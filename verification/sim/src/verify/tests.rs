@@ -272,6 +272,7 @@ fn verdict(text: &str, initial: Option<&str>) -> String {
             }
             Verdict::Undecided { keys } => format!("undecided: {keys:?}"),
             Verdict::Unclear(what) => format!("unclear: {what}"),
+            Verdict::NothingRead => "nothing read".to_owned(),
         },
     }
 }
@@ -408,4 +409,11 @@ fn what_has_two_meanings_or_none_is_refused() {
     expect(&["read | 2 | ok | 3"], "refused, line 2: the :read was called with a value and returned another one");
     let ends = "{:process 0, :type :invoke, :f :read}\n{:process 0, :type :ok, :f :read}";
     assert!(verdict(ends, None).starts_with("refused, line 2: the :ok of a :read needs its :value"));
+}
+
+#[test]
+fn a_history_without_a_successful_read_is_not_good() {
+    expect(&["write | 3 | ok | 3"], "nothing read");
+    expect(&["write | 3 | ok | 3", "read | nil | fail | nil", "cas | [3 4] | info | nil"], "nothing read");
+    assert_eq!(verdict("{:process :nemesis, :type :info, :f :kill, :value nil}", None), "nothing read");
 }

@@ -21,9 +21,6 @@ use super::linear::Step;
 use super::totals::Sums;
 use crate::checkers::graph::{Graph, Node, Why};
 
-/// Maximum number of account sets that are checked.
-const SETS: usize = 256;
-
 /// The effects of an operation on keys, and what it read of accounts.
 #[derive(Debug)]
 pub(super) struct Joint {
@@ -161,16 +158,23 @@ pub(super) fn fracture(reads: &[Together], moves: &[Moved]) -> Option<Vec<usize>
     for read in reads.iter().filter(|read| read.accounts.len() > 1) {
         sets.entry(&read.accounts).or_default().push(read);
     }
-    let mut repeated = sets.into_iter().filter(|(_, reads)| reads.len() > 1).take(SETS);
-    repeated.find_map(|(accounts, reads)| torn(&accounts.iter().copied().collect(), &reads, moves))
+    let mut by_side = MovesBySide::new();
+    for moved in moves {
+        for (side, account) in moved.sides.into_iter().enumerate() {
+            by_side.entry((account, side)).or_default().push(moved);
+        }
+    }
+    let mut repeated = sets.into_iter().filter(|(_, reads)| reads.len() > 1);
+    repeated.find_map(|(accounts, reads)| torn(&accounts.iter().copied().collect(), &reads, &by_side))
 }
 
-fn torn(accounts: &BTreeSet<AccountId>, reads: &[&Together], moves: &[Moved]) -> Option<Vec<usize>> {
+/// The transfers that debit (0) or credit (1) each account, so that a set of accounts only visits its own.
+type MovesBySide<'a> = BTreeMap<(AccountId, usize), Vec<&'a Moved>>;
+
+fn torn(accounts: &BTreeSet<AccountId>, reads: &[&Together], moves: &MovesBySide<'_>) -> Option<Vec<usize>> {
     let crossing = |side: usize| {
-        moves.iter().filter(move |moved| {
-            let [inside, outside] = [side, 1 - side].map(|side| accounts.contains(&moved.sides[side]));
-            inside && !outside
-        })
+        let own = accounts.iter().filter_map(move |account| moves.get(&(*account, side))).flatten();
+        own.filter(move |moved| !accounts.contains(&moved.sides[1 - side]))
     };
     let certain = |side| Sums::new(crossing(side).filter_map(|moved| Some((moved.returned?, moved.amount.0))));
     let possible = |side| Sums::new(crossing(side).map(|moved| (moved.call, moved.amount.1)));
@@ -257,5 +261,14 @@ mod tests {
         // One account had been debited, the other not yet credited.
         assert_eq!(fracture(&[read(0, 1, 100), read(1, 12, 93)], &moves), Some(vec![0, 1]));
         assert_eq!(fracture(&[read(0, 1, 100), read(1, 30, 100)], &moves), Some(vec![1, 0]), "3 are gone");
+    }
+
+    #[test]
+    fn the_last_of_many_sets_of_accounts_is_checked() {
+        let read = |name: usize| {
+            let accounts = vec![AccountId(1), AccountId(2 + name as u128 / 2)];
+            Together { name, call: 1, returned: 2, accounts, total: if name == 1999 { 93 } else { 100 } }
+        };
+        assert_eq!(fracture(&Vec::from_iter((0..2000).map(read)), &[]), Some(vec![1998, 1999]));
     }
 }
