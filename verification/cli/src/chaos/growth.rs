@@ -1,6 +1,7 @@
 //! Changes members and groups of a cluster of processes, as an operator would. Faults may lose any request, so each is
 //! repeated until the nodes' maps show its effect.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use drachma_protocol::message::operator::{MoveCall, NoArguments, OperatorAnswer,
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage};
 use tokio::task::JoinSet;
 
+use super::effects::Effect;
 use super::leaders::Leaders;
 
 /// Interval at which each node is asked for its map.
@@ -25,7 +27,9 @@ const ANSWER: Duration = Duration::from_secs(1);
 pub(super) struct Growth {
     operator: Operator,
     // Each ends when its change is in the map.
-    tasks: JoinSet<()>,
+    tasks: JoinSet<Effect>,
+    /// The effects of the tasks that have ended.
+    pub(super) effects: BTreeSet<Effect>,
     // Dropping it ends the polling.
     polls: JoinSet<()>,
 }
@@ -42,7 +46,7 @@ impl Growth {
     /// For a cluster that was founded with this map.
     pub(super) fn new(founding: ClusterMap, client: Client, leaders: Leaders) -> Growth {
         let operator = Operator { client, leaders, map: Arc::new(Mutex::new(founding)) };
-        Growth { operator, tasks: JoinSet::new(), polls: JoinSet::new() }
+        Growth { operator, tasks: JoinSet::new(), effects: BTreeSet::new(), polls: JoinSet::new() }
     }
 
     /// Begins to follow the maps of all nodes.
@@ -64,7 +68,9 @@ impl Growth {
 
     /// The number of changes that are not complete.
     pub(super) fn open(&mut self) -> usize {
-        while self.tasks.try_join_next().is_some() {}
+        while let Some(ended) = self.tasks.try_join_next() {
+            self.effects.extend(ended.ok());
+        }
         let is_changing = |fact: &&GroupFact| !fact.joining.is_empty() || !fact.retired.is_empty();
         self.tasks.len() + self.groups().iter().filter(is_changing).count()
     }
@@ -123,14 +129,15 @@ impl Operator {
         asked.join_all().await.iter().flatten().filter(is_done).count()
     }
 
-    async fn change_members(self, group: GroupId, call: MembersCall) {
+    async fn change_members(self, group: GroupId, call: MembersCall) -> Effect {
         while self.open(group).is_some_and(|fact| fact.version == call.after) {
             self.ask_leader(group, OperatorCall::ChangeMembers(call.clone())).await;
             tokio::time::sleep(PAUSE).await;
         }
+        Effect::MembersChanged
     }
 
-    async fn add_group(self, fact: GroupFact) {
+    async fn add_group(self, fact: GroupFact) -> Effect {
         while 2 * self.order_all(ClusterOrder::ReserveGroup(fact.clone())).await <= self.nodes().len() {
             tokio::time::sleep(PAUSE).await;
         }
@@ -139,9 +146,10 @@ impl Operator {
             self.order_all(ClusterOrder::FoundGroup(fact.clone())).await;
             tokio::time::sleep(PAUSE).await;
         }
+        Effect::GroupAdded
     }
 
-    async fn remove_group(self, group: GroupId) {
+    async fn remove_group(self, group: GroupId) -> Effect {
         while self.open(group).is_some() {
             let others: Vec<GroupId> =
                 self.map().data_groups().map(|fact| fact.group).filter(|it| *it != group).collect();
@@ -158,5 +166,6 @@ impl Operator {
             self.ask_leader(group, OperatorCall::Close(NoArguments {})).await;
             tokio::time::sleep(PAUSE).await;
         }
+        Effect::GroupRemoved
     }
 }

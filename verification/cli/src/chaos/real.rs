@@ -107,11 +107,14 @@ impl Stage<'_> {
             stage.progress.tell(stage.now(), "moving all shards, and restoring a backup");
             verdicts.push(Verdict::of("periods", sequels.move_and_restore(&stage.nodes.local).await));
         }
-        if plan.script.verbs().any(|verb| verb == Verb::Rot) {
-            // During the last checks, a node may have exited, or a snapshot may have linked a damaged file.
+        let has_rot = plan.script.verbs().any(|verb| verb == Verb::Rot);
+        if has_rot {
+            // During the last checks, a snapshot may have linked a damaged file.
             stage.await_recovery().await?;
-            stage.tick()?;
-            verdicts.extend(stage.nodes.flaws.drain(..).map(|flaw| Verdict::of("processes", Err(flaw))));
+        }
+        // This comes late, so that it includes exits during the other checks.
+        verdicts.insert(0, stage.judge_processes()?);
+        if has_rot {
             verdicts.push(commands::judge_disks(&mut stage.nodes)?);
         }
         // A recovery marks the directories, so after a failure they stay as they are.
@@ -123,9 +126,9 @@ impl Stage<'_> {
         recorder.flush().map_err(cannot)?;
         stage.progress.tell(stage.now(), "checking the history");
         verdicts.push(judge_history(&history)?);
-        let (missed, unreached) = (director.missed(), stage.nodes.unreached());
+        let effects = stage.nodes.effects().await;
         let mut report = stage.report(verdicts);
-        report.judge_script(&missed, &unreached, plan.script.gap);
+        report.judge_script(&plan.script, &director.missed(), |effect| effects.contains(&effect));
         if report.state() != State::Good {
             eprintln!("logs and data of the nodes are kept in {}", directory.keep().display());
         }
@@ -198,10 +201,16 @@ impl Stage<'_> {
             0 => Ok(format!("every client had its last response {:.1} s later", begun.elapsed().as_secs_f64())),
             left => Err(format!("{left} clients are still without a response {} s later", ENDS.as_secs())),
         };
-        let flaws = std::mem::take(&mut self.nodes.flaws);
-        let sound = if flaws.is_empty() { Ok("no unexpected exits".to_owned()) } else { Err(flaws.join("; ")) };
         self.progress.end();
-        Ok(vec![Verdict::of("processes", sound), Verdict::of("recovery", well), Verdict::of("liveness", ended)])
+        Ok(vec![Verdict::of("recovery", well), Verdict::of("liveness", ended)])
+    }
+
+    /// Checks that no node has exited unexpectedly so far.
+    fn judge_processes(&mut self) -> Result<Verdict, Failure> {
+        self.tick()?;
+        let flaws = &self.nodes.flaws;
+        let sound = if flaws.is_empty() { Ok("no unexpected exits".to_owned()) } else { Err(flaws.join("; ")) };
+        Ok(Verdict::of("processes", sound))
     }
 
     /// The final checks.

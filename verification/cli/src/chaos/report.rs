@@ -3,8 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use drachma_sim::script::Script;
 use serde_json::{Value, json};
 
+use super::effects::{self, Effect};
 use drachma::exit::Exit;
 
 /// The end of an operation.
@@ -179,16 +181,14 @@ impl Report {
         times.into_iter().map(bucket).collect()
     }
 
-    /// Checks that every step of the script was carried out, and that no gap was longer than it allows.
-    pub(super) fn judge_script(&mut self, missed: &[usize], unreached: &[&str], gap: Option<u64>) {
-        let mut without: Vec<String> = missed.iter().map(|step| format!("step {step} never ran")).collect();
-        without.extend(unreached.iter().map(|point| format!("no node reached `{point}`")));
-        let (state, text) = match without.is_empty() {
-            true => (State::Good, format!("all faults were injected, {} in total", self.dips().len())),
-            false => (State::Undecided, without.join("; ")),
-        };
-        self.verdicts.push(Verdict { checker: "script", state, text });
-        if let Some(most) = gap.map(Duration::from_micros) {
+    /// Checks that the script's faults and some commits have happened, and that no gap was longer than it allows.
+    pub(super) fn judge_script(&mut self, script: &Script, missed: &[usize], was_seen: impl Fn(Effect) -> bool) {
+        self.verdicts.push(effects::judge(script, self.dips().len(), missed, was_seen));
+        if self.count(End::Committed) == 0 {
+            let text = "no write has committed, so the checks had nothing to find".to_owned();
+            self.verdicts.push(Verdict { checker: "load", state: State::Undecided, text });
+        }
+        if let Some(most) = script.gap.map(Duration::from_micros) {
             let (longest, since) = self.longest_gap();
             let text = format!(
                 "longest time without a response: {} at {}; the limit is {}",

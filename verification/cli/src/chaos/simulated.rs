@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
+use drachma_sim::coverage::{Coverage, Kind};
 use drachma_sim::ending::Ending;
 use drachma_sim::history::History;
 use drachma_sim::roles::REAL;
@@ -12,6 +13,7 @@ use drachma_sim::script::{self, Director};
 use drachma_sim::verify::clients;
 use drachma_sim::world::{self, Performed, World};
 
+use super::effects::Effect;
 use super::report::{End, Event, Report, Sample, State, Verdict, shown};
 use super::{Plan, judgement};
 
@@ -64,8 +66,28 @@ pub(super) fn run(plan: &Plan) -> Report {
         samples: samples(&outcome.history),
         verdicts,
     };
-    report.judge_script(&performed.missed, &[], script.gap);
+    report.judge_script(script, &performed.missed, |effect| was_seen(&outcome.coverage, effect));
     report
+}
+
+fn was_seen(coverage: &Coverage, effect: Effect) -> bool {
+    let any = |kind, names: &[&str]| names.iter().any(|name| coverage.count(kind, name) > 0);
+    match effect {
+        Effect::KilledAt(point) => any(Kind::Point, &[point]),
+        // The simulator does not count pauses at a point.
+        Effect::PausedAt(_) => true,
+        // The simulated network needs no node's cooperation.
+        Effect::LinksFaulty => true,
+        Effect::DiskDamaged => {
+            any(Kind::Damage, &["bit flipped", "file truncated", "write misdirected", "directory formatted anew"])
+        }
+        Effect::DiskFailed => any(Kind::Damage, &["disk about to fail"]),
+        Effect::LeaderMoved => any(Kind::LeaderTransfer, &["Moved"]),
+        Effect::ShardMoving => any(Kind::Order, &["Accepted"]),
+        Effect::MembersChanged => any(Kind::Growth, &["voters exchanged", "voters exchanged in part"]),
+        Effect::GroupAdded => any(Kind::Growth, &["group founded"]),
+        Effect::GroupRemoved => any(Kind::Growth, &["group closed"]),
+    }
 }
 
 fn samples(history: &History) -> Vec<Sample> {

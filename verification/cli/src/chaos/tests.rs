@@ -115,3 +115,38 @@ fn two_simulated_runs_of_a_scenario_are_equal() {
     assert!(!report.events.is_empty() && report.samples.len() > 200, "{report}");
     assert_eq!(report.to_json(), simulated::run(&plan).to_json());
 }
+
+/// Simulates a second of these steps on one node, which has no other to give its leadership, shards or data to.
+fn simulate_one_node(steps: &str, initial_balance: u32) -> Report {
+    let cluster = format!(
+        "node = [{{ id = 'n1' }}]\ngroup = [{{ id = 'g1', nodes = ['n1'] }}]\n\
+         data_set = {{ accounts = 10, initial_balance = {initial_balance} }}"
+    );
+    let settings = Settings::parse(&cluster, "cluster.toml").expect("a cluster");
+    let text = format!("proves = 'p'\nlength = '1s'\nrate = 50\nstep = [{steps}]");
+    let script = read::read(&text, "s.toml", &settings).expect("a script");
+    let file = "s.toml".to_owned();
+    simulated::run(&Plan { file, script, settings, seed: 7, history: None, http: false, otherwise: String::new() })
+}
+
+#[test]
+fn a_script_whose_fault_never_happens_is_undecided() {
+    for (steps, reason) in [
+        ("", "it injects no fault"),
+        ("{ do = 'kill', on = 'after vote' }", "step 1 had no effect: no node reached `after vote`"),
+        ("{ do = 'wipe', at = '500ms' }", "no disk was damaged"),
+        ("{ do = 'move', at = '500ms' }", "no leadership was transferred"),
+        ("{ do = 'move-shard', at = '500ms' }", "no shard began to move"),
+    ] {
+        let report = simulate_one_node(steps, 10);
+        assert!(report.state() == report::State::Undecided && report.to_string().contains(reason), "{report}");
+    }
+}
+
+#[test]
+fn a_run_without_a_commit_is_undecided() {
+    for (initial_balance, expected) in [(10, report::State::Good), (0, report::State::Undecided)] {
+        let report = simulate_one_node("{ do = 'pause', at = '500ms', for = '10ms' }", initial_balance);
+        assert_eq!(report.state(), expected, "{report}");
+    }
+}

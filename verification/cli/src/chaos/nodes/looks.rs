@@ -12,7 +12,7 @@ use drachma_sim::script::FOR_EVER;
 use rustix::process::Signal;
 
 use super::rules::What;
-use super::{Later, Nodes, disks, rules};
+use super::{Effect, Later, Nodes, disks, rules};
 use drachma::exit::{Exit, Failure};
 
 impl Nodes {
@@ -83,6 +83,7 @@ impl Nodes {
             match (self.ending.get(&node).copied(), trap) {
                 (Some(length), _) if is_full => {
                     self.notes.push(format!("{node} exited: its disk is full"));
+                    self.effects.insert(Effect::DiskFailed);
                     self.is_down(node, length);
                 }
                 (_, Some(set)) if signal == Some(Signal::KILL.as_raw()) => {

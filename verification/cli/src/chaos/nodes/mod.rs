@@ -16,8 +16,10 @@ use std::time::{Duration, Instant};
 use drachma_client::Client;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep};
-use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder};
-use drachma_protocol::message::operator::{LeaderTransferCall, MoveCall, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::message::operator::{
+    LeaderTransferCall, LeaderTransferEnd, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
+};
 use drachma_protocol::rng::Rng;
 use drachma_sim::faults::{Act, Harm, Point};
 use drachma_sim::network::Link;
@@ -28,6 +30,7 @@ use obedience::Obedience;
 use rot::Rot;
 use rules::{Rule, What};
 
+use super::effects::Effect;
 use super::growth::Growth;
 use super::leaders::Leaders;
 use drachma::exit::Failure;
@@ -85,8 +88,9 @@ pub(super) struct Nodes {
     trap: Option<Set>,
     /// Nodes that may still trigger an earlier trap.
     armed: BTreeMap<NodeId, Set>,
-    /// Traps by their point, and whether any node has triggered them.
-    points: BTreeMap<&'static str, bool>,
+    effects: BTreeSet<Effect>,
+    /// Orders to move a leader or a shard, each with its effect if it succeeds.
+    orders: JoinSet<Option<Effect>>,
     obedience: Obedience,
     /// Nodes that are down or paused on purpose.
     down: BTreeSet<NodeId>,
@@ -125,7 +129,8 @@ impl Nodes {
             last_rule: 0,
             trap: None,
             armed: BTreeMap::new(),
-            points: BTreeMap::new(),
+            effects: BTreeSet::new(),
+            orders: JoinSet::new(),
             obedience,
             down: BTreeSet::new(),
             paused: BTreeSet::new(),
@@ -157,9 +162,12 @@ impl Nodes {
         self.paused.iter().copied().collect()
     }
 
-    /// The trap points that no node has reached.
-    pub(super) fn unreached(&self) -> Vec<&'static str> {
-        self.points.iter().filter(|(_, reached)| !**reached).map(|(point, _)| *point).collect()
+    /// The effects of all faults so far. Waits for the responses to open orders.
+    pub(super) async fn effects(&mut self) -> BTreeSet<Effect> {
+        self.effects.extend(std::mem::take(&mut self.orders).join_all().await.into_iter().flatten());
+        self.effects.extend(self.obedience.has_confirmed_link_fault.then_some(Effect::LinksFaulty));
+        self.effects.extend(&self.growth.effects);
+        self.effects.clone()
     }
 
     /// Carries out an action.
@@ -234,7 +242,6 @@ impl Nodes {
     /// Makes a node end or pause at a point of its work. Without a given node, one that will reach it soon is chosen.
     fn set_trap(&mut self, node: Option<NodeId>, point: Point, pause: bool, length: u64) {
         let Some((step, before)) = point.step() else { return };
-        self.points.entry(point.name()).or_insert(false);
         let leaders = self.leaders.known();
         let is_follower = matches!(step, FailpointStep::Promise | FailpointStep::Accepted);
         let mut all = self.running();
@@ -247,7 +254,7 @@ impl Nodes {
     fn sprung(&mut self, set: Set) {
         let name = |point: &Point| point.step() == Some((set.trap.step, set.trap.before));
         let point = Point::all().into_iter().find(name).map(Point::name);
-        self.points.extend(point.map(|point| (point, true)));
+        self.effects.extend(point.map(if set.trap.pause { Effect::PausedAt } else { Effect::KilledAt }));
         self.armed.remove(&set.node);
         self.trap = self.trap.filter(|trap| trap.node != set.node);
     }
@@ -299,10 +306,11 @@ impl Nodes {
     fn leader_transfer(&mut self, group: GroupId) {
         let Some(leader) = self.leaders.known().get(&group).copied() else { return };
         let client = self.client.clone();
-        tokio::spawn(async move {
+        self.orders.spawn(async move {
             let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: None });
-            // The result is visible in who leads.
-            drop(client.operator(leader, group, call, MOVES).await);
+            let answer = client.operator(leader, group, call, MOVES).await;
+            let Ok(OperatorAnswer::LeaderTransfer(done)) = answer else { return None };
+            (done.end == LeaderTransferEnd::Moved).then_some(Effect::LeaderMoved)
         });
     }
 
@@ -310,13 +318,15 @@ impl Nodes {
     fn move_shard(&mut self, source: GroupId, target: GroupId, number: usize) {
         let Some(leader) = self.leaders.known().get(&source).copied() else { return };
         let client = self.client.clone();
-        tokio::spawn(async move {
+        self.orders.spawn(async move {
             let shards = client.operator(leader, source, OperatorCall::Shards(NoArguments {}), MOVES).await;
-            let Ok(OperatorAnswer::Shards(page)) = shards else { return };
-            let Some(shard) = number.checked_rem(page.shards.len()).map(|place| page.shards[place]) else { return };
+            let Ok(OperatorAnswer::Shards(page)) = shards else { return None };
+            let shard = page.shards[number.checked_rem(page.shards.len())?];
             let action = MoveAction::Start(Destination::new(target));
             let order = MoveOrder { shard: shard.shard, term: shard.term, action };
-            drop(client.operator(leader, source, OperatorCall::Move(MoveCall { order }), MOVES).await);
+            let answer = client.operator(leader, source, OperatorCall::Move(MoveCall { order }), MOVES).await;
+            let Ok(OperatorAnswer::Move(done)) = answer else { return None };
+            (done.result == OrderResult::Accepted).then_some(Effect::ShardMoving)
         });
     }
 
@@ -349,6 +359,7 @@ impl Nodes {
         match done {
             Some(done) => {
                 self.hurt.insert(node);
+                self.effects.insert(Effect::DiskDamaged);
                 self.notes.push(format!("{node}: {done}"));
             }
             None => self.notes.push(format!("skipped {node}: there is too little data on its disk")),
@@ -362,7 +373,10 @@ impl Nodes {
         let peers = Vec::from_iter(groups.map(|fact| fact.voters.into_iter().filter(|it| *it != node).collect()));
         let directory = data::directory(self.local.data(), node);
         self.notes.push(match self.rot.flip(node, &directory, &peers, &mut self.rng) {
-            Some(done) => format!("{node}: {done}"),
+            Some(done) => {
+                self.effects.insert(Effect::DiskDamaged);
+                format!("{node}: {done}")
+            }
             None => format!("skipped {node}: a unit would lose its last good copy"),
         });
     }

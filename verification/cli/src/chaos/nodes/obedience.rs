@@ -21,12 +21,20 @@ pub(super) struct Obedience {
     /// The number of the request whose confirmation is awaited.
     open: BTreeMap<NodeId, u64>,
     last: u64,
+    pub(super) has_confirmed_link_fault: bool,
 }
 
 impl Obedience {
     /// Nodes without faults: none has got a request since its start.
     pub(super) fn new(client: Client) -> Obedience {
-        Obedience { client, does: BTreeMap::new(), asked: JoinSet::new(), open: BTreeMap::new(), last: 0 }
+        Obedience {
+            client,
+            does: BTreeMap::new(),
+            asked: JoinSet::new(),
+            open: BTreeMap::new(),
+            last: 0,
+            has_confirmed_link_fault: false,
+        }
     }
 
     /// A node has a new process, which has got no request yet.
@@ -56,6 +64,8 @@ impl Obedience {
     pub(super) fn free_of_traps(&mut self) -> Vec<NodeId> {
         let mut free = Vec::new();
         while let Some(Ok((node, number, done))) = self.asked.try_join_next() {
+            self.has_confirmed_link_fault |=
+                done.as_ref().is_some_and(|call| !call.links.is_empty() || call.requests_lost || call.answers_lost);
             if self.open.get(&node) != Some(&number) {
                 continue; // It came from a process that has ended.
             }

@@ -1,0 +1,97 @@
+//! Checks that a script's faults have happened.
+//!
+//! A step that is due only attempts its fault: no node may reach its point, a disk may be spared, and an order may be
+//! lost or refused. So a run collects the [`Effect`]s that it sees, and passes only if every step has had one. Steps
+//! with the same effect are not told apart.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use drachma_sim::script::{Moment, Script, Step, Verb};
+
+use super::report::{State, Verdict};
+
+/// Evidence that a fault has happened.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Effect {
+    /// A node was killed at the point with this name.
+    KilledAt(&'static str),
+    /// A node was paused there.
+    PausedAt(&'static str),
+    LinksFaulty,
+    DiskDamaged,
+    DiskFailed,
+    LeaderMoved,
+    ShardMoving,
+    MembersChanged,
+    GroupAdded,
+    GroupRemoved,
+}
+
+impl Effect {
+    /// The evidence that a verb of a step needs. Signals and simulated clocks act at once, and need none.
+    fn of(step: &Step, verb: Verb) -> Option<Effect> {
+        use Verb::*;
+        if let Some(Moment::Point(point)) = step.on {
+            return Some(if verb == Pause { Effect::PausedAt(point.name()) } else { Effect::KilledAt(point.name()) });
+        }
+        match verb {
+            Kill | Restart | Pause | Resume | Slow | PowerLoss | JumpClock | DriftClock | SetClocks => None,
+            Lose | Duplicate | Delay | Corrupt | Break | Partition | Mute | Deafen | Bridge | Clog | Swizzle
+            | CutClients | LoseRequests | LoseAnswers => Some(Effect::LinksFaulty),
+            Flip | Rot | Misplace | Truncate | Wipe => Some(Effect::DiskDamaged),
+            Misread | Fill | FailSync => Some(Effect::DiskFailed),
+            Move => Some(Effect::LeaderMoved),
+            MoveShard => Some(Effect::ShardMoving),
+            Replace | Grow | Shrink | Relocate => Some(Effect::MembersChanged),
+            AddGroup => Some(Effect::GroupAdded),
+            RemoveGroup => Some(Effect::GroupRemoved),
+        }
+    }
+}
+
+/// Says that an effect was not seen.
+struct Missing(Effect);
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Effect::KilledAt(point) | Effect::PausedAt(point) => write!(f, "no node reached `{point}`"),
+            Effect::LinksFaulty => f.write_str("no node confirmed a fault of its links"),
+            Effect::DiskDamaged => f.write_str("no disk was damaged"),
+            Effect::DiskFailed => f.write_str("no disk failed"),
+            Effect::LeaderMoved => f.write_str("no leadership was transferred"),
+            Effect::ShardMoving => f.write_str("no shard began to move"),
+            Effect::MembersChanged => f.write_str("no group changed its members"),
+            Effect::GroupAdded => f.write_str("no group was added"),
+            Effect::GroupRemoved => f.write_str("no group was removed"),
+        }
+    }
+}
+
+/// Judges a run that has attempted this many faults. The `missed` steps, counted from 1, were never due.
+pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen: impl Fn(Effect) -> bool) -> Verdict {
+    let mut problems = Vec::new();
+    let mut is_every_attempt_certain = true;
+    if script.steps.is_empty() {
+        problems.push("it injects no fault; add a [[step]]".to_owned());
+    }
+    for (number, step) in (1..).zip(&script.steps) {
+        let effects: BTreeSet<Option<Effect>> = step.verbs.iter().map(|verb| Effect::of(step, *verb)).collect();
+        is_every_attempt_certain &= effects.iter().all(Option::is_none);
+        if missed.contains(&number) {
+            problems.push(format!("step {number} never ran"));
+        } else if !effects.iter().any(|effect| effect.is_none_or(&was_seen)) {
+            let missing: Vec<String> = effects.iter().flatten().map(|effect| Missing(*effect).to_string()).collect();
+            problems.push(format!("step {number} had no effect: {}", missing.join(", and ")));
+        }
+    }
+    let (state, text) = if !problems.is_empty() {
+        (State::Undecided, problems.join("; "))
+    } else if is_every_attempt_certain {
+        (State::Good, format!("all faults were injected, {attempts} in total"))
+    } else {
+        (State::Good, format!("all steps took effect, with {attempts} attempts in total"))
+    };
+    Verdict { checker: "script", state, text }
+}
