@@ -3,7 +3,7 @@
 #
 # Without arguments every target runs for ten minutes. It starts with a copy of the corpus in git, and stores new inputs in the
 # build directory, where the next run continues. Findings are written to verification/fuzz/artifacts/TARGET/; the script then ends with
-# status 1, after all targets have run.
+# status 1, after all targets have run. So it does if a fuzzer has tried no new input.
 # Needs a stable toolchain and a C++ compiler. With a nightly one and cargo-fuzz,
 # `cargo fuzz run --fuzz-dir verification/fuzz --features coverage TARGET` adds the address sanitizer.
 set -euo pipefail
@@ -11,9 +11,13 @@ cd "$(dirname "$0")"
 
 seconds=${1:-600}
 shift || true
-all=(frame message cluster_toml run_file plan_file log_recovery replica leader coordinator participant ledger_entry ledger_snapshot
-  history handshake records tls_files)
+all=($(basename -s .rs targets/*.rs))
 targets=("${@:-${all[@]}}")
+usage() { echo "$1; usage: verification/fuzz/run.sh [SECONDS] [TARGET...]" >&2; exit 2; }
+[[ $seconds =~ ^[1-9][0-9]*$ ]] || usage "SECONDS must be a positive number, got '$seconds'"
+for target in "${targets[@]}"; do
+  [ -e "targets/$target.rs" ] || usage "unknown target '$target'; expected one of ${all[*]}"
+done
 host=$(rustc -vV | sed -n 's/^host: //p')
 build=${CARGO_TARGET_DIR:-$PWD/../../target}/fuzzers
 
@@ -27,14 +31,21 @@ RUSTFLAGS="--cfg fuzzing $(echo $coverage)" CARGO_TARGET_DIR=$build \
 fuzz() { # TARGET
   local target=$1 log=$build/$1.log
   mkdir -p "$build/corpus/$target" "artifacts/$target"
-  if nice -n 19 "$build/$host/fuzz/$target" "$build/corpus/$target" "corpus/$target" -max_total_time="$seconds" \
-    -max_len=4096 -len_control=0 -timeout=20 -rss_limit_mb=2048 -artifact_prefix="artifacts/$target/" >"$log" 2>&1; then
-    printf '%-14s %s\n' "$target" "$(tail -n 1 "$log")"
-  else
-    printf '%-14s FOUND SOMETHING, see %s\n%s\n' "$target" "$log" "$(grep -a -A 2 panicked "$log" || tail -n 20 "$log")"
+  nice -n 19 "$build/$host/fuzz/$target" "$build/corpus/$target" "corpus/$target" -max_total_time="$seconds" \
+    -max_len=4096 -len_control=0 -timeout=20 -rss_limit_mb=2048 -artifact_prefix="artifacts/$target/" >"$log" 2>&1 || {
+    printf '%-14s FAILED, see %s\n%s\n' "$target" "$log" "$(grep -a -A 2 panicked "$log" || tail -n 20 "$log")"
+    return 1
+  }
+  # libFuzzer also exits with 0 if it is told to stop early, or if replaying the corpus took all its time.
+  local replayed total
+  replayed=$(sed -nE 's/^#([0-9]+)[[:space:]]+INITED.*/\1/p' "$log")
+  total=$(sed -nE 's/^Done ([0-9]+) runs.*/\1/p' "$log")
+  if [ -z "$replayed" ] || [ "${total:-0}" -le "$replayed" ]; then
+    printf '%-14s UNDECIDED: it was stopped, or needs more time to try new inputs; see %s\n' "$target" "$log"
     return 1
   fi
+  printf '%-14s %s\n' "$target" "$(tail -n 1 "$log")"
 }
 export -f fuzz
 export build host seconds
-printf '%s\n' "${targets[@]}" | xargs -n 1 -P "$(nproc)" bash -c 'fuzz "$0"'
+printf '%s\n' "${targets[@]}" | xargs -n 1 -P "$(nproc)" bash -c 'fuzz "$0"' || exit 1

@@ -7,15 +7,15 @@ use drachma_formats::text_file;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::ledger::Ledger;
 
-use crate::measured;
+use crate::{Checked, measured};
 
 /// Maximum number of initial accounts here: enough to check that a ledger can be created.
 const FEW_ACCOUNTS: u64 = 1000;
 
 /// The settings. An error has a position in the text or names what is missing. An accepted configuration is usable, and
 /// means the same after it is written out and read again.
-pub fn cluster_toml(data: &[u8]) {
-    let Ok(text) = text_file::decode("fuzz", data.to_vec()) else { return };
+pub fn cluster_toml(data: &[u8]) -> Checked {
+    let Ok(text) = text_file::decode("fuzz", data.to_vec()) else { return Checked::Partly };
     match Settings::parse(&text, "fuzz") {
         Err(error) => {
             // A missing value has no position.
@@ -23,6 +23,7 @@ pub fn cluster_toml(data: &[u8]) {
                 check_place(&text, line, column);
             }
             assert!(!error.message.is_empty(), "an error has a text");
+            Checked::Partly
         }
         Ok(settings) => {
             let written = settings.to_toml();
@@ -37,21 +38,23 @@ pub fn cluster_toml(data: &[u8]) {
             for node in settings.nodes() {
                 assert!(settings.node_config(node.id, "data".into()).is_some(), "every node can be started");
             }
+            Checked::Fully
         }
     }
 }
 
 /// Files of transactions. An error has a position in the file, all rows of an accepted file can be read, and reading
 /// needs memory in proportion to the file.
-pub fn run_file(data: &[u8]) {
+pub fn run_file(data: &[u8]) -> Checked {
     let mut scenario = Scenario::new(1, 1);
-    let Ok(text) = text_file::decode("fuzz.csv", data.to_vec()) else { return };
+    let Ok(text) = text_file::decode("fuzz.csv", data.to_vec()) else { return Checked::Partly };
     let copy = text.clone();
     let (result, memory) = measured(|| scenario.add("fuzz.csv", copy));
     assert!(memory <= 64 * data.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", data.len());
     if let Err(error) = result {
         assert!(!error.expected.is_empty() && !error.found.is_empty(), "an error has a text");
-        return check_place(&text, error.line, error.column);
+        check_place(&text, error.line, error.column);
+        return Checked::Partly;
     }
     for index in 0..scenario.len() {
         let row = scenario.row(index);
@@ -63,15 +66,17 @@ pub fn run_file(data: &[u8]) {
     if let Err(error) = scenario.check_nodes(&[NodeId(1), NodeId(2), NodeId(3)]) {
         check_place(&text, error.line, error.column);
     }
+    Checked::fully_if(rows > 0)
 }
 
 /// Plans. An error has a position in the file, an accepted plan means the same after it is written out and read again, and
 /// reading needs memory in proportion to the file.
-pub fn plan_file(data: &[u8]) {
-    let Ok(text) = text_file::decode("plan.txt", data.to_vec()) else { return };
+pub fn plan_file(data: &[u8]) -> Checked {
+    let Ok(text) = text_file::decode("plan.txt", data.to_vec()) else { return Checked::Partly };
     let copy = text.clone();
     let (result, memory) = measured(|| PlanFile::parse("plan.txt", copy));
     assert!(memory <= 64 * data.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", data.len());
+    let checked = Checked::fully_if(result.is_ok());
     let error = match result {
         Err(error) => Some(error),
         Ok(file) => {
@@ -85,6 +90,7 @@ pub fn plan_file(data: &[u8]) {
         let (line, column) = error.at.expect("an error has a position");
         check_place(&text, line, column);
     }
+    checked
 }
 
 /// Checks that a position is in the text, or immediately after one of its lines.

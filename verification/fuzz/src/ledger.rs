@@ -8,6 +8,7 @@ use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
+use crate::Checked;
 use crate::draw::Draw;
 use crate::values::genesis;
 
@@ -21,7 +22,7 @@ const READS: usize = 16;
 ///
 /// Only what a leader itself guarantees is always valid: the ballots of first entries increase, and a `Begin` names its
 /// own group first.
-pub fn ledger_entry(data: &[u8]) {
+pub fn ledger_entry(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     let mut one = Ledger::new(1, &genesis());
     let mut two = Ledger::new(0x9e37_79b9, &genesis());
@@ -50,6 +51,7 @@ pub fn ledger_entry(data: &[u8]) {
         let [mine, other] = [&one, &two].map(|ledger| ledger.peek(&read, &Grant::UNRESTRICTED));
         assert_eq!(mine, other, "replicas have equal answers");
     }
+    Checked::fully_if(one.view().totals().ids > 0)
 }
 
 fn apply_both(one: &mut Ledger, two: &mut Ledger, entry: &Entry, slice: usize) {

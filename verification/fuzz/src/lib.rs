@@ -31,6 +31,22 @@ pub use snapshot::ledger_snapshot;
 pub use tls::{handshake, records, tls_files};
 pub use wire::{frame, message};
 
+/// How far an input has come. A target returns it on every path, so that a test notices a corpus whose inputs no longer
+/// reach the checks, as after a change of an encoding.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Checked {
+    /// The input was rejected or had no effect, so some checks had nothing to look at.
+    Partly,
+    /// The input has reached the target's last checks.
+    Fully,
+}
+
+impl Checked {
+    fn fully_if(has_reached_checks: bool) -> Checked {
+        if has_reached_checks { Checked::Fully } else { Checked::Partly }
+    }
+}
+
 #[global_allocator]
 static MEMORY: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 

@@ -12,6 +12,7 @@ use drachma_protocol::wal::segment::{self, HEADER, Owner};
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wal::writer::{Appender, NoRoom};
 
+use crate::Checked;
 use crate::draw::Draw;
 
 const OWNER: Owner = Owner { cluster: ClusterId(11), node: NodeId(2), directory: DirectoryId(33) };
@@ -23,7 +24,7 @@ const SEGMENT: u32 = HEADER + 700;
 /// Recovery from arbitrary bytes, from a good log that was damaged, and from the promises' file. It never panics, and
 /// every accepted state is one that the log has been in. If synced records are missing, either it reports a possibly
 /// truncated tail, or nothing in the rest of the log shows that they existed.
-pub fn log_recovery(data: &[u8]) {
+pub fn log_recovery(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     match draw.below(4) {
         0 => arbitrary_segments(draw),
@@ -41,7 +42,7 @@ fn recover(disk: &[Vec<u8>]) -> Result<Recovery, Damage> {
 }
 
 /// Segments with a header that may be valid, and arbitrary bytes instead of records.
-fn arbitrary_segments(mut draw: Draw<'_>) {
+fn arbitrary_segments(mut draw: Draw<'_>) -> Checked {
     let header = draw.below(4);
     let size = usize::from(draw.byte()) * 8;
     let rest = draw.rest();
@@ -55,9 +56,9 @@ fn arbitrary_segments(mut draw: Draw<'_>) {
         all
     };
     let disk: Vec<Vec<u8>> = rest.chunks(size.max(1)).take(8).enumerate().map(segment).collect();
-    if let Ok(recovery) = recover(&disk) {
-        go_on(recovery, disk);
-    }
+    let Ok(recovery) = recover(&disk) else { return Checked::Partly };
+    go_on(recovery, disk);
+    Checked::Fully
 }
 
 /// Checks that the recovered log can be continued, and is recovered again afterwards.
@@ -205,7 +206,7 @@ fn record(draw: &mut Draw<'_>, log: &GroupLog) -> Record {
     }
 }
 
-fn damaged_log(mut draw: Draw<'_>) {
+fn damaged_log(mut draw: Draw<'_>) -> Checked {
     let mut log = Log::new();
     for _ in 0..draw.below(40) {
         let group = draw.pick(&GROUPS);
@@ -226,11 +227,12 @@ fn damaged_log(mut draw: Draw<'_>) {
     }
     let Ok(recovery) = recover(&log.disk) else {
         assert_ne!(good, log.disk, "an undamaged log is accepted");
-        return;
+        return Checked::Partly;
     };
     judge(&log, &good, &recovery);
     let disk = std::mem::take(&mut log.disk);
     go_on(recovery, disk);
+    Checked::Fully
 }
 
 /// Damages a disk.
@@ -283,7 +285,7 @@ fn judge(log: &Log, good: &[Vec<u8>], recovery: &Recovery) {
 
 /// The file of the promises. After damage to one write, at least the previous promise is found, and never a higher one
 /// than was made.
-fn promises(mut draw: Draw<'_>) {
+fn promises(mut draw: Draw<'_>) -> Checked {
     let ballot = |round: u8| Ballot { round: u64::from(round), replica: ReplicaId(u32::from(round.min(1))) };
     let (mut slots, mut file) = PromiseSlots::new(REPLICA, GROUPS[0]);
     let last = draw.below(5);
@@ -308,4 +310,5 @@ fn promises(mut draw: Draw<'_>) {
     let read = PromiseSlots::decode(REPLICA, GROUPS[0], &file);
     assert_eq!(read.promise(), Some(ballot(last + 1)), "the next promise is kept");
     PromiseSlots::decode(REPLICA, GROUPS[0], draw.rest());
+    Checked::Fully
 }

@@ -19,6 +19,7 @@ use drachma_protocol::role::Input;
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice};
 
+use crate::Checked;
 use crate::draw::Draw;
 use crate::values::{OWN, incarnation};
 use crate::world::World;
@@ -27,27 +28,28 @@ use crate::world::World;
 const STEPS: usize = 400;
 
 /// The replica of one of three nodes.
-pub fn replica(data: &[u8]) {
-    drive(data, RoleKind::Replica, 3);
+pub fn replica(data: &[u8]) -> Checked {
+    drive(data, RoleKind::Replica, 3)
 }
 
 /// The leader of one of three nodes.
-pub fn leader(data: &[u8]) {
-    drive(data, RoleKind::Leader, 3);
+pub fn leader(data: &[u8]) -> Checked {
+    drive(data, RoleKind::Leader, 3)
 }
 
 /// The coordinator of a group with one node, whose proposals are chosen and applied at once.
-pub fn coordinator(data: &[u8]) {
-    drive(data, RoleKind::Coordinator, 1);
+pub fn coordinator(data: &[u8]) -> Checked {
+    drive(data, RoleKind::Coordinator, 1)
 }
 
 /// The participant and the mover of a group with one node; and, with the same bytes, a placer.
-pub fn participant(data: &[u8]) {
-    drive(data, RoleKind::Participant, 1);
+pub fn participant(data: &[u8]) -> Checked {
+    let checked = drive(data, RoleKind::Participant, 1);
     crate::placement::placer(data);
+    checked
 }
 
-fn drive(data: &[u8], target: RoleKind, count: u16) {
+fn drive(data: &[u8], target: RoleKind, count: u16) -> Checked {
     let mut draw = Draw::new(data);
     let mut world = World::new(count);
     // Most of the interesting states need a leader that serves.
@@ -60,8 +62,9 @@ fn drive(data: &[u8], target: RoleKind, count: u16) {
         }
         act(&mut world, &mut draw, target);
     }
-    // The cluster must be able to continue after anything.
+    // Inputs that are still queued must not make a role panic either.
     world.smooth(8);
+    world.finish()
 }
 
 fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {

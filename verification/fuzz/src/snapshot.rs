@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::draw::Draw;
 use crate::ledger::apply;
-use crate::measured;
 use crate::values::genesis;
+use crate::{Checked, measured};
 
 /// Maximum number of entries before the snapshot, so that a run takes milliseconds.
 const ENTRIES: u8 = 40;
@@ -19,7 +19,7 @@ const ENTRIES: u8 = 40;
 /// Loads the snapshot of a random state and continues as with the original ledger. Then its chunks are changed, with
 /// their old checksums or new ones: that causes neither a panic nor disproportionate memory use, and every loaded state
 /// has the expected digest.
-pub fn ledger_snapshot(data: &[u8]) {
+pub fn ledger_snapshot(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     let mut ledger = Ledger::with_parts(1, &genesis(), 1);
     let mut leader = Ballot { round: 1, replica: ReplicaId(1) };
@@ -63,6 +63,7 @@ pub fn ledger_snapshot(data: &[u8]) {
     if let Ok(other) = result {
         assert_eq!(other.view().totals().digest, digest, "the loaded state is the original one");
     }
+    Checked::Fully
 }
 
 fn load(chunks: &[Vec<u8>]) -> Result<Ledger, SnapshotDecodeError> {

@@ -18,7 +18,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::draw::Draw;
-use crate::measured;
+use crate::{Checked, measured};
 
 /// Maximum memory of both sides of a handshake.
 const MEMORY: usize = 1024 * 1024;
@@ -94,7 +94,7 @@ fn accept(client: &mut ClientConnection, mut tamper: impl FnMut(&mut Vec<u8>)) -
 
 /// A handshake with a damaged certificate or damaged messages. Only the genuine certificate is accepted, and it always
 /// is if nothing was damaged.
-pub fn handshake(data: &[u8]) {
+pub fn handshake(data: &[u8]) -> Checked {
     let (mut draw, mut presented) = (Draw::new(data), certificate());
     damage(&mut presented, &mut draw);
     let is_genuine = presented == certificate();
@@ -106,14 +106,18 @@ pub fn handshake(data: &[u8]) {
     };
     let (accepted, memory) = measured(|| accept(&mut client, tamper));
     assert!(memory < MEMORY, "{memory} bytes for a handshake");
-    let Some((_, proof)) = accepted else { return assert!(!is_intact, "a genuine caller is refused") };
+    let Some((_, proof)) = accepted else {
+        assert!(!is_intact, "a genuine caller is refused");
+        return Checked::Partly;
+    };
     let access = Access::parse("", Path::new(""), NODE.domain()).expect("no users");
     assert!(is_genuine && NODE.still_trusts(&proof) && access.identify(&proof) == Ok(Principal::Node(NodeId(1))));
+    Checked::Fully
 }
 
 /// Records and key updates, damaged and split anywhere. The result is a prefix of what was sent, and all of it if
 /// nothing was damaged.
-pub fn records(data: &[u8]) {
+pub fn records(data: &[u8]) -> Checked {
     let (mut draw, mut client) = (Draw::new(data), client(certificate()));
     let (mut records, _) = accept(&mut client, |_| {}).expect("a genuine caller");
     let (mut sent, mut sealed) = (Vec::new(), Vec::new());
@@ -139,17 +143,20 @@ pub fn records(data: &[u8]) {
     assert!(sent.starts_with(&received), "only data that was sent is received");
     assert!(records.held() <= 32 * 1024, "at most one record is held");
     assert!(arriving != sealed || (opened.is_ok() && received == sent && records.is_closed() == closes));
+    Checked::fully_if(!received.is_empty())
 }
 
 /// The input as `access.toml`, and as damage to an identity file.
-pub fn tls_files(data: &[u8]) {
+pub fn tls_files(data: &[u8]) -> Checked {
     if let Err(error) = Access::parse(&String::from_utf8_lossy(data), Path::new("access.toml"), NODE.domain()) {
         assert!(error.place.starts_with("access.toml:"), "an error has its line");
     }
     let mut file = FILE.clone().into_bytes();
     damage(&mut file, &mut Draw::new(data));
     let parsed = Credentials::parse(&String::from_utf8_lossy(&file));
-    if let Ok(credentials) = parsed.and_then(|parsed| parsed.of_node(NodeId(1), NODE.domain())) {
-        assert_eq!(credentials.certificate().serial, NODE.certificate().serial);
-    }
+    let Ok(credentials) = parsed.and_then(|parsed| parsed.of_node(NodeId(1), NODE.domain())) else {
+        return Checked::Partly;
+    };
+    assert_eq!(credentials.certificate().serial, NODE.certificate().serial);
+    Checked::Fully
 }

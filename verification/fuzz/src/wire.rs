@@ -11,7 +11,7 @@ use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_protocol::wire::frame::{Frame, FrameError, GUARDED, HEADER, Kind, LIMIT_HELLO};
 
 use crate::draw::Draw;
-use crate::measured;
+use crate::{Checked, measured};
 
 /// Maximum memory per input byte while decoding: an empty byte string takes two bytes on the wire and four words in
 /// memory, and a growing array is copied once more.
@@ -65,7 +65,7 @@ impl FrameSink for Sink {
 /// A stream of bytes, split at arbitrary positions. The resulting frames are complete and do not depend on the
 /// positions, and an incomplete frame has no more bytes than have arrived. The first byte decides whether checksums are
 /// corrected, so that the code behind them is reached.
-pub fn frame(data: &[u8]) {
+pub fn frame(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     let mend = draw.byte() & 1 == 1;
     let cuts: Vec<usize> = (0..draw.below(16)).map(|_| usize::from(draw.byte())).collect();
@@ -89,6 +89,7 @@ pub fn frame(data: &[u8]) {
     }
     assert_eq!(whole.frames, sink.frames, "frames do not depend on how the stream is cut");
     assert_eq!(end, result, "nor does the error");
+    Checked::fully_if(!whole.frames.is_empty())
 }
 
 /// Sets the guard of the length and the checksum of every frame in the stream.
@@ -107,8 +108,8 @@ fn set_checksums(stream: &mut [u8]) {
 /// Every wire type: a decoded value has the same bytes when it is encoded again, since each value has only one
 /// encoding, apart from the fields that a tolerant message may lack or have in addition. Decoding needs memory in
 /// proportion to the bytes.
-pub fn message(data: &[u8]) {
-    const TYPES: [fn(&[u8]); 12] = [
+pub fn message(data: &[u8]) -> Checked {
+    const TYPES: [fn(&[u8]) -> Checked; 12] = [
         |bytes| reads::<Request>(bytes, |it| matches!(it.call, Call::Map(_) | Call::Operator(_))),
         |bytes| reads::<Response>(bytes, |it| matches!(it, Response::Map(_) | Response::Operator(_))),
         one_form::<PaxosMessage>,
@@ -122,22 +123,23 @@ pub fn message(data: &[u8]) {
         one_form::<Vec<NewAccount>>,
         one_form::<Prepare>,
     ];
-    let Some((kind, bytes)) = data.split_first() else { return };
-    TYPES[usize::from(*kind) % TYPES.len()](bytes);
+    let Some((kind, bytes)) = data.split_first() else { return Checked::Partly };
+    TYPES[usize::from(*kind) % TYPES.len()](bytes)
 }
 
-fn one_form<T: Decode + Encode>(bytes: &[u8]) {
-    reads::<T>(bytes, |_| false);
+fn one_form<T: Decode + Encode>(bytes: &[u8]) -> Checked {
+    reads::<T>(bytes, |_| false)
 }
 
-fn reads<T: Decode + Encode>(bytes: &[u8], is_tolerant: fn(&T) -> bool) {
+fn reads<T: Decode + Encode>(bytes: &[u8], is_tolerant: fn(&T) -> bool) -> Checked {
     let (value, memory) = measured(|| from_slice::<T>(bytes));
     assert!(memory <= PER_BYTE * bytes.len() + AHEAD, "{memory} bytes of memory for {} of input", bytes.len());
-    let Ok(value) = value else { return };
+    let Ok(value) = value else { return Checked::Partly };
     let form = to_vec(&value);
     if is_tolerant(&value) {
         assert_eq!(from_slice::<T>(&form).map(|again| to_vec(&again)), Ok(form), "what is written can be read");
     } else {
         assert_eq!(form, bytes, "a value has one encoding");
     }
+    Checked::Fully
 }

@@ -25,6 +25,7 @@ use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wire::codec::from_slice;
 
+use crate::Checked;
 use crate::values::{OWN, genesis, incarnation, over_the_wire, shard_map};
 
 /// Maximum number of messages in flight; others are lost, as in any network.
@@ -512,6 +513,19 @@ impl World {
             }
             self.smooth(1);
         }
+        panic!("a new group without faults has elected no leader");
+    }
+
+    /// Compares all chosen entries of all replicas, since the check after each step mostly looks at new ones.
+    pub(crate) fn finish(self) -> Checked {
+        if !self.honest {
+            return Checked::Partly;
+        }
+        for node in &self.nodes {
+            let chosen = &node.disk.entries[..node.replica.chosen().0 as usize];
+            assert!(self.chosen.starts_with(chosen), "{} has the chosen entries at the end", node.id);
+        }
+        Checked::fully_if(!self.chosen.is_empty())
     }
 
     /// Checks that chosen entries are the same everywhere, and never change.

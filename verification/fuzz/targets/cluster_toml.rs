@@ -1,4 +1,6 @@
 //! Runs [`drachma_fuzz::cluster_toml`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drachma_fuzz::cluster_toml(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    drachma_fuzz::cluster_toml(data);
+});

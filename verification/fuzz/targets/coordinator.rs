@@ -1,4 +1,6 @@
 //! Runs [`drachma_fuzz::coordinator`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drachma_fuzz::coordinator(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    drachma_fuzz::coordinator(data);
+});

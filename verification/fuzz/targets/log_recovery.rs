@@ -1,4 +1,6 @@
 //! Runs [`drachma_fuzz::log_recovery`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drachma_fuzz::log_recovery(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    drachma_fuzz::log_recovery(data);
+});

@@ -1,4 +1,6 @@
 //! Runs [`drachma_fuzz::plan_file`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drachma_fuzz::plan_file(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    drachma_fuzz::plan_file(data);
+});

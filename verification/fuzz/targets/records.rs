@@ -1,4 +1,6 @@
 //! Runs [`drachma_fuzz::records`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drachma_fuzz::records(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    drachma_fuzz::records(data);
+});

@@ -1,4 +1,6 @@
 //! Runs [`drachma_fuzz::replica`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drachma_fuzz::replica(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    drachma_fuzz::replica(data);
+});

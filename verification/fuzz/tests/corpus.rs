@@ -6,11 +6,12 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::sync::Mutex;
 
+use drachma_fuzz::Checked;
 use drachma_protocol::planted::{AVAILABLE, Bug, plant};
 use drachma_protocol::rng::{Rng, rounds};
 
 /// A fuzz target with the name of its corpus.
-type Target = (&'static str, fn(&[u8]));
+type Target = (&'static str, fn(&[u8]) -> Checked);
 
 const TARGETS: [Target; 16] = [
     ("cluster_toml", drachma_fuzz::cluster_toml),
@@ -36,6 +37,9 @@ static ALONE: Mutex<()> = Mutex::new(());
 
 /// Enough for the choices of the longest history.
 const HISTORY_BYTES: usize = 2048;
+
+/// The minimum number of inputs in each corpus that reach their target's last checks.
+const FULLY_CHECKED: usize = 3;
 
 /// Inserts, removes or changes up to four bytes.
 fn change(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
@@ -86,17 +90,26 @@ fn random_histories_pass_and_planted_bugs_do_not() {
 fn the_corpus_passes_as_it_is_and_changed() {
     let _alone = ALONE.lock();
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
+    let fuzzers = fs::read_dir(corpus.with_file_name("targets")).expect("the fuzzers").count();
+    assert_eq!(TARGETS.len(), fuzzers, "every fuzzer's corpus is replayed");
+    let mut stale = Vec::new();
     for (name, target) in TARGETS {
         let mut files: Vec<_> =
             fs::read_dir(corpus.join(name)).expect("a corpus").map(|entry| entry.expect("a file").path()).collect();
         files.sort();
         assert!(files.len() > 20, "{name} has a corpus");
+        let mut fully_checked = 0;
         for (number, file) in files.iter().enumerate() {
             println!("{}", file.display());
             let bytes = fs::read(file).expect("it can be read");
-            target(&bytes);
+            fully_checked += usize::from(target(&bytes) == Checked::Fully);
             // The same changes in every run; the fuzzers try others.
             target(&change(&bytes, &mut Rng::new(number as u64)));
         }
+        println!("{name}: {fully_checked} of {} inputs reach the last checks", files.len());
+        if fully_checked < FULLY_CHECKED {
+            stale.push(name);
+        }
     }
+    assert!(stale.is_empty(), "too few inputs reach the last checks of {stale:?}; add valid inputs to the corpus");
 }

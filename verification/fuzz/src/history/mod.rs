@@ -13,6 +13,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Span;
 use drachma_workload::hostile::{self, Hostile, Request};
 
+use crate::Checked;
 use crate::draw::Draw;
 use cluster::Cluster;
 use readers::{Backup, Remains};
@@ -32,7 +33,7 @@ fn map_of(groups: u16) -> ShardMap {
 /// the real readers cope: the change stream and statements have every posting, the backup is verified and restored into other
 /// groups, and a recovery from any loss gives such a backup, too. The ledger rejects no honest payment for its ids, and from level 2
 /// on it accepts no [excess](hostile::excess).
-pub fn history(data: &[u8]) {
+pub fn history(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     let (map, other) = (map_of(draw.pick(&[2, 3, 1])), map_of(draw.pick(&[1, 2, 3])));
     let mut cluster = Cluster::found(&map, draw.pick(&[FIRST, FIRST, FORMAT]), Vec::new());
@@ -53,6 +54,7 @@ pub fn history(data: &[u8]) {
             recovered.restore(&other);
         }
     }
+    Checked::fully_if(backup.rows().any(|row| row.what.sided().is_some()))
 }
 
 fn play(cluster: &mut Cluster, hostile: &mut Hostile<'_>, turns: usize) {
