@@ -22,6 +22,7 @@ use crate::target;
 #[derive(Args, Clone, Debug)]
 pub struct LogArgs {
     /// A node (n1), a group (g1), a list (n1,n2) or `all`
+    #[arg(default_value = "all")]
     pub target: String,
     /// First log slot to print
     #[arg(long, value_name = "SLOT", default_value_t = 0)]
