@@ -20,7 +20,7 @@ use crate::commands::nodes::TargetArgs;
 use crate::commands::pending::PendingArgs;
 use crate::commands::placement::PlacementArgs;
 use crate::commands::report::ReportArgs;
-use crate::commands::reshard::ReshardCommand;
+use crate::commands::reshard::ReshardArgs;
 use crate::commands::shard::ShardCommand;
 use crate::commands::status::StatusArgs;
 use crate::commands::transactions::TransactionsArgs;
@@ -44,8 +44,8 @@ pub(crate) enum Ask {
     #[command(subcommand)]
     Shard(ShardCommand),
     /// Move accounts that pay each other into the same group
-    #[command(subcommand)]
-    Reshard(ReshardCommand),
+    #[command(after_help = "Without a subcommand, it shows which accounts a plan would move, and changes nothing.")]
+    Reshard(ReshardArgs),
     /// List, add, remove or relocate groups online
     #[command(subcommand)]
     Group(GroupCommand),
@@ -190,7 +190,7 @@ impl Ask {
                 commands::leader::move_to(context, *group, *node).await
             }
             Ask::Shard(command) => commands::shard::shard(context, command).await,
-            Ask::Reshard(command) => commands::reshard::reshard(context, command).await,
+            Ask::Reshard(args) => commands::reshard::reshard(context, args).await,
             Ask::Group(command) => commands::group::group(context, command).await,
             Ask::Events(args) => commands::events::events(context, args).await,
             Ask::Placement(args) => commands::placement::placement(context, args, globals).await,

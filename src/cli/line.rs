@@ -7,28 +7,29 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Subcommand};
 
 use super::help::GroupedHelp;
-use super::{Ask, Cli, Command, Globals};
+use super::{Cli, Command, Globals};
 
 /// The meaning of a shell line.
 #[derive(Debug)]
 pub(crate) enum Parsed {
     /// A word that only this shell has.
-    Own,
+    Own(String),
     /// A command, with the global options for this line.
     Command(Box<(Globals, Command)>),
 }
 
-/// The grammar for the lines of a shell that also has its `own` words. With `asking`, only commands that send requests
-/// to a cluster are shown.
-pub(crate) fn grammar(own: &[clap::Command], asking: bool) -> clap::Command {
-    let whole = Cli::command();
-    let asks = Ask::augment_subcommands(clap::Command::new("asks"));
-    let is_shown = |name: &str| name != "shell" && (!asking || asks.find_subcommand(name).is_some());
-    let hidden: Vec<String> =
-        whole.get_subcommands().map(|command| command.get_name().to_owned()).filter(|name| !is_shown(name)).collect();
-    let shown = hidden.into_iter().fold(whole, |grammar, name| grammar.mut_subcommand(name, |it| it.hide(true)));
-    let mut grammar = shown
-        .after_help("`help COMMAND` explains a command.")
+/// The end of a shell's help, which stays on the screen after the long list of commands.
+const FIRST_COMMANDS: &str = "Start with these, which need no arguments: db, status, leader, log, performance, bench, \
+                              reshard.\n`help COMMAND` explains a command.";
+const BENCH_HELP: &str = "Without arguments, it briefly measures reads, and on a temporary cluster also transfers. With \
+                          arguments, it runs the load generator; `bench --help` lists them.";
+
+/// The grammar for the lines of a shell that also has its `own` words.
+pub(crate) fn grammar(own: &[clap::Command]) -> clap::Command {
+    let mut grammar = Cli::command()
+        .mut_subcommand("shell", |shell| shell.hide(true))
+        .mut_subcommand("bench", |bench| bench.after_help(BENCH_HELP))
+        .after_help(FIRST_COMMANDS)
         .no_binary_name(true)
         .override_usage("COMMAND [ARGUMENT]... [OPTION]...")
         .subcommands(own)
@@ -48,7 +49,7 @@ pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], usual: &Glob
     let matches = grammar.clone().try_get_matches_from(words)?;
     let name = matches.subcommand_name().ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))?;
     if !Command::has_subcommand(name) {
-        return Ok(Parsed::Own);
+        return Ok(Parsed::Own(name.to_owned()));
     }
     let Cli { globals: line, command } = Cli::from_arg_matches(&matches)?;
     let is_given = |option: &str| matches.value_source(option) == Some(ValueSource::CommandLine);
@@ -94,13 +95,13 @@ mod tests {
 
     fn parse(line: &str, usual: &Globals) -> Result<Parsed, clap::Error> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse_line(&grammar(&own(), false), &words, usual)
+        parse_line(&grammar(&own()), &words, usual)
     }
 
     fn globals_of(line: &str, usual: &Globals) -> Globals {
         match parse(line, usual).unwrap() {
             Parsed::Command(parsed) => parsed.0,
-            Parsed::Own => panic!("a word of the shell's own"),
+            Parsed::Own(_) => panic!("a word of the shell's own"),
         }
     }
 
@@ -127,7 +128,7 @@ mod tests {
     #[test]
     fn every_command_is_known_and_some_words_more() {
         let usual = Globals::default();
-        assert!(matches!(parse("exit", &usual), Ok(Parsed::Own)));
+        assert!(matches!(parse("exit", &usual), Ok(Parsed::Own(_))));
         assert!(matches!(parse("version", &usual), Ok(Parsed::Command(_))));
         assert!(matches!(parse("txn", &usual), Ok(Parsed::Command(_))), "it opens a block");
         assert_eq!(parse("frobnicate", &usual).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
@@ -155,9 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn where_only_questions_are_possible_help_has_no_others() {
-        let help = grammar(&own(), true).render_long_help().to_string();
-        assert!(help.contains("  balance ") && help.contains("  exit"), "{help}");
-        assert!(!help.contains("  down ") && !help.contains("  shell ") && !help.contains("drachma up"), "{help}");
+    fn help_lists_the_first_commands_and_they_need_no_arguments() {
+        let help = grammar(&own()).render_long_help().to_string();
+        for name in ["db", "status", "leader", "log", "performance", "bench", "reshard"] {
+            assert!(help.contains(&format!("\n  {name} ")) && FIRST_COMMANDS.contains(name), "{name}: {help}");
+            assert!(parse(name, &Globals::default()).is_ok(), "{name}");
+        }
+        assert!(help.contains("  exit") && !help.contains("  shell ") && !help.contains("drachma up"), "{help}");
     }
 }

@@ -1,4 +1,4 @@
-//! `drachma stop`, `drachma fail` and `drachma start`: individual nodes of a cluster started by `up`.
+//! `drachma stop`, `drachma fail` and `drachma start`: individual nodes of a cluster on this machine.
 
 use std::time::{Duration, Instant};
 
@@ -26,21 +26,24 @@ const CAUGHT_UP: Duration = Duration::from_secs(5);
 
 const HEADERS: [&str; 2] = ["node", "state"];
 
-fn attach(args: &TargetArgs, globals: &Globals) -> Result<(LocalCluster, Vec<NodeId>), Failure> {
+fn attach(args: &TargetArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
     let settings = settings(globals)?;
     let data = data_dir(globals, &settings);
-    // With the nodes that have joined. If that fails, attaching says why.
-    let present = present(globals, &settings);
-    let mut nodes = target::nodes(&args.target, &present).map_err(Failure::usage)?;
-    let cluster = LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone());
-    if args.target == "all" {
-        nodes = cluster.local_nodes();
-    }
+    // A wrong target is reported even if no cluster runs.
+    target::nodes(&args.target, &present(globals, &settings)).map_err(Failure::usage)?;
+    Ok(LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone()))
+}
+
+fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Failure> {
+    let nodes = match args.target.as_str() {
+        "all" => cluster.local_nodes(),
+        target => target::nodes(target, cluster.settings()).map_err(Failure::usage)?,
+    };
     if let Some(node) = nodes.iter().find(|node| data::is_elsewhere(cluster.settings(), cluster.data(), **node)) {
         let failure = Failure::usage(format!("{node} has joined on another machine, or in another directory"));
         return Err(failure.hint("start and stop it there"));
     }
-    Ok((cluster, nodes))
+    Ok(nodes)
 }
 
 /// Shuts nodes down gracefully, which transfers their leaderships, and waits for the end of their processes. Nodes that
@@ -49,7 +52,12 @@ fn attach(args: &TargetArgs, globals: &Globals) -> Result<(LocalCluster, Vec<Nod
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`.
 pub fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
-    end(args, globals, "stopped", LocalCluster::stop)
+    stop_in(&mut attach(args, globals)?, args, globals)
+}
+
+/// Like [`stop`], in this cluster.
+pub(crate) fn stop_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
+    end(cluster, args, globals, "stopped", LocalCluster::stop)
 }
 
 /// Kills nodes to simulate a crash, and waits for the end of their processes.
@@ -57,18 +65,24 @@ pub fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`.
 pub fn fail(args: &TargetArgs, globals: &Globals) -> Outcome {
-    end(args, globals, "killed", LocalCluster::kill_all)
+    fail_in(&mut attach(args, globals)?, args, globals)
+}
+
+/// Like [`fail`], in this cluster.
+pub(crate) fn fail_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
+    end(cluster, args, globals, "killed", LocalCluster::kill_all)
 }
 
 fn end(
+    cluster: &mut LocalCluster,
     args: &TargetArgs,
     globals: &Globals,
     word: &str,
     how: impl FnOnce(&mut LocalCluster, &[NodeId]) -> Result<(), LocalError>,
 ) -> Outcome {
-    let (mut cluster, nodes) = attach(args, globals)?;
+    let nodes = select(cluster, args)?;
     let running: Vec<bool> = nodes.iter().map(|node| cluster.is_running(*node)).collect();
-    how(&mut cluster, &nodes)?;
+    how(cluster, &nodes)?;
     let row = |(node, running): (&NodeId, bool)| {
         vec![Cell::text(node), Cell::text(if running { word } else { "was not running" })]
     };
@@ -83,31 +97,47 @@ fn end(
 /// Exit status 3 if the cluster was not started by `up`, 2 if a node does not start.
 pub fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
     let lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
-    let (mut cluster, nodes) = attach(args, globals)?;
-    nodes.iter().try_for_each(|node| cluster.start(*node))?;
+    let mut cluster = attach(args, globals)?;
+    let nodes = launch(&mut cluster, args)?;
     drop(lock);
-    block_on(async {
-        for node in &nodes {
-            cluster.wait_ready(*node, READY).await?;
-        }
-        let end = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
-        let (mut rows, mut exit) = (Vec::new(), Exit::Done);
-        for node in &nodes {
-            let left = end.saturating_duration_since(Instant::now());
-            let state = if cluster.wait_caught_up(*node, left).await {
-                "caught up"
-            } else {
-                exit = Exit::Unavailable;
-                "started, not caught up"
-            };
-            // So that `drachma health` passes next. No request needs this group, so it does not count for the result.
-            cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
-            rows.push(vec![Cell::text(node), Cell::text(state)]);
-        }
-        output::print(globals.output, &HEADERS, &rows)?;
-        if exit == Exit::Unavailable {
-            output::remark("a node has not caught up; `drachma status` shows why, such as a group without a leader");
-        }
-        Ok(exit)
-    })
+    block_on(catch_up(&mut cluster, &nodes, globals))
+}
+
+/// Like [`start`], in this cluster.
+pub(crate) async fn start_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
+    let nodes = launch(cluster, args)?;
+    catch_up(cluster, &nodes, globals).await
+}
+
+fn launch(cluster: &mut LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Failure> {
+    let nodes = select(cluster, args)?;
+    for node in &nodes {
+        cluster.start(*node)?;
+    }
+    Ok(nodes)
+}
+
+async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Globals) -> Outcome {
+    for node in nodes {
+        cluster.wait_ready(*node, READY).await?;
+    }
+    let end = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
+    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    for node in nodes {
+        let left = end.saturating_duration_since(Instant::now());
+        let state = if cluster.wait_caught_up(*node, left).await {
+            "caught up"
+        } else {
+            exit = Exit::Unavailable;
+            "started, not caught up"
+        };
+        // So that `drachma health` passes next. No request needs this group, so it does not count for the result.
+        cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
+        rows.push(vec![Cell::text(node), Cell::text(state)]);
+    }
+    output::print(globals.output, &HEADERS, &rows)?;
+    if exit == Exit::Unavailable {
+        output::remark("a node has not caught up; `drachma status` shows why, such as a group without a leader");
+    }
+    Ok(exit)
 }

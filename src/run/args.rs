@@ -28,9 +28,10 @@ pub struct RunArgs {
     /// Number of rows in flight
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub clients: usize,
-    /// Timeout per row; `none` retries until every row has a final outcome
-    #[arg(long, value_name = "DURATION", default_value = "2s")]
-    pub deadline: Deadline,
+    /// Timeout per row; `none` retries until every row has a final outcome [default: 2s; with --embedded 60s, or 5s
+    /// while too few nodes are running]
+    #[arg(long, value_name = "DURATION")]
+    pub deadline: Option<Deadline>,
     /// Run id. Repeating a run with the same id pays nothing twice, even if rows were reordered. Needed for payments
     /// in a ledger with a name, unless the file has a column of ids [default: a new id]
     #[arg(long, value_name = "ID", value_parser = not_an_option, allow_hyphen_values = true)]
@@ -49,7 +50,7 @@ pub struct RunArgs {
     /// Compare the results with the rows of this JSON file
     #[arg(long, value_name = "FILE")]
     pub expect: Option<PathBuf>,
-    /// Stop between sets, and accept commands there; Enter continues
+    /// Open the shell after each set; Enter continues
     #[arg(long)]
     pub step: bool,
     /// Record all requests and responses in this file, for `drachma verify`

@@ -15,10 +15,8 @@ use crate::globals::Globals;
 use crate::local::{LocalCluster, LocalOptions, data, temporary_directory};
 use crate::output;
 
-/// The longest time for a node to start, and for a group to elect a leader.
+/// The longest time for a node to start or to catch up, and for a group to elect a leader.
 const START: Duration = Duration::from_secs(30);
-/// The longest time for a node started by a row to catch up.
-const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// The nodes, and the connection data.
 pub(super) struct Cluster {
@@ -91,11 +89,34 @@ impl Cluster {
 
     /// The global options for commands on this cluster.
     pub(super) fn globals(&self, plan: &Plan) -> Globals {
-        let config = match &self.local {
-            Some(local) if plan.embedded => Some(local.data().join("cluster.toml")),
-            _ => plan.globals.config.clone(),
-        };
-        Globals { config, endpoints: self.endpoints.clone(), identity: self.identity().file(), ..Globals::default() }
+        match &self.local {
+            Some(local) if plan.embedded => Globals {
+                config: Some(local.data().join("cluster.toml")),
+                data: Some(local.data().to_owned()),
+                endpoints: self.endpoints.clone(),
+                identity: self.identity().file(),
+                ..plan.globals.clone()
+            },
+            _ => plan.globals.clone(),
+        }
+    }
+
+    /// The nodes, if this process can stop and start them.
+    pub(super) fn local(&mut self) -> Option<&mut LocalCluster> {
+        self.local.as_mut()
+    }
+
+    /// The nodes that are known not to be running.
+    pub(super) fn down(&mut self) -> Vec<NodeId> {
+        let Some(local) = &mut self.local else { return Vec::new() };
+        let running = local.running();
+        local.local_nodes().into_iter().filter(|node| !running.contains(node)).collect()
+    }
+
+    /// Whether a group is known to lack a majority of running nodes.
+    pub(super) fn has_outage(&mut self) -> bool {
+        let Some(local) = &mut self.local else { return false };
+        self.settings.groups().iter().any(|group| !local.has_majority(group.id))
     }
 
     fn identity(&self) -> Identity {
@@ -199,7 +220,7 @@ impl Cluster {
     /// Kills the leader of the first group, if it has one or may elect one soon.
     pub(super) async fn fail_leader(&mut self) -> Result<Option<NodeId>, Failure> {
         let (Some(local), Some(first)) = (&mut self.local, self.settings.groups().first()) else { return Ok(None) };
-        let end = Instant::now() + CATCH_UP;
+        let end = Instant::now() + START;
         loop {
             if let Some(leader) = local.leader_of(first.id).await {
                 local.kill(leader)?;
@@ -216,7 +237,7 @@ impl Cluster {
     pub(super) async fn recover(&mut self, node: NodeId) -> Result<(), Failure> {
         self.start_nodes(&[node]).await?;
         if let Some(local) = &mut self.local {
-            local.wait_caught_up(node, CATCH_UP).await;
+            local.wait_caught_up(node, START).await;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Sends the rows in file order, with a limited number in flight. The beginning of a set and rows that stop or start
 //! nodes are barriers.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -21,10 +22,11 @@ use super::identity::Work;
 use super::names::Names;
 use super::plan::Plan;
 use super::report::{Report, RowLine};
-use super::step::Stepper;
+use super::step::Choice;
 use super::summary::Stats;
 use crate::exit::{self, Exit, Failure};
 use crate::output;
+use crate::shell::Shell;
 
 /// Maximum number of printed differences from the expectation.
 const DIFFERENCES_SHOWN: usize = 20;
@@ -37,23 +39,29 @@ const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// If it cannot be started.
 pub(super) async fn run(plan: &Plan) -> exit::Outcome {
     let mut engine = Engine::open(plan).await?;
+    let shell_has_ctrl_c = Cell::new(false);
     let ended = tokio::select! {
         biased;
-        () = interruption() => None,
-        ended = engine.carry_out() => Some(ended),
+        () = interruption(&shell_has_ctrl_c) => None,
+        ended = engine.carry_out(&shell_has_ctrl_c) => Some(ended),
     };
     engine.finish(ended)
 }
 
 /// Ctrl-C, or a request to stop.
-async fn interruption() {
+async fn interruption(shell_has_ctrl_c: &Cell<bool>) {
     let (interrupt, terminate) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
     let (Ok(mut interrupt), Ok(mut terminate)) = (interrupt, terminate) else {
         return std::future::pending().await; // Then the signals end the process, as by default.
     };
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+    loop {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => return,
+        }
+        if !shell_has_ctrl_c.get() {
+            return;
+        }
     }
 }
 
@@ -89,7 +97,8 @@ pub(super) struct Engine<'a> {
     /// The exit status that reports whether all payments were made.
     paid: Exit,
     actual: Vec<ActualRow>,
-    stepper: Stepper,
+    /// Whether the user has ended the run before its last set.
+    skipped_sets: bool,
 }
 
 impl<'a> Engine<'a> {
@@ -112,7 +121,7 @@ impl<'a> Engine<'a> {
             is_audited: true,
             paid: Exit::Done,
             actual: Vec::new(),
-            stepper: Stepper::default(),
+            skipped_sets: false,
         })
     }
 
@@ -121,24 +130,22 @@ impl<'a> Engine<'a> {
         self.link.as_ref().expect("connected before the first row")
     }
 
-    async fn carry_out(&mut self) -> Result<(), Failure> {
+    /// The deadline of a request, given the nodes that are running now. An outage counts for all groups, because a
+    /// transaction in doubt can block accounts in those that still serve.
+    pub(super) fn deadline(&mut self) -> Option<Duration> {
+        if self.cluster.has_outage() { self.plan.outage_deadline } else { self.plan.deadline }
+    }
+
+    async fn carry_out(&mut self, shell_has_ctrl_c: &Cell<bool>) -> Result<(), Failure> {
         let plan = self.plan;
         if plan.embedded && !plan.isolate {
             self.cluster.start().await?;
             self.link = Some(connect(&self.cluster, plan).await?);
         }
         let sets = plan.scenario.sets();
+        let mut shell = None;
         for (position, set) in sets.iter().enumerate() {
-            if plan.step && position > 0 {
-                let (globals, settings) = (self.cluster.globals(plan), self.cluster.settings());
-                self.stepper.wait((sets[position - 1].number, set.number), globals, settings).await;
-                // The user may have moved something.
-                self.link().client.refresh_map(LOCATE_TIMEOUT).await;
-            }
             if plan.isolate {
-                if position > 0 {
-                    self.settle(&sets[position - 1], sets[position - 1].rows.clone()).await?;
-                }
                 self.cluster.renew().await?;
                 self.link = Some(connect(&self.cluster, plan).await?);
             }
@@ -150,10 +157,25 @@ impl<'a> Engine<'a> {
                 set.rows.clone().flat_map(|index| self.link().names.accounts(&plan.scenario.row(index).action));
             self.link().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
             self.rows(set.rows.clone()).await?;
+            let next = sets.get(position + 1);
+            if plan.step {
+                let shell =
+                    shell.get_or_insert_with(|| Shell::for_run(self.cluster.globals(plan), self.cluster.settings()));
+                let choice = self.prompt(shell, set, next, shell_has_ctrl_c).await?;
+                self.skipped_sets = choice == Choice::Stop && next.is_some();
+                // The user may have moved something.
+                self.link().client.refresh_map(LOCATE_TIMEOUT).await;
+            }
+            if plan.isolate {
+                self.settle(set, set.rows.clone()).await?;
+            } else if next.is_none() || self.skipped_sets {
+                self.settle(set, 0..set.rows.end).await?;
+            }
+            if self.skipped_sets {
+                break;
+            }
         }
-        let Some(last) = sets.last() else { return Ok(()) };
-        let rows = if plan.isolate { last.rows.clone() } else { 0..plan.scenario.len() };
-        self.settle(last, rows).await
+        Ok(())
     }
 
     /// The nodes that must be up when a set starts; nothing if the file does not specify them.
@@ -197,6 +219,9 @@ impl<'a> Engine<'a> {
         let mut flight = JoinSet::new();
         let mut next = range.start;
         let mut barrier = range.end;
+        let usual_deadline = self.deadline();
+        let level_all_deadline =
+            if self.cluster.down().is_empty() { usual_deadline } else { self.plan.outage_deadline };
         self.stats.start(self.began.elapsed());
         loop {
             while flight.len() < self.plan.clients && next < barrier {
@@ -207,7 +232,8 @@ impl<'a> Engine<'a> {
                 };
                 self.in_flight.insert(next);
                 let Link { books, session, .. } = self.link();
-                let asked = Asked { index: row.index, level: row.level, work, deadline: self.plan.deadline };
+                let deadline = if row.level == Level::All { level_all_deadline } else { usual_deadline };
+                let asked = Asked { index: row.index, level: row.level, work, deadline };
                 flight.spawn(asked.ask(books.clone(), session.clone()));
                 next += 1;
             }
@@ -308,7 +334,7 @@ impl<'a> Engine<'a> {
     /// Prints the summary, compares the rows with the expectation, and stops the nodes. `ended` is nothing if the run
     /// was interrupted.
     fn finish(mut self, ended: Option<Result<(), Failure>>) -> exit::Outcome {
-        let interrupted = ended.is_none();
+        let interrupted = ended.is_none() || self.skipped_sets;
         for index in std::mem::take(&mut self.in_flight) {
             self.stats.given_up("unknown");
             let row = self.plan.scenario.row(index);
@@ -320,6 +346,8 @@ impl<'a> Engine<'a> {
         if !whole {
             let why = if interrupted { "the run was interrupted" } else { "the run could not be finished" };
             audit.incomplete(format!("{why} before its last audit"));
+        } else if self.plan.scenario.sets().is_empty() {
+            audit.incomplete("the input has no rows, so nothing was run or audited".to_owned());
         }
         let summary = self.stats.summary(&self.plan.identities.run_id, interrupted, self.is_audited.then_some(&audit));
         let written = self.report.summary(&summary);
@@ -327,7 +355,7 @@ impl<'a> Engine<'a> {
         let flushed = self.plan.recorder.as_ref().map_or(Ok(()), drachma_client::Recorder::flush);
         let written =
             written.and(flushed.map_err(|error| Failure::failed(format!("cannot write the history: {error}"))));
-        let differences = if whole { self.compare() } else { 0 };
+        let differences = if whole && !self.skipped_sets { self.compare() } else { 0 };
         self.cluster.end(self.plan.embedded);
         let failed = match ended {
             None => return Ok(Exit::Interrupted),
@@ -336,6 +364,7 @@ impl<'a> Engine<'a> {
         Ok(match failed {
             _ if audit.verdict == Verdict::Violated || differences > 0 => Exit::Failed,
             Some(exit) => exit,
+            None if self.skipped_sets => Exit::Interrupted,
             None if audit.verdict == Verdict::Clean && !self.plan.embedded && self.plan.expectation.is_none() => {
                 self.paid
             }

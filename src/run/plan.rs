@@ -14,9 +14,10 @@ use drachma_protocol::ids::{AccountId, NodeId, TxnId};
 use drachma_protocol::model::Transfer;
 use drachma_protocol::placement::map::ShardMap;
 
-use super::args::RunArgs;
+use super::args::{Deadline, RunArgs};
 use super::expect::Expectation;
 use super::identity::{Identities, Work};
+use crate::commands::text::quoted;
 use crate::commands::{configured, present};
 use crate::exit::Failure;
 use crate::globals::Globals;
@@ -25,15 +26,25 @@ use crate::output::Format;
 /// Maximum number of rows in flight.
 const CLIENTS_LIMIT: usize = 10_000;
 const RUN_ID_LIMIT: usize = 64;
+/// The default deadline of a row.
+const DEADLINE: Duration = Duration::from_secs(2);
+/// The same for embedded nodes, which may be unoptimised and share a busy machine. If enough of them are running, the
+/// response will come, and a timeout would only make the result depend on the machine.
+const EMBEDDED_DEADLINE: Duration = Duration::from_secs(60);
+/// The same if too few of them are running, so that the response may never come.
+const OUTAGE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A run that is ready to start.
 pub(super) struct Plan {
     pub(super) scenario: Scenario,
+    pub(super) reshard_options: String,
     pub(super) settings: Settings,
     pub(super) embedded: bool,
     pub(super) isolate: bool,
     pub(super) clients: usize,
     pub(super) deadline: Option<Duration>,
+    /// Replaces `deadline` while too few nodes are running.
+    pub(super) outage_deadline: Option<Duration>,
     pub(super) identities: Identities,
     // Rows may have been executed before. If not, a response marked as replayed is due to an earlier attempt of the
     // same row.
@@ -50,6 +61,11 @@ impl Plan {
     /// nodes and cancel open rows at its end: real payments must stay repeatable, and nodes may be down for a reason.
     pub(super) fn is_rehearsal(&self) -> bool {
         self.embedded || self.scenario.needs_control()
+    }
+
+    /// Whether the cluster's data is deleted after the run.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.embedded && self.data().is_none()
     }
 
     /// Reads the files and the configuration, and checks that they match.
@@ -70,7 +86,7 @@ impl Plan {
         let present = if args.embedded { settings.clone() } else { present(globals, &settings) };
         let nodes: Vec<NodeId> = present.nodes().iter().map(|node| node.id).collect();
         scenario.check_nodes(&nodes).map_err(Failure::usage)?;
-        if args.deadline.0.is_none() && scenario.needs_control() {
+        if args.deadline == Some(Deadline(None)) && scenario.needs_control() {
             return Err(Failure::usage(
                 "--deadline none waits for the final outcome of every row, which may never come in a file that stops \
                  nodes: set a deadline",
@@ -95,11 +111,13 @@ impl Plan {
         check_transactions(&scenario, &identities)?;
         Ok(Plan {
             scenario,
+            reshard_options: reshard_options(args),
             settings,
             embedded: args.embedded,
             isolate: args.isolate_sets,
             clients: args.clients,
-            deadline: args.deadline.0,
+            deadline: deadline(args, EMBEDDED_DEADLINE),
+            outage_deadline: deadline(args, OUTAGE_DEADLINE),
             identities,
             repeats: args.run_id.is_some(),
             expectation,
@@ -137,6 +155,14 @@ impl Plan {
     /// The directory of the nodes' data, if the user specifies one.
     pub(super) fn data(&self) -> Option<PathBuf> {
         self.globals.data.clone()
+    }
+}
+
+fn deadline(args: &RunArgs, embedded_default: Duration) -> Option<Duration> {
+    match args.deadline {
+        Some(Deadline(given)) => given,
+        None if args.embedded => Some(embedded_default),
+        None => Some(DEADLINE),
     }
 }
 
@@ -195,10 +221,17 @@ fn read(args: &RunArgs) -> Result<Scenario, Failure> {
     Ok(scenario)
 }
 
+/// The options with which `reshard plan` reads the same scenario, each after a blank.
+fn reshard_options(args: &RunArgs) -> String {
+    let files = args.files.iter().map(|file| ("from", file.display().to_string()));
+    let ledger = args.ledger.name().map(|name| ("ledger", name.to_string()));
+    let columns = args.column.iter().map(|mapping| ("column", mapping.to_string()));
+    files.chain(ledger).chain(columns).map(|(option, value)| format!(" --{option} {}", quoted(&value))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::Deadline;
 
     fn args() -> RunArgs {
         RunArgs {
@@ -206,7 +239,7 @@ mod tests {
             embedded: false,
             isolate_sets: false,
             clients: 1,
-            deadline: Deadline(None),
+            deadline: None,
             run_id: None,
             ledger: Default::default(),
             column: Vec::new(),
@@ -215,6 +248,20 @@ mod tests {
             expect: None,
             step: false,
         }
+    }
+
+    #[test]
+    fn embedded_runs_wait_longer_unless_a_deadline_is_given() {
+        let embedded = RunArgs { embedded: true, ..args() };
+        let plan = Plan::new(&embedded, &Globals::default()).unwrap();
+        assert_eq!(plan.deadline, Some(EMBEDDED_DEADLINE));
+        assert_eq!(plan.outage_deadline, Some(OUTAGE_DEADLINE));
+        for given in [None, Some(Duration::from_secs(1)), Some(Duration::from_secs(100))] {
+            let args = RunArgs { deadline: Some(Deadline(given)), ..embedded.clone() };
+            let plan = Plan::new(&args, &Globals::default()).unwrap();
+            assert_eq!([plan.deadline, plan.outage_deadline], [given; 2]);
+        }
+        assert_eq!(deadline(&args(), EMBEDDED_DEADLINE), Some(DEADLINE));
     }
 
     #[test]

@@ -125,6 +125,8 @@ pub(super) struct Report {
     width: usize,
     // Whether the last line of the table is a balance.
     in_balances: bool,
+    // Whether a shell has interrupted the table.
+    needs_header: bool,
 }
 
 impl Report {
@@ -132,7 +134,7 @@ impl Report {
     pub(super) fn new(plan: &Plan) -> Report {
         let (format, rows, run_id) = (plan.format, plan.scenario.len(), plan.identities.run_id.as_str());
         let (long, has_sets) = (rows >= LONG, plan.scenario.sets().len() > 1);
-        let bar = if long && io::stderr().is_terminal() {
+        let bar = if long && !plan.step && io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {per_sec}, {eta} left");
             ProgressBar::with_draw_target(Some(rows as u64), ProgressDrawTarget::stderr())
                 .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
@@ -141,7 +143,8 @@ impl Report {
         };
         let width = plan.scenario.named_rows().take(LONG).map(|row| action(&row).len()).fold(32, usize::max);
         let out = BufWriter::new(io::stdout());
-        let mut report = Report { format, out, lost: None, bar, long, has_sets, width, in_balances: false };
+        let mut report =
+            Report { format, out, lost: None, bar, long, has_sets, width, in_balances: false, needs_header: false };
         report.write(|out| match format {
             Format::Json => json(out, &RunLine { kind: "run", run_id }),
             Format::Table => {
@@ -150,11 +153,17 @@ impl Report {
                     writeln!(out, "{rows} rows; those that are committed or read are not listed")?;
                 }
                 writeln!(out)?;
-                table_row(out, "row", has_sets.then_some("set"), &format!("{:width$}", "action"), "groups", "result")
+                table_header(out, has_sets, width)
             }
         });
         report.flush();
         report
+    }
+
+    /// Leaves standard output to a shell, until the next row.
+    pub(super) fn pause(&mut self) {
+        self.needs_header = self.format == Format::Table;
+        self.flush();
     }
 
     /// A row was executed.
@@ -162,6 +171,9 @@ impl Report {
         self.bar.inc(1);
         let (format, long, width, set) = (self.format, self.long, self.width, self.has_sets.then_some(line.set));
         self.end_balances();
+        if std::mem::take(&mut self.needs_header) {
+            self.write(|out| table_header(out, set.is_some(), width));
+        }
         self.write(|out| match format {
             Format::Json => json(out, line),
             Format::Table if long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
@@ -250,7 +262,7 @@ impl Report {
 
 /// The first line of the table. It has the run id, unless the cluster is temporary, so that the run cannot be repeated.
 fn heading(plan: &Plan) -> String {
-    if !plan.embedded || plan.data().is_some() {
+    if !plan.is_temporary() {
         return format!("run {}", plan.identities.run_id);
     }
     let settings = &plan.settings;
@@ -260,6 +272,10 @@ fn heading(plan: &Plan) -> String {
         text += &format!(" Each account starts with {}.", settings.initial_balance());
     }
     text
+}
+
+fn table_header(out: &mut impl Write, has_sets: bool, width: usize) -> io::Result<()> {
+    table_row(out, "row", has_sets.then_some("set"), &format!("{:width$}", "action"), "groups", "result")
 }
 
 fn table_row(
@@ -342,7 +358,11 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
         Verdict::Incomplete => "incomplete",
         Verdict::Violated => "violated",
     };
-    let conserved = if audit.conserved { "conserved" } else { "not conserved" };
+    let conserved = match audit.conserved {
+        Some(true) => "conserved",
+        Some(false) => "not conserved",
+        None => "conservation unknown",
+    };
     writeln!(
         out,
         "audit: {verdict}; {conserved}, {} acknowledged, {} missing, {} doubled, {} in doubt, {} replicas",

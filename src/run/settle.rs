@@ -65,8 +65,8 @@ impl Engine<'_> {
 
     /// Prints the accounts that these rows name and that have changed, on every replica.
     async fn balances(&mut self, set: u64, rows: Range<usize>) {
+        self.quiet().await;
         let fetch = Fetch::new(self.link().client.clone(), self.at_least(ANSWER));
-        self.quiet(&fetch).await;
         let named = self.named(rows);
         let settings = self.cluster.settings();
         let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
@@ -91,8 +91,8 @@ impl Engine<'_> {
     }
 
     /// Extends a timeout to the rows' deadline: a cluster that needs a long one is slow here, too.
-    fn at_least(&self, timeout: Duration) -> Duration {
-        timeout.max(self.plan.deadline.unwrap_or_default())
+    fn at_least(&mut self, timeout: Duration) -> Duration {
+        timeout.max(self.deadline().unwrap_or_default())
     }
 
     /// Every account that a transfer names.
@@ -108,7 +108,8 @@ impl Engine<'_> {
     }
 
     /// Waits briefly until the running replicas of each group have applied the same entries, and hold nothing in doubt.
-    async fn quiet(&mut self, fetch: &Fetch) {
+    pub(super) async fn quiet(&mut self) {
+        let fetch = Fetch::new(self.link().client.clone(), self.at_least(ANSWER));
         let mut groups = fetch.groups().await;
         for group in &mut groups {
             group.nodes.retain(|node| self.cluster.is_running(*node));

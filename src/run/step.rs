@@ -1,61 +1,81 @@
-//! The prompt between sets, which accepts the commands of the shell that send requests to the cluster.
+//! `--step`: opens the shell after each set.
 
-use drachma_config::Settings;
-use rustix::process::{Signal, getpid, kill_process};
+use std::cell::Cell;
 
-use crate::cli::grammar;
-use crate::globals::Globals;
+use drachma_formats::run_file::Set;
+
+use super::engine::Engine;
+use crate::exit::Failure;
 use crate::output;
-use crate::shell::{Dispatcher, LINE_LIMIT, Line, Lines, Names, Said, split, unfinished};
+use crate::shell::{PausedRun, Shell, Step};
 
-const PROMPT: &str = "step> ";
-const HELP: &str =
-    "Enter or `next` runs the next set; commands such as `db`, `status` and `balance ID` work here, see `help`";
-
-/// Reads lines from standard input. After its end, sets are no longer separated by a prompt.
-#[derive(Default)]
-pub(super) struct Stepper {
-    lines: Option<Lines>,
+/// What the user wants after a set.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Choice {
+    Continue,
+    Stop,
 }
 
-impl Stepper {
-    /// Waits between two sets. Commands print to standard error, because standard output has the rows.
-    pub(super) async fn wait(&mut self, (last, next): (u64, u64), globals: Globals, settings: &Settings) {
-        output::remark(format!("set {last} is done, set {next} is next. {HELP}"));
-        let (grammar, format) = (grammar(&own(), true), globals.output);
-        let mut dispatcher = Dispatcher::aside(grammar.clone(), globals);
-        let lines = self.lines.get_or_insert_with(|| Lines::open(grammar, Names::from(settings)));
+impl Engine<'_> {
+    /// Executes commands until the user continues or stops the run. A failed command does neither. `shell_has_ctrl_c`
+    /// is set while Ctrl-C is meant for a command, and not for the run.
+    pub(super) async fn prompt(
+        &mut self,
+        shell: &mut Shell,
+        done: &Set,
+        next: Option<&Set>,
+        shell_has_ctrl_c: &Cell<bool>,
+    ) -> Result<Choice, Failure> {
+        self.report.pause();
+        if self.plan.is_rehearsal() {
+            // Otherwise `db` and `log` could miss the last row on followers.
+            self.quiet().await;
+        }
+        self.announce(done, next);
+        // Nodes have restarted since the last prompt, and with --isolate-sets the whole cluster is new.
+        shell.disconnect();
+        shell_has_ctrl_c.set(shell.is_interactive());
+        let choice = self.commands(shell).await;
+        shell_has_ctrl_c.set(false);
+        choice
+    }
+
+    fn announce(&mut self, done: &Set, next: Option<&Set>) {
+        let nodes = match self.cluster.down().as_slice() {
+            [] => String::new(),
+            [node] => format!("; {node} is down"),
+            nodes => format!("; {} are down", output::list(nodes)),
+        };
+        let next = next.map_or_else(|| "the audit".to_owned(), |set| format!("set {}", set.number));
+        output::remark(format!(
+            "\nSet {} is done{nodes}. Enter or `next` runs {next}; `help` lists the commands.",
+            done.number
+        ));
+    }
+
+    async fn commands(&mut self, shell: &mut Shell) -> Result<Choice, Failure> {
+        let plan = self.plan;
         loop {
-            let text = match lines.next(PROMPT, |_| unfinished).await {
-                Ok(Line::Text(text)) => text,
-                Ok(Line::End) | Err(_) => return,
-                Ok(Line::Interrupted) => return interrupt().await,
-                Ok(Line::TooLong | Line::NotText) => {
-                    output::remark(format!("error: a line must be UTF-8 text of at most {LINE_LIMIT} bytes"));
-                    continue;
-                }
+            // The last command may have stopped or started nodes.
+            shell.set_timeout(plan.globals.timeout.or(self.deadline()));
+            let run = PausedRun {
+                scenario: &plan.scenario,
+                reshard_options: &plan.reshard_options,
+                is_temporary: plan.is_temporary(),
+                embedded: self.cluster.local().filter(|_| plan.embedded),
             };
-            match split(&text) {
-                Ok(words) if words.is_empty() => return,
-                Ok(words) => match dispatcher.carry_out(&words).await {
-                    Ok(Said::Own) => return,
-                    Ok(_) => {}
-                    Err(failure) => drop(failure.report(format)),
-                },
-                Err(message) => output::remark(format!("error: {message}")),
+            match shell.step(Some(run)).await? {
+                Step::Done(_) => {}
+                Step::Next => return Ok(Choice::Continue),
+                Step::Exit => {
+                    shell.discard_transaction();
+                    return Ok(Choice::Stop);
+                }
+                Step::EndOfScript => {
+                    shell.discard_transaction();
+                    return Ok(Choice::Continue);
+                }
             }
         }
-    }
-}
-
-/// The words known only here.
-fn own() -> [clap::Command; 1] {
-    [clap::Command::new("next").about("Run the next set; an empty line does the same")]
-}
-
-/// The line editor reads Ctrl-C as a key; this gives it the same effect as elsewhere in a run.
-async fn interrupt() {
-    if kill_process(getpid(), Signal::INT).is_ok() {
-        std::future::pending::<()>().await;
     }
 }

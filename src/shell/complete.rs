@@ -16,7 +16,7 @@ const LEVELS: [&str; 7] = ["linearizable", "quorum", "all", "session", "ryw", "a
 
 /// The nodes and groups of a cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Names {
+pub(super) struct Names {
     nodes: Vec<String>,
     groups: Vec<String>,
 }
@@ -164,7 +164,7 @@ mod tests {
     use crate::cli;
 
     fn found(before: &str, partial: &str) -> Candidates {
-        let completion = Completion::new(cli::grammar(&[Command::new("exit")], false), (&Settings::sample()).into());
+        let completion = Completion::new(cli::grammar(&[Command::new("exit")]), (&Settings::sample()).into());
         let before: Vec<String> = before.split_whitespace().map(str::to_owned).collect();
         completion.candidates(&before, partial)
     }

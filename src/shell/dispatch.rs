@@ -1,81 +1,88 @@
 //! Executes a line: over the session's connection, or as a separate process.
 
-use std::io;
+use std::ffi::OsString;
 use std::process::{ExitStatus, Stdio};
 
 use tokio::process;
 
+use super::PausedRun;
+use super::bench::bench;
 use crate::cli::{Ask, Command, Parsed, parse_line};
 use crate::commands::level::LevelArgs;
 use crate::commands::txn::{self, TxnArgs};
-use crate::commands::{Context, timeout};
+use crate::commands::{Context, configured, identity, nodes, present, reshard, timeout};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
+use crate::local::LocalCluster;
 use crate::named::request::Request;
 use crate::output;
 
 /// How to execute lines.
-pub(crate) struct Dispatcher {
+pub(super) struct Dispatcher {
     grammar: clap::Command,
     /// The global options of the session.
-    globals: Globals,
+    pub(super) globals: Globals,
     at: LevelArgs,
-    place: Place,
+    /// Commands that send requests to a cluster share a connection, opened by the first of them.
+    pub(super) connection: Option<Box<Context>>,
     // The user can answer questions.
     interactive: bool,
 }
 
-enum Place {
-    // Commands that send requests to a cluster share a connection, opened by the first of them.
-    Here(Option<Box<Context>>),
-    // Standard output is in use, so commands print to standard error.
-    Aside,
-}
-
 /// What the caller still has to do after a line.
-pub(crate) enum Said {
+pub(super) enum Said {
     /// Nothing: it was executed.
     Done(Exit),
     /// Handle a word of the shell's own.
-    Own,
+    Own(String),
     /// Read the block after `txn` without a file.
     Block(Box<TxnArgs>),
 }
 
 impl Dispatcher {
     /// Accepts everything that the command line does, and the shell's own words in `grammar`.
-    pub(super) fn here(grammar: clap::Command, globals: Globals, at: LevelArgs, interactive: bool) -> Dispatcher {
-        Dispatcher { grammar, globals, at, place: Place::Here(None), interactive }
-    }
-
-    /// Accepts only commands that send requests to a cluster, and prints everything to standard error.
-    pub(crate) fn aside(grammar: clap::Command, globals: Globals) -> Dispatcher {
-        Dispatcher { grammar, globals, at: LevelArgs::default(), place: Place::Aside, interactive: false }
+    pub(super) fn new(grammar: clap::Command, globals: Globals, at: LevelArgs, interactive: bool) -> Dispatcher {
+        Dispatcher { grammar, globals, at, connection: None, interactive }
     }
 
     /// Executes the words of a line.
     ///
     /// # Errors
     /// Exit status 2 if they are not a command, else that of the command.
-    pub(crate) async fn carry_out(&mut self, words: &[String]) -> Result<Said, Failure> {
+    pub(super) async fn carry_out(&mut self, words: &[String], run: Option<PausedRun<'_>>) -> Result<Said, Failure> {
         let (globals, command) = match parse_line(&self.grammar, words, &self.globals) {
             Ok(Parsed::Command(parsed)) => *parsed,
-            Ok(Parsed::Own) => return Ok(Said::Own),
-            Err(error) => return self.told(error).map(Said::Done),
+            Ok(Parsed::Own(word)) => return Ok(Said::Own(word)),
+            Err(error) if error.use_stderr() => return Err(error.into()),
+            Err(help) => {
+                output::line(help.render().to_string().trim_end())?;
+                return Ok(Said::Done(Exit::Done));
+            }
         };
-        let is_aside = matches!(self.place, Place::Aside);
-        match command {
-            Command::Shell(_) => Err(Failure::usage("this is already a shell")),
-            Command::Ask(Ask::Txn(args)) if args.file.is_none() && !is_aside => Ok(Said::Block(args)),
-            Command::Ask(ask) if !is_aside => {
+        let run = run.filter(|_| globals.same_cluster(&self.globals));
+        let outcome = match (command, run) {
+            (Command::Shell(_), _) => Err(Failure::usage("this is already a shell")),
+            (Command::Ask(Ask::Txn(args)), _) if args.file.is_none() => return Ok(Said::Block(args)),
+            (Command::Ask(Ask::Reshard(args)), Some(run)) if args.command.is_none() => {
+                let options = run.reshard_options;
+                self.ask(&globals, async |context| reshard::preview_run(context, run.scenario, options).await).await
+            }
+            (Command::Ask(ask), _) => {
                 ask.check()?;
-                self.ask(&globals, async |context| ask.carry_out(context, &globals).await).await.map(Said::Done)
+                self.ask(&globals, async |context| ask.carry_out(context, &globals).await).await
             }
-            command if is_aside && !matches!(command, Command::Ask(_)) => {
-                Err(Failure::usage("this command does not work here; `help` lists those that do"))
+            (Command::Bench(args), run) if args.arguments.is_empty() => {
+                self.ask(&globals, async |context| bench(context, run.as_ref()).await).await
             }
-            _ => self.process(&globals, words).await.map(Said::Done),
-        }
+            (Command::Bench(args), _) => self.process(&mut load_generator(&globals, &args.arguments)?).await,
+            (command, Some(PausedRun { embedded: Some(cluster), .. })) if controls_nodes(&command) => {
+                // The old connection would retry a restarted node only after a pause.
+                self.connection = None;
+                control_embedded(cluster, &command, &globals).await
+            }
+            _ => self.process(this_program()?.args(globals.arguments()).args(words)).await,
+        };
+        outcome.map(Said::Done)
     }
 
     /// Executes a transaction that was entered line by line.
@@ -85,19 +92,6 @@ impl Dispatcher {
     pub(super) async fn transact(&mut self, transaction: Request, at: &LevelArgs) -> Outcome {
         let globals = self.globals.clone();
         self.ask(&globals, async |context| txn::transactions(context, vec![transaction], at).await).await
-    }
-
-    /// Help is a result; anything else is wrong usage.
-    fn told(&self, error: clap::Error) -> Outcome {
-        if error.use_stderr() {
-            return Err(error.into());
-        }
-        let text = error.render().to_string();
-        match self.place {
-            Place::Here(_) => output::line(text.trim_end())?,
-            Place::Aside => output::remark(text.trim_end()),
-        }
-        Ok(Exit::Done)
     }
 
     /// Uses the session's connection unless the line names another cluster. The user can interrupt it.
@@ -115,9 +109,7 @@ impl Dispatcher {
     }
 
     async fn asked(&mut self, globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
-        let Place::Here(connection) = &mut self.place else {
-            return Err(Failure::usage("not connected"));
-        };
+        let connection = &mut self.connection;
         if !globals.same_cluster(&self.globals) {
             let context = Context::connect(globals).await?;
             return command(&context).await;
@@ -137,18 +129,11 @@ impl Dispatcher {
         outcome
     }
 
-    /// Runs a command as a process of this executable: one that needs no connection, or whose output must be
-    /// redirected.
-    async fn process(&self, globals: &Globals, words: &[String]) -> Outcome {
+    /// Runs a command as a separate process.
+    async fn process(&self, command: &mut process::Command) -> Outcome {
         // If the input is a file or program, its lines belong to this shell and not to the command.
         let input = if self.interactive { Stdio::inherit() } else { Stdio::null() };
-        let output = match self.place {
-            Place::Here(_) => Stdio::inherit(),
-            Place::Aside => Stdio::from(io::stderr()),
-        };
-        let mut command = process::Command::new(std::env::current_exe()?);
-        command.args(globals.arguments()).args(words).stdin(input).stdout(output).kill_on_drop(true);
-        let mut child = command.spawn()?;
+        let mut child = command.stdin(input).kill_on_drop(true).spawn()?;
         if !self.interactive {
             return Ok(exit_of(child.wait().await?));
         }
@@ -159,6 +144,48 @@ impl Dispatcher {
                 _ = tokio::signal::ctrl_c() => {}
             }
         }
+    }
+}
+
+fn this_program() -> std::io::Result<process::Command> {
+    Ok(process::Command::new(std::env::current_exe()?))
+}
+
+/// `drachma bench`, which takes no global options, and so finds the shell's cluster in its environment.
+fn load_generator(globals: &Globals, arguments: &[OsString]) -> Result<process::Command, Failure> {
+    let mut command = this_program()?;
+    command.arg("bench").args(arguments);
+    // The environment would override a configuration that the line names.
+    if arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--config")) {
+        return Ok(command);
+    }
+    let settings = present(globals, &configured(globals)?);
+    let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
+    command.env("DRACHMA_ENDPOINTS", endpoints.join(","));
+    if let Some(file) = identity(globals, &settings).file() {
+        command.env("DRACHMA_IDENTITY", file);
+    }
+    Ok(command)
+}
+
+/// Whether a command starts or stops the nodes in the data directory.
+fn controls_nodes(command: &Command) -> bool {
+    match command {
+        Command::Fail(_) | Command::Stop(_) | Command::Start(_) => true,
+        Command::Up(_) | Command::Down | Command::RollingRestart(_) => true,
+        Command::Run(args) => args.embedded,
+        _ => false,
+    }
+}
+
+/// Executes such a command on the nodes of this process, which no other process can control.
+async fn control_embedded(cluster: &mut LocalCluster, command: &Command, globals: &Globals) -> Outcome {
+    match command {
+        Command::Fail(args) => nodes::fail_in(cluster, args, globals),
+        Command::Stop(args) => nodes::stop_in(cluster, args, globals),
+        Command::Start(args) => nodes::start_in(cluster, args, globals).await,
+        _ => Err(Failure::usage("this command does not work on the cluster of `run --embedded`")
+            .hint("`fail n1`, `stop n1` and `start n1` control its nodes, and `exit` ends it")),
     }
 }
 

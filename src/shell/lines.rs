@@ -14,16 +14,16 @@ use super::history::{self, History};
 use crate::output;
 
 /// Maximum length of a line in bytes: twice that of the largest value in hexadecimal digits.
-pub(crate) const LINE_LIMIT: usize = 1 << 20;
+pub(super) const LINE_LIMIT: usize = 1 << 20;
 
 const CONTINUATION_PROMPT: &str = "> ";
 
 /// If a line is continued by the next one: a text that leaves the same quote open, to be put before that one.
-pub(crate) type Unfinished = fn(&str) -> Option<&'static str>;
+pub(super) type Unfinished = fn(&str) -> Option<&'static str>;
 
 /// The result of reading a line.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Line {
+pub(super) enum Line {
     /// A line.
     Text(String),
     /// More than [`LINE_LIMIT`] bytes; the whole line was skipped.
@@ -37,7 +37,7 @@ pub(crate) enum Line {
 }
 
 /// Reads lines on request.
-pub(crate) struct Lines {
+pub(super) struct Lines {
     // Both channels have a capacity of one: there is never more than one request.
     prompts: mpsc::Sender<String>,
     lines: mpsc::Receiver<io::Result<Line>>,
@@ -49,7 +49,7 @@ pub(crate) struct Lines {
 
 impl Lines {
     /// Lines of standard input, read by a separate thread because a read from a terminal cannot be cancelled.
-    pub(crate) fn open(grammar: clap::Command, names: Names) -> Lines {
+    pub(super) fn open(grammar: clap::Command, names: Names) -> Lines {
         let (prompts, mut asked) = mpsc::channel::<String>(1);
         let (sender, lines) = mpsc::channel(1);
         let interactive = io::stdin().is_terminal();
@@ -67,12 +67,12 @@ impl Lines {
     }
 
     /// Whether they are typed at a terminal.
-    pub(crate) fn interactive(&self) -> bool {
+    pub(super) fn interactive(&self) -> bool {
         self.interactive
     }
 
     /// The number of lines read so far.
-    pub(crate) fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.count
     }
 
@@ -80,7 +80,7 @@ impl Lines {
     ///
     /// # Errors
     /// If standard input fails.
-    pub(crate) async fn next(&mut self, prompt: &str, syntax: impl FnOnce(&str) -> Unfinished) -> io::Result<Line> {
+    pub(super) async fn next(&mut self, prompt: &str, syntax: impl FnOnce(&str) -> Unfinished) -> io::Result<Line> {
         let mut text = match self.next_line(prompt).await? {
             Line::Text(text) => text,
             other => return Ok(other),
@@ -191,6 +191,7 @@ impl Terminal {
             Ok(line) => line,
             Err(ReadlineError::Eof) => return Ok(Line::End),
             Err(ReadlineError::Interrupted) => return Ok(Line::Interrupted),
+            Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => return Ok(Line::NotText),
             Err(ReadlineError::Io(error)) => return Err(error),
             Err(other) => return Err(io::Error::other(other)),
         };

@@ -2,8 +2,9 @@
 //!
 //! [`lines`] reads, [`words`] splits a line, the parser of the command line parses the words, and [`dispatch`] executes
 //! them: those that send requests to a cluster share one connection for the whole session. [`block`] collects
-//! transactions over several lines. The prompt of `run --step` consists of the same parts.
+//! transactions over several lines. `run --step` opens the same [`Shell`] after each set.
 
+mod bench;
 mod block;
 mod complete;
 mod dispatch;
@@ -11,19 +12,25 @@ mod history;
 mod lines;
 mod words;
 
+use std::time::Duration;
+
 use clap::Args;
+use drachma_config::Settings;
+use drachma_formats::run_file::Scenario;
 
 use crate::cli::grammar;
 use crate::commands::level::LevelArgs;
 use crate::commands::{block_on, configured, present};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
+use crate::local::LocalCluster;
 use crate::output::{self, Cell, Format};
 use block::Block;
-pub(crate) use complete::Names;
-pub(crate) use dispatch::{Dispatcher, Said};
-pub(crate) use lines::{LINE_LIMIT, Line, Lines};
-pub(crate) use words::{split, unfinished};
+use complete::Names;
+use dispatch::{Dispatcher, Said};
+use lines::{LINE_LIMIT, Line, Lines};
+pub(crate) use words::split;
+use words::unfinished;
 
 /// The transaction that is entered with these lines.
 #[cfg(test)]
@@ -36,6 +43,7 @@ pub(crate) fn transaction_of_lines(
 
 const PROMPT: &str = "drachma> ";
 const BLOCK_PROMPT: &str = "txn> ";
+const NEXT: &str = "next";
 
 /// `drachma shell`.
 #[derive(Args, Clone, Debug)]
@@ -55,84 +63,139 @@ pub struct ShellArgs {
 pub fn shell(args: &ShellArgs, globals: &Globals) -> Outcome {
     // An invalid configuration is reported at once, before the first line.
     let settings = configured(globals)?;
-    block_on(async {
-        let grammar = grammar(&own(), false);
-        let lines = Lines::open(grammar.clone(), Names::from(&present(globals, &settings)));
-        let dispatcher = Dispatcher::here(grammar, globals.clone(), args.at.clone(), lines.interactive());
-        let (format, keep_going) = (globals.output, args.keep_going);
-        let mut session = Session { lines, dispatcher, block: None, number: 0, keep_going, format };
-        session.run().await
-    })
+    let exit = exit_word().about("End the session, like Ctrl-D");
+    let mut shell = Shell::open(&[exit], globals.clone(), args.at.clone(), &present(globals, &settings));
+    block_on(shell.run(args.keep_going))
 }
 
-/// The words that only a shell has.
-fn own() -> [clap::Command; 1] {
-    [clap::Command::new("exit").visible_alias("quit").about("End the session, like Ctrl-D")]
+fn exit_word() -> clap::Command {
+    clap::Command::new("exit").visible_alias("quit")
 }
 
 /// A running shell.
-struct Session {
+pub(crate) struct Shell {
     lines: Lines,
     dispatcher: Dispatcher,
     block: Option<Block>,
     /// The number of the line where the last command began, from 1.
     number: u64,
-    keep_going: bool,
     format: Format,
 }
 
-/// The result of a line.
-enum Ended {
-    With(Exit),
-    Session,
+/// The run that has opened a shell.
+pub(crate) struct PausedRun<'a> {
+    pub(crate) scenario: &'a Scenario,
+    /// The options with which `reshard plan` reads the same scenario.
+    pub(crate) reshard_options: &'a str,
+    /// Whether the cluster's data is deleted after the run.
+    pub(crate) is_temporary: bool,
+    /// The nodes, if they belong to this process.
+    pub(crate) embedded: Option<&'a mut LocalCluster>,
 }
 
-impl Session {
-    async fn run(&mut self) -> Outcome {
-        let mut first = Exit::Done;
-        if self.lines.interactive() {
-            output::remark("`help` lists the commands, `help COMMAND` explains one; Ctrl-D exits");
-        }
-        loop {
-            let ended = match self.next().await {
-                Ok(Ended::Session) => break,
-                Ok(Ended::With(exit)) => exit,
-                Err(failure) => self.report(&failure, self.number),
-            };
-            self.answered(ended)?;
-            if ended == Exit::Done || self.lines.interactive() {
-                continue;
-            }
-            first = if first == Exit::Done { ended } else { first };
-            if !self.keep_going {
-                return Ok(first);
-            }
-        }
-        if let Some(block) = self.block.take() {
-            let failure = Failure::usage("the transaction that starts here has no `commit`; it was not sent");
-            let exit = self.report(&failure, block.first);
-            first = if first == Exit::Done && !self.lines.interactive() { exit } else { first };
-        }
-        Ok(first)
+/// The result of a line.
+pub(crate) enum Step {
+    /// It was executed, or its error was reported.
+    Done(Exit),
+    /// `next` or an empty line, in a run.
+    Next,
+    /// `exit` or Ctrl-D.
+    Exit,
+    /// The file or pipe has no more lines.
+    EndOfScript,
+}
+
+impl Shell {
+    /// The shell of `run --step`, which also has the word `next`.
+    pub(crate) fn for_run(globals: Globals, settings: &Settings) -> Shell {
+        let next = clap::Command::new(NEXT).about("Continue the run, like an empty line");
+        let exit = exit_word().about("Skip the remaining sets and end the run, like Ctrl-D");
+        Shell::open(&[next, exit], globals, LevelArgs::default(), settings)
     }
 
-    /// Reads and executes a line.
-    async fn next(&mut self) -> Result<Ended, Failure> {
+    fn open(own_words: &[clap::Command], globals: Globals, at: LevelArgs, settings: &Settings) -> Shell {
+        let grammar = grammar(own_words);
+        let format = globals.output;
+        let lines = Lines::open(grammar.clone(), Names::from(settings));
+        let dispatcher = Dispatcher::new(grammar, globals, at, lines.interactive());
+        Shell { lines, dispatcher, block: None, number: 0, format }
+    }
+
+    /// Whether the lines are typed at a terminal.
+    pub(crate) fn is_interactive(&self) -> bool {
+        self.lines.interactive()
+    }
+
+    /// Makes the next command open a new connection.
+    pub(crate) fn disconnect(&mut self) {
+        self.dispatcher.connection = None;
+    }
+
+    /// Sets the timeout of the lines that have none of their own.
+    pub(crate) fn set_timeout(&mut self, timeout: Option<Duration>) {
+        self.dispatcher.globals.timeout = timeout;
+    }
+
+    async fn run(&mut self, keep_going: bool) -> Outcome {
+        if self.is_interactive() {
+            output::remark("`help` lists the commands, `help COMMAND` explains one; Ctrl-D exits");
+        }
+        let mut first_failure = None;
+        while let Step::Done(exit) = self.step(None).await? {
+            if exit == Exit::Done || self.is_interactive() {
+                continue;
+            }
+            if !keep_going {
+                return Ok(exit);
+            }
+            first_failure.get_or_insert(exit);
+        }
+        let unfinished = self.discard_transaction().filter(|_| !self.is_interactive());
+        Ok(first_failure.or(unfinished).unwrap_or(Exit::Done))
+    }
+
+    /// Reports a transaction that is still open at the end of the input, and returns the exit status for that.
+    pub(crate) fn discard_transaction(&mut self) -> Option<Exit> {
+        let block = self.block.take()?;
+        let failure = Failure::usage("the transaction that starts here has no `commit`; it was not sent");
+        Some(self.report(&failure, block.first))
+    }
+
+    /// Reads and executes a line, and reports its error.
+    ///
+    /// # Errors
+    /// If standard input or output fails.
+    pub(crate) async fn step(&mut self, run: Option<PausedRun<'_>>) -> Result<Step, Failure> {
         let prompt = if self.block.is_some() { BLOCK_PROMPT } else { PROMPT };
         self.number = self.lines.count() + 1;
         let syntax = |line: &str| self.block.as_ref().map_or(unfinished as _, |block| block.syntax(line));
-        let line = self.lines.next(prompt, syntax).await?;
+        let line = self.lines.next(prompt, syntax).await;
+        let line = line.map_err(|error| Failure::usage(format!("cannot read standard input: {error}")))?;
+        let step =
+            self.execute(line, run).await.unwrap_or_else(|failure| Step::Done(self.report(&failure, self.number)));
+        match step {
+            Step::Done(exit) => self.answered(exit)?,
+            Step::Next => self.answered(Exit::Done)?,
+            Step::Exit | Step::EndOfScript => {}
+        }
+        Ok(step)
+    }
+
+    async fn execute(&mut self, line: Line, run: Option<PausedRun<'_>>) -> Result<Step, Failure> {
         let mut typed = String::new();
         let outcome = match line {
-            Line::End => return Ok(Ended::Session),
+            Line::End if self.is_interactive() => return Ok(Step::Exit),
+            Line::End => return Ok(Step::EndOfScript),
             Line::Interrupted => {
                 if self.block.is_some() {
                     output::remark("the line was discarded; `abort` discards the whole transaction");
+                } else {
+                    output::remark("the line was discarded; to leave, type `exit` or Ctrl-D");
                 }
-                return Ok(Ended::With(Exit::Done));
+                return Ok(Step::Done(Exit::Done));
             }
             Line::Text(text) => {
-                let outcome = self.line(&text).await;
+                let outcome = self.line(&text, run).await;
                 typed = text;
                 outcome
             }
@@ -140,7 +203,7 @@ impl Session {
             Line::NotText => Err(Failure::usage("the line is not UTF-8; pass bytes with --hex")),
         };
         match &outcome {
-            Ok(Ended::With(exit)) if *exit != Exit::Done && !self.lines.interactive() => {
+            Ok(Step::Done(exit)) if *exit != Exit::Done && !self.lines.interactive() => {
                 let failure =
                     Failure { exit: *exit, ..Failure::failed(format!("ended with exit status {}", exit.status())) };
                 failure.report_line(self.format, Some(self.number));
@@ -170,17 +233,21 @@ impl Session {
         Ok(())
     }
 
-    async fn line(&mut self, text: &str) -> Result<Ended, Failure> {
+    async fn line(&mut self, text: &str, run: Option<PausedRun<'_>>) -> Result<Step, Failure> {
         if self.block.is_some() {
-            return self.block_line(text).await.map(Ended::With);
+            return self.block_line(text).await.map(Step::Done);
+        }
+        if run.is_some() && text.trim().is_empty() {
+            return Ok(Step::Next);
         }
         let words = split(text).map_err(Failure::usage)?;
         if words.is_empty() {
-            return Ok(Ended::With(Exit::Done));
+            return Ok(Step::Done(Exit::Done));
         }
-        match self.dispatcher.carry_out(&words).await? {
-            Said::Done(exit) => return Ok(Ended::With(exit)),
-            Said::Own => return Ok(Ended::Session),
+        match self.dispatcher.carry_out(&words, run).await? {
+            Said::Done(exit) => return Ok(Step::Done(exit)),
+            Said::Own(word) if word == NEXT => return Ok(Step::Next),
+            Said::Own(_) => return Ok(Step::Exit),
             Said::Block(args) => self.block = Some(Block::new(*args, self.number)),
         }
         if self.lines.interactive() {
@@ -188,7 +255,7 @@ impl Session {
                 "one condition or operation per line, or TOML; `commit` sends the transaction, `abort` discards it",
             );
         }
-        Ok(Ended::With(Exit::Done))
+        Ok(Step::Done(Exit::Done))
     }
 
     /// Processes a line of a transaction.

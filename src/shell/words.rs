@@ -116,7 +116,7 @@ fn byte(characters: &mut CharIndices<'_>, first: u32, radix: u32, most: usize) -
 }
 
 /// If the command continues in the next line: a text that leaves the same things open.
-pub(crate) fn unfinished(line: &str) -> Option<&'static str> {
+pub(super) fn unfinished(line: &str) -> Option<&'static str> {
     match read(&format!("{line}\n")).1 {
         Some(Open::Quote('"')) => Some("\""),
         Some(Open::Quote(_)) => Some("'"),

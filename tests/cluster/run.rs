@@ -10,7 +10,7 @@ use drachma_protocol::ids::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{Rig, Scratch, command, configuration};
+use crate::support::{Rig, Scratch, command, configuration, time_limit};
 
 fn sample(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/runs").join(name).display().to_string()
@@ -131,7 +131,7 @@ fn without_a_cluster_the_exit_status_is_3() {
 #[test]
 fn a_group_without_a_majority_is_unavailable_and_the_audit_is_clean() {
     let expected = sample("no-majority.expected.json");
-    let output = run(&["--embedded", "--deadline", "5s", "--expect", &expected, &sample("no-majority.csv")]);
+    let output = run(&["--embedded", "--expect", &expected, &sample("no-majority.csv")]);
     assert_exit(&output, 0);
     let lines = lines(&output);
     assert_eq!(lines[0]["kind"], "run");
@@ -246,7 +246,7 @@ fn lives(pid: Pid) -> bool {
 
 #[track_caller]
 fn assert_gone(nodes: &[Pid]) {
-    let end = Instant::now() + Duration::from_secs(10);
+    let end = Instant::now() + time_limit(Duration::from_secs(10));
     while nodes.iter().any(|pid| lives(*pid)) {
         assert!(Instant::now() < end, "nodes outlive their run");
         std::thread::sleep(Duration::from_millis(10));
@@ -333,13 +333,55 @@ fn steps_take_commands_and_go_on() {
     let (mut child, _, mut out) = waiting(&scratch);
     let mut keys = child.stdin.take().expect("a pipe");
     keys.write_all(b"leader\nbalance 1\nnonsense\nnext\n").expect("written");
+    drop(keys);
     let mut rest = String::new();
     out.read_to_string(&mut rest).expect("the rest");
     assert_eq!(child.wait().expect("it ended").code(), Some(0), "{rest}");
-    // Commands print elsewhere: standard output only has the rows.
-    let kinds: Vec<Value> =
-        rest.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["kind"].clone()).collect();
+    // As in `drachma shell`, standard output has only objects, and one of them ends each command.
+    let lines: Vec<Value> = rest.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    // `leader` does not wait for an election, which a busy machine can cause at any time.
+    assert!(matches!(statuses(&lines)[..], [0 | 3, 0, 2, 0]), "{rest}");
+    let kinds: Vec<&str> = lines.iter().filter_map(|line| line["kind"].as_str()).collect();
     assert_eq!(kinds, ["balance", "balances", "balances", "summary"]);
+}
+
+/// The exit status of each line of a shell.
+fn statuses(lines: &[Value]) -> Vec<u64> {
+    lines.iter().filter_map(|line| line["exit_status"].as_u64()).collect()
+}
+
+/// An embedded run of these rows, whose shell reads these commands.
+fn step(rows: &str, options: &[&str], commands: &str) -> Output {
+    let scratch = Scratch::new("step");
+    let input = std::fs::File::open(scratch.file("input", commands)).expect("it was written");
+    let mut command = drachma(&["--embedded", "--step", &scratch.file("rows.csv", rows)]);
+    command.args(options).stdin(input).output().expect("the binary runs")
+}
+
+#[test]
+fn the_shell_of_a_run_controls_its_nodes_and_bench_avoids_its_accounts() {
+    let commands = "fail n1,n2\nbench\nstart g1\ndown\n# no next\ntxn\ntransfer 1 2 3\n\ncommit\ndb\n";
+    let output = step("1,(1),\n2,(2),\n,(9000),\n", &[], commands);
+    assert_exit(&output, 0);
+    let lines = lines(&output);
+    assert_eq!(statuses(&lines), [0, 0, 0, 2, 0, 0, 0, 0, 0, 0], "{}", stderr(&output));
+    assert!(stderr(&output).contains("g1 is left out"), "{}", stderr(&output));
+    assert_eq!(of_kind(&lines, &["transfer across groups"])[0]["count"], 80);
+    let changed: Vec<&Value> = of_kind(&lines, &["balances"]).iter().map(|line| &line["account"]).collect();
+    assert_eq!(changed, ["1", "2", "5999", "6000", "8998", "8999"]);
+    assert_eq!(of_kind(&lines, &["balance"])[1]["value"], "13");
+}
+
+#[test]
+fn the_shell_follows_isolated_sets_and_exit_skips_the_rest() {
+    let rows = "1,\"(1, 2, 1)\",\n2,\"(1, 2, 2)\",\n3,\"(1, 2, 3)\",\n";
+    let output = step(rows, &["--isolate-sets"], "balance 1\nnext\nbalance 1\nexit\n");
+    assert_exit(&output, 130);
+    let lines = lines(&output);
+    assert_eq!(statuses(&lines), [0, 0, 0], "{}", stderr(&output));
+    let summary = lines.last().expect("a summary");
+    assert_eq!(summary["rows"], 2);
+    assert_eq!(summary["audit"]["verdict"], "clean");
 }
 
 #[test]

@@ -2,13 +2,13 @@
 
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
-use crate::support::{PATIENCE, Rig, Scratch, text};
+use crate::support::{PATIENCE, Rig, Scratch, command, text};
 
 /// A shell for this cluster. No file of the user is read or written.
 fn shell(rig: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
@@ -49,6 +49,7 @@ pub(super) fn objects(out: &str) -> Vec<Value> {
 fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
     let rig = Rig::by_range("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
     let home = Scratch::new("shell-pipe");
+    bench_and_reshard_change_nothing(&rig, &home);
     lines_and_options(&rig, &home);
     errors(&rig, &home);
     errors_as_json(&rig, &home);
@@ -57,6 +58,12 @@ fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
     sessions(&rig, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
     ended(&told(&rig, &home, &[], b"audit\n"), 0);
+}
+
+fn bench_and_reshard_change_nothing(rig: &Rig, home: &Scratch) {
+    let (out, err) = ended(&told(rig, home, &[], b"bench\nreshard\n"), 0);
+    assert!(out.contains("\nread ") && err.contains("only read"), "{out}{err}");
+    assert!(out.contains("No transactions in the last 1h"), "{out}");
 }
 
 fn lines_and_options(rig: &Rig, home: &Scratch) {
@@ -272,22 +279,41 @@ impl Hand {
     }
 }
 
+/// Starts a command on a new terminal.
+fn at_terminal(inner: &Command, home: &Scratch) -> (Child, Hand) {
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    grantpt(&terminal).unwrap();
+    unlockpt(&terminal).unwrap();
+    let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
+    let end = || std::fs::OpenOptions::new().read(true).write(true).open(&name).unwrap();
+    let mut command = Command::new("setsid");
+    command.args(["--ctty", "--wait"]).arg(inner.get_program()).args(inner.get_args());
+    command.envs([("TERM", "xterm"), ("XDG_STATE_HOME", home.0.to_str().unwrap())]);
+    let child = command.stdin(end()).stdout(end()).stderr(end()).spawn().unwrap();
+    (child, Hand::at(terminal.into()))
+}
+
+#[test]
+fn ctrl_c_in_the_shell_of_a_run_ends_only_the_command() {
+    let home = Scratch::new("shell-run");
+    let rows = home.file("rows.csv", "1,2,3\n");
+    let (mut child, mut hand) = at_terminal(&command(&home.0, &["run", "--embedded", "--step", &rows]), &home);
+    hand.sees("drachma> ");
+    hand.types("log n1 --follow\r");
+    hand.sees("Commit>");
+    hand.types("\u{3}");
+    hand.sees("drachma> ");
+    hand.types("\r");
+    hand.sees("audit: clean");
+    assert_eq!(child.wait().unwrap().code(), Some(0), "{}", hand.shown);
+}
+
 #[test]
 fn a_person_edits_lines_drops_them_and_finds_them_again() {
     let rig = Rig::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
     let home = Scratch::new("shell-hand");
     for visit in [1, 2] {
-        let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-        grantpt(&terminal).unwrap();
-        unlockpt(&terminal).unwrap();
-        let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
-        let end = || std::fs::OpenOptions::new().read(true).write(true).open(&name).unwrap();
-        let mut command = Command::new("setsid");
-        let inner = shell(&rig, &home, &["--timeout", "30s"]);
-        command.args(["--ctty", "--wait"]).arg(inner.get_program()).args(inner.get_args());
-        command.envs([("TERM", "xterm"), ("XDG_STATE_HOME", home.0.to_str().unwrap())]);
-        let mut child = command.stdin(end()).stdout(end()).stderr(end()).spawn().unwrap();
-        let mut hand = Hand::at(terminal.into());
+        let (mut child, mut hand) = at_terminal(&shell(&rig, &home, &["--timeout", "30s"]), &home);
         hand.sees("drachma> ");
         if visit == 1 {
             // A cancelled line, a completed one, and a wrong one, after which the session continues.

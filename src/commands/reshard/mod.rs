@@ -6,16 +6,25 @@ mod plan;
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use drachma_admin::shard::Stop;
 
 pub use apply::{ApplyArgs, MoveArgs, move_accounts};
 pub use plan::PlanArgs;
+pub(crate) use plan::preview_run;
 
 use super::Context;
 use crate::exit::Outcome;
 
 /// `drachma reshard`.
+#[derive(Args, Clone, Debug)]
+pub struct ReshardArgs {
+    /// Without one, a plan is only shown
+    #[command(subcommand)]
+    pub command: Option<ReshardCommand>,
+}
+
+/// The subcommands of `drachma reshard`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ReshardCommand {
     /// Write a plan that brings accounts that pay each other into one group; changes nothing
@@ -38,7 +47,8 @@ pub enum ReshardCommand {
 ///
 /// # Errors
 /// Exit status 2 if a file is invalid, 1 if accounts stay, 3 if a group does not respond, 130 if it is interrupted.
-pub async fn reshard(context: &Context, command: &ReshardCommand) -> Outcome {
+pub async fn reshard(context: &Context, args: &ReshardArgs) -> Outcome {
+    let Some(command) = &args.command else { return plan::preview_history(context).await };
     match command {
         ReshardCommand::Plan(args) => plan::plan(context, args).await,
         ReshardCommand::Apply(args) => apply::apply(context, args).await,

@@ -1,4 +1,4 @@
-//! `drachma reshard plan`: samples transactions, and writes a plan file.
+//! `drachma reshard plan`: samples transactions, and writes a plan file. `drachma reshard` only shows the plan.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,13 +17,18 @@ use drachma_protocol::time::Date;
 use serde::Serialize;
 
 use crate::commands::Context;
+use crate::commands::rights::require_operator;
 use crate::commands::watch::Watch;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::named::{LedgerArg, Ledgers};
-use crate::output::{self, Format};
+use crate::output::{self, Cell, Format};
 
 /// From this load of the busiest group on, relative to the mean, the user is warned.
 const UNEVEN: f64 = 1.25;
+/// The period of the history that is planned for by default.
+const RECENT: &str = "1h";
+/// Maximum number of moves in the table of a preview. JSON has all of them.
+const MOVES_SHOWN: usize = 20;
 
 /// The arguments of `drachma reshard plan`.
 #[derive(Args, Clone, Debug)]
@@ -32,7 +37,7 @@ pub struct PlanArgs {
     #[arg(value_parser = crate::files::local())]
     pub plan: PathBuf,
     /// Plan for the transactions posted since this date: 1h (ago), yesterday, 2026-11-01T10:00:00Z
-    #[arg(long, value_name = "DATE", default_value = "1h", value_parser = date::parse)]
+    #[arg(long, value_name = "DATE", default_value = RECENT, value_parser = date::parse)]
     pub since: u64,
     /// Plan for the transactions in this file instead, in any format that `drachma run` reads; may be repeated
     #[arg(long, value_name = "FILE", conflicts_with = "since")]
@@ -60,27 +65,92 @@ struct Summary<'a> {
     busiest: f64,
 }
 
-pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
-    require_replaceable(&args.plan)?;
-    let (admin, is_history) = (&context.admin(), args.from.is_empty());
-    let (mut sample, mut planned) = (read(context, args).await?, None);
+/// The transactions to plan for.
+enum Traffic {
+    Since(Date),
+    Exactly(Sample),
+}
+
+/// Returns the number of sampled transactions, and the plan for them.
+async fn propose(context: &Context, traffic: Traffic, limit: usize) -> Result<(usize, Proposal), Failure> {
+    let admin = &context.admin();
+    let planner = if matches!(traffic, Traffic::Since(_)) { from_history } else { for_workload };
+    let mut planned = None;
     let exit = Watch::new(1).run(async |watch| {
         let present = reshard::present(admin).await?;
-        if is_history {
-            sample =
-                reshard::sample(admin, Date(args.since), |count| watch.status(format!("read {count} transactions")))
-                    .await?;
-        }
-        let (sampled, limit) = (sample.len(), args.moves.map_or(PLAN_LIMIT, |moves| moves as usize));
+        let sample = match traffic {
+            Traffic::Since(date) => {
+                reshard::sample(admin, date, |count| watch.status(format!("read {count} transactions"))).await?
+            }
+            Traffic::Exactly(sample) => sample,
+        };
+        let sampled = sample.len();
         watch.status(format!("planning for {sampled} transactions"));
-        let propose = if is_history { from_history } else { for_workload };
         // On its own thread, so that Ctrl-C works.
-        let proposal = tokio::task::spawn_blocking(move || propose(&sample, &present, limit)).await;
+        let proposal = tokio::task::spawn_blocking(move || planner(&sample, &present, limit)).await;
         planned = Some((sampled, proposal.expect("the planner takes any sample")));
         Ok(())
     });
     let exit = exit.await?;
-    let Some((sampled, proposal)) = planned else { return Ok(exit) };
+    planned.ok_or_else(|| Failure::silent(exit))
+}
+
+/// Shows the plan for the recent transactions.
+pub(super) async fn preview_history(context: &Context) -> Outcome {
+    let since = Date(date::parse(RECENT).map_err(Failure::usage)?);
+    let (sampled, proposal) = propose(context, Traffic::Since(since), PLAN_LIMIT).await?;
+    let effect = match sampled {
+        0 => format!("No transactions in the last {RECENT}; `reshard plan plan.txt --since 7d` looks further back"),
+        _ => describe(&proposal, true),
+    };
+    preview(context.format, &proposal, &effect, "")
+}
+
+/// Shows the plan for all rows of a run, whose history is usually too short for a forecast.
+pub(crate) async fn preview_run(context: &Context, scenario: &Scenario, options: &str) -> Outcome {
+    require_operator(context).await?;
+    let traffic = Traffic::Exactly(sample_rows(context, scenario).await?);
+    let (_, proposal) = propose(context, traffic, PLAN_LIMIT).await?;
+    preview(context.format, &proposal, &describe(&proposal, false), options)
+}
+
+/// Prints the moves and their effect. With these `options`, `reshard plan` writes the same plan.
+fn preview(format: Format, proposal: &Proposal, effect: &str, options: &str) -> Outcome {
+    let shown = if format == Format::Json { usize::MAX } else { MOVES_SHOWN };
+    let mut rows = Vec::new();
+    for (planned, transfers) in proposal.moves.iter().take(shown) {
+        rows.push(vec![
+            Cell::wide(planned.account),
+            Cell::text(planned.from),
+            Cell::text(planned.to),
+            Cell::number(transfers),
+        ]);
+    }
+    if !rows.is_empty() {
+        output::print(format, &["account", "from", "to", "transfers"], &rows)?;
+    }
+    if rows.len() < proposal.moves.len() {
+        output::remark(format!("and {} more; `--output json` lists all", proposal.moves.len() - rows.len()));
+    }
+    if format == Format::Table {
+        output::line(format!("{effect}."))?;
+    }
+    if !rows.is_empty() {
+        output::remark(format!("To move them: `reshard plan plan.txt{options}`, then `reshard apply plan.txt`."));
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
+    require_replaceable(&args.plan)?;
+    let is_history = args.from.is_empty();
+    let traffic = if is_history {
+        Traffic::Since(Date(args.since))
+    } else {
+        Traffic::Exactly(sample_rows(context, &read(args)?).await?)
+    };
+    let limit = args.moves.map_or(PLAN_LIMIT, |moves| moves as usize);
+    let (sampled, proposal) = propose(context, traffic, limit).await?;
     let (name, effect) = (args.plan.display().to_string(), describe(&proposal, is_history));
     // Even without moves, so that an earlier plan is not applied by mistake.
     crate::files::create_private(&args.plan)
@@ -99,13 +169,17 @@ fn require_replaceable(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The rows of run files that change something. Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
-async fn read(context: &Context, args: &PlanArgs) -> Result<Sample, Failure> {
+fn read(args: &PlanArgs) -> Result<Scenario, Failure> {
     let mut scenario = Scenario::with(&args.ledger.ledger.clone().unwrap_or_default(), 1, args.column.clone());
     for file in &args.from {
         scenario.add(&file.display().to_string(), text_file::read_large(file)?).map_err(Failure::usage)?;
     }
-    let ledgers = Ledgers::of(&context.books, &scenario, Some(context.timeout)).await?;
+    Ok(scenario)
+}
+
+/// The rows of run files that change something. Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
+async fn sample_rows(context: &Context, scenario: &Scenario) -> Result<Sample, Failure> {
+    let ledgers = Ledgers::of(&context.books, scenario, Some(context.timeout)).await?;
     let (mut sample, mut rng) = (Sample::default(), Rng::new(0));
     let layout = context.client.map().map.layout;
     for index in 0..scenario.len() {

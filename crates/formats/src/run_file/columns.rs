@@ -1,6 +1,7 @@
 //! Maps a file's columns by header name, by position if it has no header, or as the user says.
 
 use std::ops::Range;
+use std::fmt;
 use std::str::FromStr;
 
 use super::csv::Wrong;
@@ -120,6 +121,12 @@ impl Mapping {
             Ok(number) => number == index + 1,
             Err(_) => self.source.eq_ignore_ascii_case(name),
         }
+    }
+}
+
+impl fmt::Display for Mapping {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.field, self.source)
     }
 }
 
