@@ -281,7 +281,7 @@ impl InFlight {
 }
 
 /// The budget that a request occupies: approximately its size.
-fn cost(request: &Request) -> usize {
+pub(crate) fn cost(request: &Request) -> usize {
     match &request.call {
         Call::Command(command) => (command.body.len() + 128).max(LEAST_COST),
         _ => LEAST_COST,

@@ -2,7 +2,8 @@
 //!
 //! If an attempt is refused, or its connection is lost, the next one follows at once, to a node that was not tried in
 //! this round, beginning with the probable leader. When all have been tried, the next round begins after a pause.
-//! Requests that wait for the same groups [share a budget](crate::outage) for these rounds.
+//! Requests that wait for the same groups [share a budget](crate::outage) for these rounds. A request of many
+//! bytes is too costly for polling, so its next round also waits until a node names a leader, for up to half a second.
 //!
 //! An attempt without a response is not abandoned, and a node that works on it gets no copy, because a copy costs as much
 //! as the request, and would wait in the same queue. The node is asked with a small message instead, a *ping*, whether it
@@ -37,12 +38,13 @@ use drachma_types::wire::codec::{Encode, encode_array_len};
 use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
-use crate::connection::{Answer, LateResults, SendError};
+use crate::connection::{Answer, LateResults, SendError, cost};
 use crate::copies::Copies;
 use crate::link::Link;
 use crate::outage::Waiter;
 use crate::route::Routed;
 use crate::router::Router;
+use crate::succession::next_leader;
 use crate::{Inner, Status};
 
 /// Interval at which a node that responds to other requests is asked about this one. Longer if responses usually take
@@ -58,6 +60,8 @@ const LONGEST_WISH: Duration = Duration::from_secs(1);
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
 /// With pauses this long, the result `Retry` is not due to a handover, but to a group that does not respond to its coordinator.
 const NO_HANDOVER: Duration = Duration::from_millis(50);
+/// The size in bytes from which a request waits for a leader instead of polling for one.
+const COSTLY_BYTES: usize = 8 * 1024;
 
 /// The typical encoded size of a transfer.
 pub(crate) const USUAL_BYTES: usize = 40;
@@ -99,6 +103,9 @@ pub(crate) enum AttemptResult {
     Over,
 }
 
+/// Something that a request waits for besides its attempts.
+type SideTask<'a> = Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>;
+
 /// A request in progress.
 pub(crate) struct RetryLoop<'a> {
     router: &'a Router,
@@ -122,6 +129,8 @@ pub(crate) struct RetryLoop<'a> {
     // The last successor that got the request, so that its refusal is followed by a pause like any other.
     followed: Option<NodeId>,
     is_large: bool,
+    // The approximate size of the last attempt.
+    bytes: usize,
     is_denied: bool,
     // The nodes tried in this round.
     asked: Vec<NodeId>,
@@ -135,7 +144,9 @@ pub(crate) struct RetryLoop<'a> {
     // Whether a whole round has failed.
     is_stuck: bool,
     // A request for another group's map.
-    looking: Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>,
+    looking: SideTask<'a>,
+    // Ends the current pause early, once the group has a leader.
+    election: SideTask<'a>,
     // The pauses after the result `Retry`.
     told_to_retry: Backoff,
     // Its part in an outage, once a round has failed.
@@ -247,6 +258,7 @@ impl<'a> RetryLoop<'a> {
             has_waited: false,
             followed: None,
             is_large: false,
+            bytes: 0,
             is_denied: false,
             asked: Vec::new(),
             backoff: Backoff::of_requests(),
@@ -255,6 +267,7 @@ impl<'a> RetryLoop<'a> {
             routed: None,
             is_stuck: false,
             looking: None,
+            election: None,
             told_to_retry: Backoff::of_moves(),
             waiter: None,
         }
@@ -335,6 +348,7 @@ impl<'a> RetryLoop<'a> {
                     }
                 }
                 Event::Due => {
+                    self.election = None;
                     if self.may_ask() {
                         self.send(call);
                     }
@@ -413,6 +427,7 @@ impl<'a> RetryLoop<'a> {
         self.look = self.router.hedge_delay();
         // Later responses to these attempts are irrelevant.
         self.outstanding.clear();
+        self.election = None;
         self.asked.clear();
         (self.is_stuck, self.followed) = (false, None);
         self.due = Instant::now() + pause;
@@ -439,18 +454,15 @@ impl<'a> RetryLoop<'a> {
             Box::pin(router.successor(group, node, begun, followed)).await
         };
         let (outstanding, attempts) = (&mut self.outstanding, &mut self.attempts);
-        let looking = &mut self.looking;
         tokio::select! {
             biased;
             ended = poll_fn(|context| poll_tries(outstanding, attempts, context)) => Event::Ended(Box::new(ended)),
-            () = poll_fn(|context| looking.as_mut().map_or(Poll::Pending, |it| it.as_mut().poll(context))) => {
-                *looking = None;
-                Event::Looked
-            }
+            () = poll_fn(|context| poll_side_task(&mut self.looking, context)) => Event::Looked,
             () = sleep_until(wake) => match self.deadline {
                 Some(deadline) if deadline <= Instant::now() => Event::Over,
                 _ => Event::Due,
             },
+            () = poll_fn(|context| poll_side_task(&mut self.election, context)) => Event::Due,
             leader = succeeded => Event::Succeeded(leader),
         }
     }
@@ -518,6 +530,7 @@ impl<'a> RetryLoop<'a> {
         self.asked.push(node);
         let Some(link) = self.router.link(node) else { return self.failed(self.tries, None) };
         let request = Request { group: self.group, call: call(self.remaining()) };
+        self.bytes = cost(&request);
         let for_leader = !matches!(request.call, Call::Lookup(_));
         let begun = Instant::now();
         self.tries = self.tries.saturating_add(1);
@@ -586,7 +599,29 @@ impl<'a> RetryLoop<'a> {
         // A node that asks for a pause serves the group.
         self.is_stuck = wish.is_zero();
         self.wait_with_others();
+        let probable_leader = self.asked.first().copied();
         self.pause(wish);
+        if let Some(node) = probable_leader
+            && self.is_stuck
+            && self.outstanding.is_empty()
+            && self.bytes >= COSTLY_BYTES
+        {
+            self.await_leader(node);
+        }
+    }
+
+    /// Extends the pause until a node has a new sign of a leader, or to at most [`PATIENCE`].
+    fn await_leader(&mut self, former: NodeId) {
+        let nodes = self.router.nodes(self.group);
+        let links = nodes.into_iter().filter_map(|node| self.router.link(node)).collect();
+        let named = next_leader(self.group, former, links);
+        let earliest = self.due;
+        self.due = earliest.max(Instant::now() + PATIENCE);
+        self.election = Some(Box::pin(async move {
+            named.await;
+            // A node may name a leader that does not serve yet, or that this client cannot reach.
+            sleep_until(earliest).await;
+        }));
     }
 
     /// Pauses for at least `wish`, and meanwhile finds out whether the data of a stuck request has moved.
@@ -626,6 +661,14 @@ fn note(group: GroupId, error: SendError) {
 /// The status of a request that depends on `groups` and has no final result.
 pub(crate) fn status<'g>(router: &Router, groups: impl IntoIterator<Item = &'g GroupId>) -> Status {
     if groups.into_iter().any(|group| router.unavailable(*group)) { Status::Unavailable } else { Status::Unknown }
+}
+
+/// Ready once, when the task ends.
+fn poll_side_task(task: &mut SideTask<'_>, context: &mut Context<'_>) -> Poll<()> {
+    let Some(future) = task else { return Poll::Pending };
+    std::task::ready!(future.as_mut().poll(context));
+    *task = None;
+    Poll::Ready(())
 }
 
 /// The first attempt that has ended, the latest being checked first.

@@ -16,8 +16,8 @@ use crate::race::race;
 /// How long to wait for responses. The next request that is still waiting then asks again.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first leader that one of `others` names. It is `silent` itself if that node still sends heartbeats.
-pub(crate) async fn next_leader(group: GroupId, silent: NodeId, others: Vec<Arc<Link>>) -> Option<NodeId> {
+/// The first leader that one of `nodes` names. It is `silent` itself if that node still sends heartbeats.
+pub(crate) async fn next_leader(group: GroupId, silent: NodeId, nodes: Vec<Arc<Link>>) -> Option<NodeId> {
     let request = &Request { group, call: Call::Leader(LeaderCall { silent }) };
     let ask = |link: Arc<Link>| async move {
         let (pipe, _) = link.pipe(false).await.ok()?;
@@ -27,6 +27,6 @@ pub(crate) async fn next_leader(group: GroupId, silent: NodeId, others: Vec<Arc<
             _ => None,
         }
     };
-    let asked: Vec<_> = others.into_iter().map(ask).collect();
+    let asked: Vec<_> = nodes.into_iter().map(ask).collect();
     timeout(TIMEOUT, race(asked, Duration::ZERO)).await.ok().flatten()
 }

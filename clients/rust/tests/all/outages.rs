@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use drachma_client::{Client, Status};
-use drachma_types::ids::{AccountId, GroupId, Slot};
-use drachma_types::message::client::{Call, ReadDone, Response, Why};
+use drachma_types::ids::{AccountId, GroupId, NodeId, Slot};
+use drachma_types::message::client::{Call, LeaderDone, ReadDone, Response, Why};
 use drachma_types::model::TransferResult;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -96,4 +96,46 @@ async fn transfers_to_a_group_that_is_down_do_not_flood_their_coordinator() {
 #[tokio::test(start_paused = true)]
 async fn transfers_to_a_group_that_hangs_do_not_flood_their_coordinator() {
     wait_through(|question| all(question, TransferResult::Retry), pay_across).await;
+}
+
+const ELECTION: Duration = Duration::from_millis(350);
+
+/// Sends a large batch to a group whose only node serves after [`ELECTION`], and gives this response when it is asked
+/// for the next leader. Returns how often the batch was sent, and how long it took.
+async fn batch_during_election(next_leader: fn(Duration) -> Reply) -> (u32, Duration) {
+    let began = Instant::now();
+    let fake = Fake::watched(&[&[1]], &[], move |question| match question.request.call {
+        Call::Leader(_) => next_leader(ELECTION.saturating_sub(began.elapsed())),
+        _ if began.elapsed() < ELECTION => refused(Why::NoQuorum, None),
+        _ => committed(),
+    })
+    .await;
+    let batch: Vec<_> = (1..=4000).map(|id| transfer(id, 1, 2)).collect();
+    let answers = fake.client().await.transfers(&batch, None).await;
+    assert!(answers.iter().all(|answer| answer.status == Status::Committed));
+    (answers[0].attempts, began.elapsed())
+}
+
+fn n1_leads() -> Response {
+    Response::Leader(LeaderDone { leader: Some(NodeId(1)) })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_batch_waits_for_the_next_leader_instead_of_polling() {
+    let (attempts, took) = batch_during_election(|remaining| Reply::Later(remaining, n1_leads())).await;
+    assert_eq!(attempts, 2);
+    assert!(took <= ELECTION + Duration::from_millis(5), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_batch_is_repeated_even_if_no_node_names_a_leader() {
+    let (attempts, took) = batch_during_election(|_| Reply::Silence).await;
+    assert_eq!(attempts, 2);
+    assert!(took <= Duration::from_millis(505), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_batch_still_backs_off_if_the_named_leader_does_not_serve() {
+    let (attempts, _) = batch_during_election(|_| Reply::Answer(n1_leads())).await;
+    assert!(attempts <= 11, "{attempts} attempts");
 }
