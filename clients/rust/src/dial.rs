@@ -248,7 +248,7 @@ mod tests {
         address
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn each_address_of_a_name_is_tried_until_the_wanted_node_responds() {
         let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let refusing = TcpSocket::new_v4().unwrap();

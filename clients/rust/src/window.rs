@@ -136,7 +136,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn it_doubles_while_batches_are_quick_and_shrinks_with_slow_ones_to_no_less_than_one() {
         let window = Window::new();
         carry_out(&window, 7, Duration::from_millis(20)).await;
@@ -151,7 +151,7 @@ mod tests {
         assert!((MOST - BATCH..=MOST).contains(&size(&window)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn whoever_has_no_time_left_gives_its_room_to_the_next() {
         let window = Arc::new(Window::new());
         carry_out(&window, 1, Duration::from_secs(3600)).await;

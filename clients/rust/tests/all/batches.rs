@@ -15,7 +15,7 @@ use drachma_types::placement::layout::{AccountRange, Layout};
 use drachma_types::placement::map::ShardMap;
 use tokio::sync::Notify;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
@@ -61,7 +61,7 @@ async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_batch_becomes_several_commands() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
@@ -81,7 +81,7 @@ async fn a_large_batch_becomes_several_commands() {
     assert!(fake.client().await.transfers(&[], None).await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn items_without_an_answer_are_sent_again_alone() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
@@ -108,7 +108,7 @@ async fn items_without_an_answer_are_sent_again_alone() {
     assert_ne!(seen[0].command().sequence, seen[1].command().sequence, "another content, another number");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_coordinators_last_word_counts_at_the_deadline() {
     let fake = Fake::start(&[&[1], &[2]], &[], |question| {
         let results = [TransferResult::Unavailable, TransferResult::Unknown, TransferResult::Retry];
@@ -123,7 +123,7 @@ async fn the_coordinators_last_word_counts_at_the_deadline() {
     assert_eq!(statuses, [Status::Unavailable, Status::Unknown, Status::Unknown]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
     let tries = AtomicU32::new(0);
     let fake = Fake::start(&[&[1]], &[], move |_| {
@@ -141,7 +141,7 @@ async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
     assert!(answers.iter().all(|answer| (answer.status, answer.attempts) == (Status::Committed, 4)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn moved_fetches_the_map_and_asks_the_new_owner() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
@@ -163,7 +163,7 @@ async fn moved_fetches_the_map_and_asks_the_new_owner() {
     assert_eq!(seen.lock().unwrap().len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn moved_items_are_split_anew() {
     let fake = Fake::start(&[&[1], &[2]], &[], |question| {
         if question.request.group == GroupId(1) && question.command().epoch == Epoch(1) {
@@ -231,7 +231,7 @@ async fn a_transfer_that_waits_is_sent_again_if_the_connection_is_lost() {
     assert_eq!((next.status, next.attempts), (Status::Committed, 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
@@ -247,7 +247,7 @@ async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
     assert_eq!(*kinds.lock().unwrap(), [CommandKind::TransfersAtOnce, CommandKind::Transfers]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
     let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
@@ -257,7 +257,7 @@ async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
     assert_eq!(answers.map(|answer| answer.attempts), [1, 1, 1, 1, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn callers_that_give_up_hold_nobody_up() {
     let asked = Arc::new(tokio::sync::Semaphore::new(0));
     let seen = Arc::clone(&asked);
@@ -321,7 +321,7 @@ async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
     assert!((1..10).contains(&heard), "{heard}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn single_transfers_across_groups_are_combined_for_each_target() {
     let commands = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&commands);

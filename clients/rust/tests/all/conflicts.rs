@@ -51,7 +51,7 @@ fn taken(question: Question) -> Reply {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_id_that_belongs_to_another_transfer_is_no_rejection() {
     let fake = Fake::start(&[&[1], &[2]], &[], taken).await;
     let client = fake.client().await;
@@ -75,7 +75,7 @@ async fn an_id_that_belongs_to_another_transfer_is_no_rejection() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_a_chain_the_member_is_named_whose_id_is_taken() {
     let fake = Fake::start(&[&[1], &[2]], &[], taken).await;
     let client = fake.client().await;
@@ -86,7 +86,7 @@ async fn of_a_chain_the_member_is_named_whose_id_is_taken() {
     assert_eq!(statuses, [failed, Status::IdConflict(Some(Outcome::Rejected(Reason::Closed))), failed]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
     let fake = Fake::start(&[&[1], &[2]], &[], taken).await;
     let client = fake.client().await;
@@ -97,7 +97,7 @@ async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
     assert_eq!(done.status, Status::IdConflict(Some(Outcome::Committed)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
     type First = fn() -> Reply;
     let cases: [(First, Status); 3] = [
@@ -127,7 +127,7 @@ async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn h26_an_attempt_whose_data_has_moved_leaves_no_doubt() {
     type Moved = fn(&Question) -> Reply;
     let forms: [Moved; 2] = [|it| it.transacted(&TransferResult::Moved.into()), |_| refused(Why::Moved, None)];
@@ -147,7 +147,7 @@ async fn h26_an_attempt_whose_data_has_moved_leaves_no_doubt() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
     let after = |millis: u64, reply: Reply| match reply {
         Reply::Answer(response) => Reply::Later(Duration::from_millis(millis), response),
@@ -172,7 +172,7 @@ async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn h26_a_transaction_is_only_too_early_if_no_attempt_was_lost() {
     for (loses_one, has_moved) in [(false, false), (true, false), (false, true), (true, true)] {
         let (is_lost, is_moved) = (AtomicBool::new(loses_one), AtomicBool::new(has_moved));

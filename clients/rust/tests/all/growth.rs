@@ -57,14 +57,14 @@ async fn every_request_follows(change: fn(&Fake), old: fn() -> Reply) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_a_group_to_other_nodes() {
     every_request_follows(relocate, || refused(Why::WrongNode, None)).await;
     every_request_follows(relocate, || refused(Why::NotLeader, Some(3))).await;
     every_request_follows(relocate, || Reply::Silence).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
     for kind in 0..KINDS {
         let fake = Fake::start(&[&[1, 2], &[3]], &[1, 2], |question| serve(&question)).await;
@@ -74,13 +74,13 @@ async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn g31_every_request_follows_the_shards_of_a_closed_group_to_a_new_one() {
     every_request_follows(replace_group, || refused(Why::Moved, None)).await;
     every_request_follows(replace_group, || refused(Why::WrongNode, None)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_client_outlives_all_nodes_that_it_knew() {
     let fake = start(|| Reply::HangUp).await;
     let client = early_client(&fake).await;
@@ -93,7 +93,7 @@ async fn an_idle_client_outlives_all_nodes_that_it_knew() {
     assert!(succeeds(&client, 0).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn g31_a_session_and_a_list_that_name_a_closed_group_still_work() {
     let fake = start(|| refused(Why::WrongNode, None)).await;
     let client = early_client(&fake).await;
@@ -109,7 +109,7 @@ async fn g31_a_session_and_a_list_that_name_a_closed_group_still_work() {
     assert_eq!(client.current_map(None).await.unwrap().closed, [GroupId(1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
     let txn = TxnId { id: TransferId(1), first: AccountId(1) };
     let row = Recorded {
@@ -141,7 +141,7 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
     assert_eq!(client.find(txn.id, None).await, Ok(vec![row]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_use_read_only_members_and_nothing_goes_to_a_witness() {
     let asked = Arc::new(Mutex::new(BTreeSet::new()));
     let log = Arc::clone(&asked);

@@ -358,3 +358,14 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
         assert!((500..=501).contains(&took), "{hang:?}: {took} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_is_kept_while_the_leader_is_lost_and_its_followers_hang() {
+    let mut fake = Fake::start(&[&[1, 2, 3], &[4]], &[2, 3], |_| Reply::HangUp).await;
+    fake.freeze(2);
+    fake.freeze(3);
+    let client = connect(&fake, &[1]).await;
+    let (answer, took) = millis(client.transfer(transfer(1, 1, 101), Some(Duration::from_millis(50)))).await;
+    assert!(matches!(answer.status, Status::Unknown | Status::Unavailable), "{answer:?}");
+    assert!((50..=51).contains(&took), "{took} ms");
+}

@@ -44,7 +44,7 @@ fn confirmed(question: &Question, slot: u64) -> Option<Reply> {
     Some(Reply::Answer(Response::Queried(QueryDone { slot: Slot(slot), found })))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
     let asked: Arc<Mutex<Vec<(u16, Slot, bool)>>> = Arc::default();
     let seen = Arc::clone(&asked);
@@ -71,7 +71,7 @@ async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
     assert!(asked.iter().all(|(_, after, settled)| *after == Slot(40) && *settled), "{asked:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
     let fake = Fake::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
         Call::ReplicaRead(_) => refused(Why::Lagging, Some(1)),
@@ -85,7 +85,7 @@ async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
 }
 
 /// Otherwise a session could miss its own transfer in another group (hazard S18).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
     let fake = Fake::start(&[&[1], &[2]], &[], |question| match &question.request.call {
         Call::Command(_) => committed(),
@@ -105,7 +105,7 @@ async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
     assert_eq!(any.err(), Some(LevelError::SeveralGroups));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_without_an_outcome_meets_no_level() {
     let fake = Fake::start(&[&[1], &[2]], &[], |_| Reply::Answer(Response::refused(Why::Overloaded))).await;
     let session = fake.client().await.session();
@@ -116,7 +116,7 @@ async fn a_write_without_an_outcome_meets_no_level() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
     let fake = Fake::start(&[&[1, 2]], &[], |question| match &question.request.call {
         Call::Write(_) => {
@@ -142,7 +142,7 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
 }
 
 /// Level `all` must define which replicas count, and what happens at the deadline (hazard A2).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
     let start = async |bad: Option<u16>, down: Option<u16>| {
         Fake::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
@@ -166,7 +166,7 @@ async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
     assert_eq!(read_all(&broken).await.err(), Some(ReadError::Differ(GroupId(1))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_goes_on_where_it_was_taken_but_not_in_another_cluster() {
     let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
@@ -191,7 +191,7 @@ impl Write for Kept {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() {
     let fake = Fake::start(&[&[1]], &[], |question| match &question.request.call {
         Call::Command(command) if command.sequence == 1 => committed(),
@@ -221,7 +221,7 @@ async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() 
     has(3, r#""number":1,"kind":"info","answer":{"outcome":"unknown","replayed":false}"#);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batches_with_chains_are_recorded_as_they_are_sent() {
     let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
     let kept = Kept::default();
@@ -237,7 +237,7 @@ async fn batches_with_chains_are_recorded_as_they_are_sent() {
     assert_eq!((count(r#""f":"transfer""#), count(r#""f":"transact""#)), (1, 1), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_chain_does_not_wait_for_what_stands_beside_it() {
     let fake = Fake::start(&[&[1]], &[], |question| match &question.request.call {
         Call::Command(command) if command.kind == CommandKind::TransactionsAtOnce => {

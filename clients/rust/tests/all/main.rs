@@ -1,4 +1,6 @@
 //! Tests the client library against fake nodes.
+//!
+//! The clock is paused and only advances while all tasks wait, so no result depends on the machine's speed.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

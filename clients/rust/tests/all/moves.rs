@@ -73,22 +73,22 @@ pub(crate) async fn succeeds(client: &Client, kind: usize) -> bool {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_a_move() {
     every_request_follows(&[], || refused(Why::Moved, None)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_a_move_if_the_old_owner_is_down() {
     every_request_follows(&[1], || Reply::HangUp).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_a_move_if_the_old_owner_hangs() {
     every_request_follows(&[], || Reply::Silence).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
     let fake = Fake::start(&[&[1], &[2], &[3]], &[], |question| match question.node {
         1 => Reply::Answer(Response::Transfers(TransfersDone { items: vec![item(0, TransferResult::Moved)] })),
@@ -102,7 +102,7 @@ async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
     assert_eq!([answers[0].status, answers[1].status], [Status::Committed, Status::Unknown]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn g13_a_session_gets_the_position_of_the_new_owner_once() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);
@@ -137,18 +137,18 @@ async fn every_request_follows_its_accounts(down: &[u16], old_owner: fn() -> Rep
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_a_move_of_its_accounts() {
     every_request_follows_its_accounts(&[], || refused(Why::Moved, None)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_follows_its_accounts_if_the_old_owner_is_down_or_hangs() {
     every_request_follows_its_accounts(&[1], || Reply::HangUp).await;
     every_request_follows_its_accounts(&[], || Reply::Silence).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_names_a_guest_by_its_birth_shard() {
     let handler = |question: Question| if question.node == 1 { refused(Why::Moved, None) } else { serve(&question) };
     let fake = Fake::start(&[&[1], &[2], &[3]], &[], handler).await;
@@ -160,7 +160,7 @@ async fn a_token_names_a_guest_by_its_birth_shard() {
     assert!(!session.token().needs_position(ShardId(0), GroupId(2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn p7_a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
     let handler = |question: Question| match question.request.call {
         Call::Read(_) => Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(70) })),

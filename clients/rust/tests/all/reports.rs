@@ -15,7 +15,7 @@ use drachma_types::message::report::{LinesPage, PageLine, ReportAnswer, ReportCa
 use drachma_types::placement::map::Ownership;
 use drachma_types::wire::codec::Nothing;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with_memory() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);

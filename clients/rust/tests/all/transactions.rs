@@ -54,7 +54,7 @@ fn found(query: &QueryCall, version: u64) -> Reply {
 }
 
 /// All attempts of a transaction must agree on the group that coordinates it (hazard A9).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
@@ -89,7 +89,7 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     assert!(seen.lock().unwrap().is_empty(), "nobody was asked");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_no_answer_is_sent_again_as_it_was() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
@@ -115,7 +115,7 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
     assert_eq!(kinds, [CommandKind::TransactionsAtOnce, alone, alone, alone], "waiting transactions delay no others");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
     let fake = Fake::start(&[&[1]], &[], |question| done(&question, COMMITTED, None)).await;
     let client = fake.client().await;
@@ -125,7 +125,7 @@ async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
     assert_eq!((answer.status, answer.replies), (Status::Committed, None), "what was read is not known any more");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_without_an_answer_is_unknown_at_its_deadline_and_a_malformed_one_at_once() {
     let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
     let answer = fake.client().await.transact(&of(vec![put(key(1, 0))]), SHORT).await;
@@ -135,7 +135,7 @@ async fn a_transaction_without_an_answer_is_unknown_at_its_deadline_and_a_malfor
     assert_eq!((answer.status, answer.attempts), (Status::Unknown, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
@@ -173,7 +173,7 @@ fn payment(id: u128, credits: &[u128]) -> Transaction {
     Transaction { id: TransferId(id), ..of(legs.collect()) }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() {
     let counts: Arc<Mutex<Vec<usize>>> = Arc::default();
     let seen = Arc::clone(&counts);
@@ -204,7 +204,7 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
     assert!(counts.lock().unwrap().iter().any(|count| *count > 50), "{counts:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retried() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
@@ -242,7 +242,7 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
     assert_eq!(*kinds.lock().unwrap(), [together]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_group_is_read_once_and_confirmed() {
     let reads = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&reads);
@@ -263,7 +263,7 @@ async fn one_group_is_read_once_and_confirmed() {
     assert_eq!(reads.load(Ordering::SeqCst), 1, "nobody was asked");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
@@ -285,7 +285,7 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
     assert_eq!(confirmed, [false, false, true, true, true, true], "each pair began after the last one had ended");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_in_doubt_or_does_not_come_to_rest_is_read_under_locks() {
     for in_doubt in [true, false] {
         let version = AtomicU32::new(0);
