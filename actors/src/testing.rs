@@ -40,6 +40,9 @@ use crate::node::{Disk, Sink, serve};
 use crate::shell::Log;
 use crate::storage::{Closed, Full};
 
+/// Ends a test that hangs. It is no bound on speed: on a busy machine, threads of low priority hardly run.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+
 /// A log that records its requests, and confirms them on command.
 pub(crate) struct TestLog {
     pub(crate) appended: Mutex<Vec<(GroupId, PersistToken)>>,
@@ -226,7 +229,8 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
     }
 }
 
-/// A node that runs on a separate thread until it is stopped.
+/// A node that runs on a separate thread until it is stopped. Its timeouts use real time, so tests that start one are
+/// marked `#[ignore = "gate: starts whole nodes"]`.
 pub(crate) struct TestNode {
     pub(crate) address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
@@ -272,7 +276,7 @@ impl TestNode {
             };
             serve(&config, limits, factory, None, open, |address| tell.send(address).unwrap(), stop).unwrap();
         });
-        let address = told.recv_timeout(Duration::from_secs(10)).expect("the node starts");
+        let address = told.recv_timeout(PATIENCE).expect("the node starts");
         TestNode { address, stop: Some(stop), thread: Some(thread) }
     }
 

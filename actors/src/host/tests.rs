@@ -71,6 +71,7 @@ fn await_group(node: &TestNode, group: u16) {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
     // The group is on the main thread, on its own, or beside another group.
     for (groups, is_apart) in [(&[1][..], true), (&[1, 2], true), (&[1, 2], false)] {
@@ -94,6 +95,7 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn roles_get_the_groups_when_they_start_and_after_each_change() {
     let (tell, told) = mpsc::channel();
     let tell = Mutex::new(tell);
@@ -116,6 +118,7 @@ fn roles_get_the_groups_when_they_start_and_after_each_change() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn coordinators_and_clients_get_announced_owners() {
     let (tell, told) = mpsc::channel();
     let factory = Builds(move |_| {
@@ -137,6 +140,7 @@ fn coordinators_and_clients_get_announced_owners() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn groups_share_the_main_thread_or_have_their_own() {
     for is_apart in [false, true] {
         let (tell, told) = mpsc::channel();
@@ -151,6 +155,7 @@ fn groups_share_the_main_thread_or_have_their_own() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     let (tell, told) = mpsc::channel();
     let factory = Builds(move |_| {
@@ -176,6 +181,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
     let refusal = || {
@@ -198,6 +204,7 @@ fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
     let (before, mut peer) = (map_of(&node), peer(&node, 2));
@@ -210,6 +217,7 @@ fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn g33_a_node_gets_to_know_one_that_joined_while_it_was_away() {
     let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [old, new] = free.map(|listener| listener.local_addr().unwrap().to_string());

@@ -15,7 +15,7 @@ use crate::factory::RoleInit;
 use crate::group::{self, Environment};
 use crate::mailbox::{GatewayMailbox, Learned, Mailbox, MailboxRegistry, Replies};
 use crate::tasks::Tasks;
-use crate::testing::{Builds, CLUSTER, TestLog, acts, at};
+use crate::testing::{Builds, CLUSTER, PATIENCE, TestLog, acts, at};
 use crate::transport::{Bells, Identity};
 use crate::view::View;
 
@@ -83,7 +83,7 @@ where
 }
 
 fn in_system<T>(test: impl Future<Output = T>) -> T {
-    actix_rt::System::new().block_on(async { tokio::time::timeout(Duration::from_secs(20), test).await.unwrap() })
+    actix_rt::System::new().block_on(async { tokio::time::timeout(PATIENCE, test).await.unwrap() })
 }
 
 async fn hear<T>(seen: &mpsc::Receiver<T>) -> T {

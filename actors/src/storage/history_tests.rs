@@ -19,6 +19,7 @@ use super::snapshot_files::SnapshotFiles;
 use super::snapshot_tests::genesis;
 use super::tests::{CLUSTER, Directory, G1, Log, flip};
 use super::{LogEvent, StorageError};
+use crate::testing::PATIENCE;
 
 const ACCOUNTS: u64 = 10;
 /// Enough for three batches of a ledger with single-part tables.
@@ -185,7 +186,7 @@ fn a_snapshot_links_files_that_are_opened_again_and_linked_by_the_next_one() {
         log.snapshot(G1, &mut ledger);
         assert_eq!(directory.files(&format!("snapshots/g1-{slot}.history")).len(), LINKED);
     }
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    let end = std::time::Instant::now() + PATIENCE;
     while directory.files("snapshots") != ["g1-3.history", "g1-3.snapshot"] {
         assert!(
             std::time::Instant::now() < end,

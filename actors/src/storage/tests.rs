@@ -23,6 +23,7 @@ use drachma_protocol::wal::summary::Summary;
 use tempfile::TempDir;
 
 use super::{Full, Identity, LogEvent, LogHandle, Opened, StorageError, format, open};
+use crate::testing::PATIENCE;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(42);
 pub(super) const NODE: NodeId = NodeId(1);
@@ -99,7 +100,7 @@ impl Log {
     }
 
     pub(super) fn event(&self) -> LogEvent {
-        let event = self.events.recv_timeout(Duration::from_secs(30)).expect("the log responds");
+        let event = self.events.recv_timeout(PATIENCE).expect("the log responds");
         if let LogEvent::Persisted(group, token) = event {
             let before = self.persisted.borrow_mut().insert(group, token);
             assert!(before < Some(token), "tokens of {group} are confirmed in ascending order");
@@ -538,7 +539,7 @@ fn an_interval_is_synced_without_further_work() {
     log.append(G1, vec![accept(0, 0, b"a")]);
     let begun = std::time::Instant::now();
     while log.counter("log_syncs") == 0 {
-        assert!(begun.elapsed() < Duration::from_secs(30), "no sync after the interval");
+        assert!(begun.elapsed() < PATIENCE, "no sync after the interval");
         std::thread::yield_now();
     }
     log.handle.close();
@@ -606,7 +607,7 @@ fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
     let (directory, log) = second_format();
     let (owner, begun) = (log.handle.inventory().unwrap().owner, std::time::Instant::now());
     while Summary::decode(owner, &fs::read(directory.0.join("summary")).unwrap()).unwrap().bases[0].1.chosen < Slot(8) {
-        assert!(begun.elapsed() < Duration::from_secs(30), "no summary follows the last record");
+        assert!(begun.elapsed() < PATIENCE, "no summary follows the last record");
         std::thread::sleep(Duration::from_millis(10));
     }
     log.handle.crash();

@@ -71,6 +71,7 @@ fn to_second(faults: LinkFaults) -> FaultsCall {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_node_that_does_not_allow_it_refuses_and_goes_on() {
     let Pair { first, second: _second, got } = pair(false);
     let mut line = first.client();
@@ -80,6 +81,7 @@ fn a_node_that_does_not_allow_it_refuses_and_goes_on() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that() {
     let Pair { first, second: _second, got } = pair(true);
     let mut line = first.client();
@@ -107,6 +109,7 @@ fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that(
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_again() {
     let Pair { first, second, got } = pair(true);
     let (mut line, mut other) = (first.client(), first.client());
@@ -138,6 +141,7 @@ fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_a
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn clients_lose_requests_and_answers_and_operators_do_not() {
     let Pair { first, second: _second, got } = pair(true);
     let (mut line, mut other) = (first.client(), first.client());

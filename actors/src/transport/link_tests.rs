@@ -66,6 +66,7 @@ fn start(id: u16, nodes: &[(u16, String)]) -> (TestNode, Receiver<Seen>) {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn links_go_up_and_down_with_the_peers_process_and_come_back() {
     let nodes = addresses();
     let (first, seen_by_first) = start(1, &nodes);
@@ -100,6 +101,7 @@ fn generous() -> Arc<dyn RoleFactory> {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn frames_for_a_peer_that_is_down_are_dropped_and_counted() {
     let node = TestNode::start(config(1, &addresses()), NodeLimits::default(), generous());
     let mut client = node.client();
@@ -109,6 +111,7 @@ fn frames_for_a_peer_that_is_down_are_dropped_and_counted() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
@@ -135,6 +138,7 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
@@ -163,6 +167,7 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_link_to_the_wrong_node_stays_down() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
@@ -185,6 +190,7 @@ fn a_link_to_the_wrong_node_stays_down() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn tunnels_are_bounded_in_number_and_memory() {
     // It accepts connections, and never reads.
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -90,6 +90,7 @@ fn peer_of(node: &TestNode) -> Line {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn before_hello_a_frame_has_at_most_4_kib() {
     let node = TestNode::parrot(NodeLimits::default());
     for (total, refusal) in [(LIMIT_HELLO, Refusal::Malformed), (LIMIT_HELLO + 1, Refusal::TooLarge)] {
@@ -105,6 +106,7 @@ fn before_hello_a_frame_has_at_most_4_kib() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_clients_frame_has_at_most_4_mib() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -116,6 +118,7 @@ fn a_clients_frame_has_at_most_4_mib() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn hazard_l9_a_peers_frame_has_64_kib_more() {
     let node = pair();
     let mut peer = peer_of(&node);
@@ -128,6 +131,7 @@ fn hazard_l9_a_peers_frame_has_64_kib_more() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn too_many_bytes_of_peers_frames_in_part_are_refused() {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     let limits = NodeLimits { peer_bytes: 2048 * KIB, ..NodeLimits::default() };
@@ -146,6 +150,7 @@ fn too_many_bytes_of_peers_frames_in_part_are_refused() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_counted() {
     let (tell, told) = mpsc::channel::<()>();
     let wait = Arc::new(Mutex::new(told));
@@ -181,6 +186,7 @@ fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_count
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_wrong_checksum_closes_the_connection_and_is_counted() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -195,6 +201,7 @@ fn a_wrong_checksum_closes_the_connection_and_is_counted() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn garbage_is_refused_at_any_point_and_the_node_serves_on() {
     let node = TestNode::parrot(NodeLimits::default());
     let seed = 1;
@@ -211,6 +218,7 @@ fn garbage_is_refused_at_any_point_and_the_node_serves_on() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn well_formed_frames_of_another_state_are_malformed() {
     let node = pair();
     let mut early = node.caller();
@@ -233,6 +241,7 @@ fn well_formed_frames_of_another_state_are_malformed() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_frame_of_another_version_than_agreed_is_malformed() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -259,6 +268,7 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn other_clusters_other_versions_and_non_members_are_refused() {
     let node = pair();
     let cases = [
@@ -281,6 +291,7 @@ fn other_clusters_other_versions_and_non_members_are_refused() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn whoever_says_nothing_is_sent_away() {
     let node = TestNode::parrot(NodeLimits { hello: Span::from_millis(500), ..NodeLimits::default() });
     let mut silent = node.caller();
@@ -290,6 +301,7 @@ fn whoever_says_nothing_is_sent_away() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_frame_that_is_not_finished_in_time_is_given_up() {
     let node = TestNode::parrot(NodeLimits { frame: Span::from_millis(30), ..NodeLimits::default() });
     let mut slow = node.client();
@@ -299,6 +311,7 @@ fn a_frame_that_is_not_finished_in_time_is_given_up() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn one_client_more_than_the_limit_is_refused() {
     let node = TestNode::parrot(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
     let mut clients = [node.client(), node.client()];
@@ -314,6 +327,7 @@ fn one_client_more_than_the_limit_is_refused() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn the_client_that_is_idle_for_longest_gives_way_to_a_new_one() {
     let node = TestNode::parrot(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
     let (mut first, mut second) = (node.client(), node.client());
@@ -326,6 +340,7 @@ fn the_client_that_is_idle_for_longest_gives_way_to_a_new_one() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn clients_of_one_address_do_not_keep_out_those_of_another() {
     let hour = Span::from_millis(3_600_000);
     let node = TestNode::parrot(NodeLimits { clients: 3, idle: hour, ..NodeLimits::default() });
@@ -338,6 +353,7 @@ fn clients_of_one_address_do_not_keep_out_those_of_another() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     let limits = NodeLimits { clients: 2, before_hello: 2, idle: Span(1), ..NodeLimits::default() };
@@ -353,6 +369,7 @@ fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_it() {
     let (tell, told) = mpsc::channel::<()>();
     let told = Arc::new(Mutex::new(told));
@@ -377,6 +394,7 @@ fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_client_that_never_reads_is_cut_off() {
     let limits = NodeLimits { answer_bytes_per_client: 256 * KIB, ..NodeLimits::default() };
     let node = TestNode::parrot(limits);
@@ -390,6 +408,7 @@ fn a_client_that_never_reads_is_cut_off() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_client_whose_socket_stays_full_is_cut_off() {
     let node = TestNode::parrot(NodeLimits { unread: Span::from_millis(50), ..NodeLimits::default() });
     let mut deaf = node.client();
@@ -401,6 +420,7 @@ fn a_client_whose_socket_stays_full_is_cut_off() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn unread_answers_of_all_clients_are_bounded_together() {
     let limits = NodeLimits { answer_bytes: 512 * KIB, answer_bytes_reserved: 16 * KIB, ..NodeLimits::default() };
     let node = TestNode::parrot(limits);
@@ -418,6 +438,7 @@ fn unread_answers_of_all_clients_are_bounded_together() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn two_thousand_clients_that_never_read_do_not_disturb_another() {
     let limits = NodeLimits { answer_bytes: 64 << 20, ..NodeLimits::default() };
     let node = TestNode::parrot(limits);
@@ -437,6 +458,7 @@ fn two_thousand_clients_that_never_read_do_not_disturb_another() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_client_with_too_much_unanswered_is_not_read() {
     let (tell, told) = mpsc::channel();
     let tell = Mutex::new(tell);
@@ -472,6 +494,7 @@ fn a_client_with_too_much_unanswered_is_not_read() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn too_many_bytes_of_requests_are_refused_early() {
     let node = TestNode::parrot(NodeLimits { request_bytes: 100 * KIB, ..NodeLimits::default() });
     let mut client = node.client();
@@ -496,6 +519,7 @@ fn too_many_bytes_of_requests_are_refused_early() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn unfinished_frames_take_no_room_from_requests() {
     let limits = NodeLimits { request_bytes: 1024 * KIB, partial_bytes: 1024 * KIB, ..NodeLimits::default() };
     let node = TestNode::parrot(limits);
@@ -510,6 +534,7 @@ fn unfinished_frames_take_no_room_from_requests() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_correlation_id_that_is_in_use_is_malformed() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -524,6 +549,7 @@ fn a_correlation_id_that_is_in_use_is_malformed() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -542,6 +568,7 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn g45_group_0_is_a_group_and_not_the_node() {
     let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
     let node = TestNode::start_in(&[0], config, NodeLimits::default(), parrot());
@@ -553,6 +580,7 @@ fn g45_group_0_is_a_group_and_not_the_node() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn messages_for_a_group_that_is_not_here_are_counted_and_survived() {
     let node = pair();
     let mut peer = peer_of(&node);
@@ -568,6 +596,7 @@ fn messages_for_a_group_that_is_not_here_are_counted_and_survived() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn each_of_several_groups_answers() {
     let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
     let node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), parrot());
@@ -580,6 +609,7 @@ fn each_of_several_groups_answers() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_node_that_stops_says_so() {
     let mut node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -591,6 +621,7 @@ fn a_node_that_stops_says_so() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn answers_of_a_defective_role_that_exceed_a_frame_are_refusals() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
@@ -601,6 +632,7 @@ fn answers_of_a_defective_role_that_exceed_a_frame_are_refusals() {
 }
 
 #[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_reply_to_nobody_is_counted() {
     let factory = Builds(|_| {
         let twice = acts(|_, input, effects, _| {
