@@ -286,7 +286,7 @@ impl Restarter {
 
 /// Runs a shell command. Its output goes to standard error, because standard output has the results.
 async fn execute(line: &str, wait: Duration) -> Result<(), String> {
-    let mut command = Command::new("sh");
+    let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(io::stderr()).kill_on_drop(true);
     match timeout(wait, command.status()).await {
         Ok(Ok(status)) if status.success() => Ok(()),

@@ -149,7 +149,7 @@ impl Source<'_> {
 /// Runs a `credential_process`. Returns the credentials, and their expiry in microseconds since 1970.
 async fn ask_process(line: &str) -> Result<(AwsCredential, Option<u64>), String> {
     let failed = |why: &dyn std::fmt::Display| format!("the credential_process of the AWS profile failed: {why}");
-    let mut command = tokio::process::Command::new("sh");
+    let mut command = tokio::process::Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(PROCESS_TIMEOUT, command.output()).await;
     let output = output.map_err(|_| failed(&"it timed out"))?.map_err(|error| failed(&error))?;
