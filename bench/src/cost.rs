@@ -248,11 +248,11 @@ mod tests {
     fn this_process_has_used_something_and_is_no_node() {
         let before = used("self").expect("it runs");
         let begun = std::time::Instant::now();
-        while begun.elapsed() < Duration::from_millis(100) {
-            std::hint::black_box(before);
+        let mut after = before;
+        while after.since(&before).user + after.since(&before).system == 0 {
+            assert!(begun.elapsed() < Duration::from_secs(60), "no processor time is counted: {after:?}");
+            after = used("self").expect("it runs");
         }
-        let after = used("self").expect("it runs");
-        assert!(after.since(&before).user + after.since(&before).system > 0, "{before:?}, then {after:?}");
         assert!(after.memory > 1 << 20);
         assert!(!is_node(std::process::id(), NodeId(1)) && used("nobody").is_none());
     }

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use drachma_config::Settings;
@@ -16,7 +17,10 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// An executable that behaves as the script says.
 fn script(scratch: &TempDir, body: &str) -> PathBuf {
     let path = scratch.path().join("node.sh");
-    std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
+    // Another process writes it. A child that another test starts meanwhile would inherit our open file, and a file
+    // that is open for writing cannot be executed.
+    let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0""#;
+    assert!(Command::new("/bin/sh").args(["-c", write]).arg(&path).arg(body).status().unwrap().success());
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
     path
 }
