@@ -13,7 +13,7 @@ use rustix::process::{Signal, kill_process};
 use tokio::runtime::Builder;
 
 use crate::support::load::{Load, Plan, outcomes};
-use crate::support::{PATIENCE, Rig, batch, setting, text, transfer};
+use crate::support::{PATIENCE, Rig, batch, setting, text, time_limit, transfer};
 
 #[test]
 fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
@@ -93,7 +93,7 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         lose_coordinator(&mut rig, &sending, |_, _| go.send(()).unwrap());
         let (status, took) = thread.join().unwrap();
         assert!(matches!(status, Status::Unknown | Status::Unavailable), "{status:?}");
-        assert!(took < Duration::from_secs(1), "the client was told after {took:?}");
+        assert!(took < time_limit(Duration::from_secs(1)), "the client was told after {took:?}");
         let (id, at) = (sending.id.to_string(), sending.debit.to_string());
         let began = Instant::now();
         let settled = rig.cli(&["lookup", &id, "--at", &at, "--cancel", "--timeout", "10s"]);

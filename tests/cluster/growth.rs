@@ -312,8 +312,8 @@ fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
     let (leader, status) = rig.block_on(rig.client.leader(G1, PATIENCE)).unwrap();
     let after = status.members.unwrap().last;
     let call = MembersCall { after, add: vec![NodeId(4)], remove: vec![NodeId(3)], ..MembersCall::default() };
-    let order = |rig: &Rig| match rig.try_ask(leader, G1, OperatorCall::ChangeMembers(call.clone())) {
-        Some(OperatorAnswer::ChangeMembers(done)) => done.result,
+    let order = |rig: &Rig| match rig.ask(leader, G1.0, OperatorCall::ChangeMembers(call.clone())) {
+        OperatorAnswer::ChangeMembers(done) => done.result,
         other => panic!("{other:?}"),
     };
     assert_eq!(order(&rig), MembersResult::Ordered);

@@ -8,9 +8,9 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Transfer;
 
 use crate::support::load::{Answered, Load, Plan, longest_gap, outcomes};
-use crate::support::{Rig, setting, text};
+use crate::support::{Rig, setting, text, time_limit};
 
-/// Sufficient for every transfer, and the default of the configuration.
+/// Sufficient for every transfer on an idle machine, and the default of the configuration.
 const DEADLINE: Duration = Duration::from_secs(2);
 
 #[test]
@@ -46,7 +46,7 @@ fn a_leader_that_is_moved_under_load_fails_no_request() {
     // With the default timeout, one stall of a busy machine deposes the leader that the test has just chosen.
     let settings = Settings::by_range().to_toml().replace("leader_timeout = \"250ms\"", "leader_timeout = \"1s\"");
     let mut rig = Rig::start("a_leader_that_is_moved_under_load_fails_no_request", &settings);
-    let load = Load::start(&mut rig, Plan { deadline: DEADLINE, ..Plan::default() });
+    let load = Load::start(&mut rig, Plan { deadline: time_limit(DEADLINE), ..Plan::default() });
     for round in 0..setting("DRACHMA_ROUNDS", 9) {
         load.wait_committed(100);
         move_leader(&mut rig, round);
@@ -60,7 +60,7 @@ fn a_leader_that_is_moved_under_load_fails_no_request() {
 #[test]
 fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request() {
     let mut rig = Rig::by_range("a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request");
-    let load = Load::start(&mut rig, Plan { deadline: DEADLINE, ..Plan::default() });
+    let load = Load::start(&mut rig, Plan { deadline: time_limit(DEADLINE), ..Plan::default() });
     let mut stopped = Vec::new();
     for group in rig.groups() {
         load.wait_committed(200);

@@ -8,7 +8,7 @@ use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, Slot, TxnId};
 use drachma_protocol::model::{Reason, Reply};
 use rustix::process::{Signal, kill_process};
 
-use crate::support::{PATIENCE, Rig, text, transfer, until};
+use crate::support::{PATIENCE, Rig, text, time_limit, transfer, until};
 
 const GROUP: GroupId = GroupId(1);
 /// Number of attempts: a leader without a majority accepts writes at level `any` only for a short time.
@@ -77,28 +77,30 @@ fn level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups() {
 #[test]
 fn level_all_with_a_replica_down_is_committed_and_not_met() {
     let mut rig = Rig::by_range("level_all_with_a_replica_down_is_committed_and_not_met");
-    let all = |rig: &Rig, arguments: &[&str]| {
-        let done = rig.cli(&[arguments, &["--level", "all", "--output", "json", "--timeout", "3s"]].concat());
+    let short = Duration::from_secs(3);
+    let all = |rig: &Rig, arguments: &[&str], timeout: Duration| {
+        let timeout = format!("{}s", timeout.as_secs());
+        let done = rig.cli(&[arguments, &["--level", "all", "--output", "json", "--timeout", &timeout]].concat());
         (done.status.code(), text(&done.stdout))
     };
     for (credit, id) in [("2", "b1"), ("3001", "b2")] {
-        let (code, out) = all(&rig, &["transfer", "1", credit, "1", "--id", id]);
+        let (code, out) = all(&rig, &["transfer", "1", credit, "1", "--id", id], time_limit(short));
         assert_eq!(code, Some(0), "{out}");
         assert!(out.contains("\"outcome\":\"committed\"") && out.contains("\"level_met\":true"), "{out}");
     }
-    let (code, out) = all(&rig, &["balance", "1"]);
+    let (code, out) = all(&rig, &["balance", "1"], time_limit(short));
     assert_eq!((code, out.contains("\"balance\":\"8\"")), (Some(0), true), "{out}");
     let (_, others) = followers(&mut rig);
     rig.cluster.kill(others[0]).unwrap();
     for (credit, id) in [("2", "b3"), ("3001", "b4")] {
-        let (code, out) = all(&rig, &["transfer", "1", credit, "1", "--id", id]);
+        let (code, out) = all(&rig, &["transfer", "1", credit, "1", "--id", id], short);
         assert_eq!(code, Some(3), "{out}");
         assert!(out.contains("\"outcome\":\"committed\"") && out.contains("\"level_met\":false"), "{out}");
     }
-    let (code, out) = all(&rig, &["balance", "1"]);
+    let (code, out) = all(&rig, &["balance", "1"], short);
     assert_eq!((code, out.contains("\"balance\":\"6\"")), (Some(3), true), "{out}");
     rig.start_node(others[0]);
-    let (code, out) = all(&rig, &["balance", "1"]);
+    let (code, out) = all(&rig, &["balance", "1"], time_limit(short));
     assert_eq!(code, Some(0), "{out}");
 }
 

@@ -40,7 +40,7 @@ struct Shared {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     let mut rig = Rig::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
     let seconds = setting("DRACHMA_SECONDS", 5);
@@ -141,14 +141,14 @@ fn is_link(operation: &Operation) -> bool {
 /// The final keys of the group's leader.
 fn view(rig: &mut Rig, group: GroupId) -> ReplicaView {
     let node = rig.await_leader(group, None);
-    let Some(OperatorAnswer::Totals(totals)) = rig.try_ask(node, group, OperatorCall::Totals(NoArguments {})) else {
+    let OperatorAnswer::Totals(totals) = rig.ask(node, group.0, OperatorCall::Totals(NoArguments {})) else {
         panic!("{node} does not tell its totals");
     };
     let mut keys = BTreeMap::new();
     let mut next = Some((ShardId(0), None));
     while let Some((shard, from)) = next {
         let call = KeysCall { shard, from, limit: 1000 };
-        let Some(OperatorAnswer::Keys(page)) = rig.try_ask(node, group, OperatorCall::Keys(call)) else {
+        let OperatorAnswer::Keys(page) = rig.ask(node, group.0, OperatorCall::Keys(call)) else {
             panic!("{node} does not tell its keys");
         };
         keys.extend(page.rows);

@@ -77,8 +77,8 @@ fn answers(line: &mut Line, count: usize) -> Vec<Option<u128>> {
 
 /// Waits until the node knows that it does not lead, unless it has been elected again.
 fn steps_down(rig: &Rig, group: GroupId, node: NodeId) {
-    let status = |node| match rig.try_ask(node, group, OperatorCall::LeaderStatus(NoArguments {})) {
-        Some(OperatorAnswer::LeaderStatus(status)) => status,
+    let status = |node| match rig.ask(node, group.0, OperatorCall::LeaderStatus(NoArguments {})) {
+        OperatorAnswer::LeaderStatus(status) => status,
         other => panic!("{node}: {other:?}"),
     };
     let others: Vec<NodeId> = rig.members(group).into_iter().filter(|other| *other != node).collect();

@@ -85,7 +85,7 @@ fn first_segment(rig: &Rig, node: NodeId) -> u32 {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn snapshots_bound_the_log_and_everything_comes_back() {
     let mut rig = start("snapshots_bound_the_log_and_everything_comes_back");
     let mut batches = Batches::new(&mut rig);
@@ -111,7 +111,7 @@ fn snapshots_bound_the_log_and_everything_comes_back() {
 /// The command line reports where the remaining log begins.
 fn log_tells_what_is_left(rig: &Rig, leader: NodeId) {
     let call = OperatorCall::Log(PageCall { from: 0, limit: 10 });
-    let Some(OperatorAnswer::Log(page)) = rig.try_ask(leader, G1, call) else { panic!("no page") };
+    let OperatorAnswer::Log(page) = rig.ask(leader, G1.0, call) else { panic!("no page") };
     assert!(page.from.0 > 0 && !page.entries.is_empty(), "{:?} of {:?}", page.from, page.chosen);
     let output = rig.cli(&["log", &leader.to_string()]);
     let said = text(&output.stderr);
@@ -119,7 +119,7 @@ fn log_tells_what_is_left(rig: &Rig, leader: NodeId) {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot() {
     let mut rig = start("a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot");
     let mut batches = Batches::new(&mut rig);
@@ -155,7 +155,7 @@ fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot
 }
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn nodes_are_killed_while_snapshots_are_taken_and_sent() {
     let mut rig = start("nodes_are_killed_while_snapshots_are_taken_and_sent");
     let mut batches = Batches::new(&mut rig);
@@ -182,7 +182,7 @@ fn nodes_are_killed_while_snapshots_are_taken_and_sent() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
     let mut rig = start("a_damaged_or_missing_snapshot_is_made_anew_from_the_others");
     let mut batches = Batches::new(&mut rig);

@@ -59,6 +59,12 @@ initial_balance = 10
 leader_timeout = "1s"
 "#;
 
+/// A bound on real time: `tight` if `DRACHMA_TIMED` is set, as in `./check.sh full`, which needs an idle machine.
+/// Otherwise it only ends a test that hangs.
+pub(crate) fn time_limit(tight: Duration) -> Duration {
+    if std::env::var_os("DRACHMA_TIMED").is_some() { tight } else { PATIENCE }
+}
+
 /// A configuration with this many nodes and these groups.
 pub(crate) fn configuration(nodes: u16, groups: &[&[u16]]) -> String {
     let mut text = "[cluster]\nname = \"bad-input\"\n".to_owned();
@@ -78,13 +84,18 @@ pub(crate) fn setting(name: &str, usual: u64) -> u64 {
     }
 }
 
-/// A seed: from the environment, or a new one. Printed with the command that uses it again.
+/// The seed of a test's random choices, which is printed with the command that repeats them.
+///
+/// It is the same in every run, unless `DRACHMA_SEED` is set, as in the gate.
 pub(crate) fn seed(test: &str) -> u64 {
-    let seed = setting("DRACHMA_SEED", drachma::id::random().unwrap() as u64);
+    let seed = setting("DRACHMA_SEED", 1);
+    let target = env!("CARGO_CRATE_NAME");
+    let build = if target == "smoke" { "" } else { " --config .cargo/optimised.toml" };
     println!(
-        "seed {seed}; again: DRACHMA_SEED={seed} cargo test --workspace --test cluster {test} -- --include-ignored --nocapture"
+        "seed {seed}; again: DRACHMA_SEED={seed} cargo test --workspace{build} --test {target} {test} -- --include-ignored"
     );
-    seed
+    // Otherwise all tests of a run would make the same choices.
+    xxhash_rust::xxh3::xxh3_64_with_seed(test.as_bytes(), seed)
 }
 
 /// Polls until a condition holds.
@@ -378,7 +389,7 @@ impl Rig {
         let mut entries = Vec::new();
         loop {
             let call = OperatorCall::Log(PageCall { from: entries.len() as u64, limit: 256 });
-            let Some(OperatorAnswer::Log(page)) = self.try_ask(node, group, call) else {
+            let OperatorAnswer::Log(page) = self.ask(node, group.0, call) else {
                 panic!("{node} does not tell its log")
             };
             entries.extend(page.entries.iter().map(|bytes| from_slice::<Entry>(bytes).unwrap()));
