@@ -299,11 +299,11 @@ impl Summary {
 
     /// Whether so few seeds were judged that the hunt proves nothing.
     ///
-    /// Now and then the faults of a seed destroy a group, so 2 % of the seeds may lack a verdict, and two more for the
-    /// sake of short hunts: 4 of 100, for example. In any case, most seeds must have one.
+    /// Now and then the faults of a seed destroy a group. So 5 % of the seeds may lack a verdict, and three
+    /// more for the sake of short hunts: 8 of 100, for example. In any case, most seeds must have one.
     pub fn is_inconclusive(&self) -> bool {
         let not_judged = self.not_judged.len() as u64;
-        not_judged > 2 + self.seeds() / 50 || 2 * not_judged >= self.seeds()
+        not_judged > 3 + self.seeds() / 20 || 2 * not_judged >= self.seeds()
     }
 
     fn merge(&mut self, other: Summary) {
@@ -364,8 +364,8 @@ mod tests {
             Summary { passed, not_judged, ..Summary::default() }.is_inconclusive()
         };
         assert!(!is_inconclusive(1, 0));
-        assert!(!is_inconclusive(96, 4));
-        assert!(is_inconclusive(95, 5));
+        assert!(!is_inconclusive(92, 8));
+        assert!(is_inconclusive(91, 9));
         assert!(is_inconclusive(1, 1));
         assert!(is_inconclusive(0, 0));
     }

@@ -4,7 +4,7 @@
 //! is in doubt, counts only if no replica is missing. So if there are not enough others, the whole group is healed; the
 //! same applies to a group that has not started yet, because its first leader needs every replica. A damaged node that
 //! only now finds its disk unusable is not waited for. A group with neither a voting quorum nor every replica is
-//! hopeless. Such a run is not judged, and a hunt fails if it has too many of them.
+//! hopeless. Unless it recovers all the same, the run is not judged, and a hunt fails if it has too many such runs.
 //!
 //! If the voters of a group may be changing, all of them are healed, old and new: no one can say which majorities it will need.
 

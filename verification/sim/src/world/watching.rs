@@ -286,7 +286,12 @@ fn judge(world: &mut World<'_>, stuck: Option<&str>) -> Ending {
     if world.ending.has_failed() {
         return world.ending.clone();
     }
-    if world.hopeless {
+    // A group that need not recover often does all the same. An idle one is at rest even without a quorum, and its
+    // replicas may then lack what it has acknowledged, so it must also have a leader.
+    let dates = world.dates();
+    let has_leader = |group: &Group| dates.iter().any(|(led, ..)| *led == group.id());
+    let has_recovered = stuck.is_none() && world.census.open().all(has_leader);
+    if world.hopeless && !has_recovered {
         return Ending::NotJudged(NotJudged::TooManyDisksLost);
     }
     if stuck.is_some() && world.patient {
@@ -304,7 +309,7 @@ fn judge(world: &mut World<'_>, stuck: Option<&str>) -> Ending {
     let mut end = End::new(&world.swarm.shape, &world.history, &groups, stuck);
     end.map = &world.newest.map;
     end.whole = Some(&world.newest.whole);
-    end.dates = world.dates();
+    end.dates = dates;
     end.hosts = world.newest.hosts().clone();
     end.facts = world.census.open().map(Group::fact).collect();
     Ending::judge(&mut world.checkers, &end)
