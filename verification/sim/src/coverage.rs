@@ -161,6 +161,7 @@ const GROWTH: &[&str] = &[
     "deposed placer orders",
     "placement group replaced",
     "access list stored",
+    "move blocked by a level",
     "erasure checked",
     "erasure had no deadline",
     "accounts moved",
@@ -334,7 +335,7 @@ impl Kind {
     pub const fn title(self) -> &'static str {
         match self {
             Kind::Fault => "faults",
-            Kind::Point => "crash points",
+            Kind::Point => "crash and pause points",
             Kind::Wire => "frames and connections",
             Kind::Damage => "damage to disks",
             Kind::Decay => "damage to be repaired",

@@ -73,9 +73,7 @@ pub(super) fn run(plan: &Plan) -> Report {
 fn was_seen(coverage: &Coverage, effect: Effect) -> bool {
     let any = |kind, names: &[&str]| names.iter().any(|name| coverage.count(kind, name) > 0);
     match effect {
-        Effect::KilledAt(point) => any(Kind::Point, &[point]),
-        // The simulator does not count pauses at a point.
-        Effect::PausedAt(_) => true,
+        Effect::KilledAt(point) | Effect::PausedAt(point) => any(Kind::Point, &[point]),
         // The simulated network needs no node's cooperation.
         Effect::LinksFaulty => true,
         Effect::DiskDamaged => {

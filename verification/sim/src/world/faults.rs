@@ -195,9 +195,9 @@ impl World<'_> {
     pub(super) fn spring(&mut self) -> bool {
         let Some(trap) = self.trap.take() else { return false };
         self.trace.event(self.now, b"trap", || TraceEvent::World("FAULT", format!("{trap:?}")));
+        self.count(Kind::Point, trap.point.name());
         match trap.crash {
             Some(crash) => {
-                self.count(Kind::Point, trap.point.name());
                 self.crash(trap.node, crash, trap.length);
                 let falls = std::mem::take(&mut self.falls);
                 self.relapse_later(trap.node, trap.length, falls);

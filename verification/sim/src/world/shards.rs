@@ -17,7 +17,6 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::Nothing;
 
-use super::World;
 use super::auditor::Auditor;
 use super::bookkeeper::Bookkeeper;
 use super::decay::Decay;
@@ -28,6 +27,7 @@ use super::follower::Follower;
 use super::restorer::Restorer;
 use super::upgrade::Upgrade;
 use super::watching::all_accounts;
+use super::{World, upgrade};
 use crate::checkers::Shards;
 use crate::client::Alarm;
 use crate::clock::EPOCH;
@@ -187,6 +187,9 @@ impl World<'_> {
         let Some(mean) = self.swarm.shard_moves else { return };
         let open = self.newest.undecided();
         let (orders, pause) = if self.healed {
+            if open.iter().any(|record| upgrade::blocks_moves(self, record.id.source, record.to.target)) {
+                self.count(Kind::Growth, "move blocked by a level");
+            }
             (open.iter().filter_map(|record| self.finish(record)).collect(), FINISH_EVERY)
         } else {
             let Newest { operator, map, .. } = &mut self.newest;
@@ -207,7 +210,7 @@ impl World<'_> {
     fn finish(&self, record: &Departure) -> Option<Order> {
         let mut source = self.healthy_replicas().filter(|(.., group)| *group == record.id.source);
         let waits_for_dates = source.any(|(_, ledger, _)| ledger.date() > Date(EPOCH + self.now) + AHEAD);
-        if waits_for_dates || super::upgrade::blocks_moves(self, record.id.source, record.to.target) {
+        if waits_for_dates || upgrade::blocks_moves(self, record.id.source, record.to.target) {
             return Some(about(record, MoveAction::Cancel(Nothing {})));
         }
         let usual = Destination::new(record.to.target);

@@ -97,10 +97,10 @@ pub(super) fn on_turn(world: &mut World<'_>) {
 
 /// Whether a goal waits for a format level that cannot be raised.
 fn is_blocked(world: &World<'_>, goal: &Goal, stage: &Stage) -> bool {
-    match (goal, stage) {
-        (_, Stage::Done(_)) => false,
-        (Goal::Move(goal), _) => upgrade::blocks_moves(world, world.newest.map.owner(goal.shard), goal.to),
-        (Goal::Accounts(goal), _) => upgrade::blocks_moves(world, goal.from, goal.to),
+    match goal {
+        _ if stage.has_ended() => false,
+        Goal::Move(goal) => upgrade::blocks_moves(world, world.newest.map.owner(goal.shard), goal.to),
+        Goal::Accounts(goal) => upgrade::blocks_moves(world, goal.from, goal.to),
         _ => false,
     }
 }
