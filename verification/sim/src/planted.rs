@@ -195,7 +195,8 @@ pub fn overrides(bug: Bug) -> Overrides {
     };
     // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
     let books = if bug.harm() == Harm::Liveness { "books=0" } else { "" };
-    format!("{list},{books}").parse().expect("it is a valid list")
+    // These lists choose the length of a run, and reduce the cluster where the bug allows it.
+    format!("size=large,{list},{books}").parse().expect("it is a valid list")
 }
 
 /// The damage that shows a bug of healing.
