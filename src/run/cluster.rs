@@ -16,7 +16,7 @@ use crate::local::{LocalCluster, LocalOptions, data, temporary_directory};
 use crate::output;
 
 /// The longest time for a node to start or to catch up, and for a group to elect a leader.
-const START: Duration = Duration::from_secs(30);
+const START: Duration = Duration::from_secs(120);
 
 /// The nodes, and the connection data.
 pub(super) struct Cluster {
