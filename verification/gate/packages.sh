@@ -1,0 +1,25 @@
+# The release build, and what is made from it.
+#
+# If DRACHMA_BINARIES is a directory with release binaries, the steps `packages` and `kubernetes` use these.
+
+step_release() {
+  build_release
+  bench/size.sh release "$target/release/drachma" || [ $? -eq 77 ]
+  "$target/release/drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
+  "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1 --http
+}
+
+step_containers() {
+  build_release
+  deploy/docker/test.sh "$target/release/drachma"
+}
+
+step_packages() {
+  [ -n "${DRACHMA_BINARIES:-}" ] || build_release
+  deploy/packages/test.sh "${DRACHMA_BINARIES:-$target/release}"
+}
+
+step_kubernetes() {
+  [ -n "${DRACHMA_BINARIES:-}" ] || build_release
+  deploy/kubernetes/test.sh "${DRACHMA_BINARIES:-$target/release}"
+}
