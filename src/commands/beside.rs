@@ -23,7 +23,6 @@ pub fn become_program(name: &str, arguments: impl IntoIterator<Item = OsString>)
     let hint = match path.parent().and_then(Path::file_name).and_then(|name| name.to_str()) {
         Some("release") => "build it with `cargo build --release --workspace`",
         Some("debug") => "build it with `cargo build --workspace`",
-        Some("dist") => "build it with `cargo build --profile dist --workspace`",
         _ => {
             "build it with `cargo build --release --workspace` in Drachma's sources, and copy it there from target/release"
         }

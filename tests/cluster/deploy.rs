@@ -8,7 +8,7 @@ use crate::support::{skip, text};
 const SKIPPED: i32 = 77;
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn the_deployment_guide_works_on_separate_hosts() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hosts/deploy.sh");
     let output = Command::new("bash").args([script, env!("CARGO_BIN_EXE_drachma")]).output().unwrap();

@@ -86,7 +86,7 @@ fn shards_move_away_and_back_under_load_and_survive_a_restart() {
 }
 
 #[test]
-#[ignore = "slow: ./check.sh slow-tests"]
+#[ignore = "slow: ./check.sh slow-clusters"]
 fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let mut rig = Rig::by_range("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
     let load = patient(&mut rig);

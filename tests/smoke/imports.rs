@@ -220,15 +220,34 @@ fn tools_and_tests_add_no_features_to_dependencies_of_the_root_package() {
     assert!(changed.is_empty(), "enable the features of tools and tests for the root package, too: {changed:#?}");
 }
 
-/// Each test program costs a compilation and a link, so targets without tests turn theirs off. A test added there would never run.
-#[test]
-fn no_test_is_in_a_target_whose_tests_are_turned_off() {
+/// The targets of all packages, as `cargo metadata` describes them.
+fn targets() -> Vec<serde_json::Value> {
     let arguments = ["metadata", "--no-deps", "--format-version=1"];
     let output = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let targets = metadata["packages"].as_array().unwrap().iter().flat_map(|it| it["targets"].as_array().unwrap());
+    let packages = metadata["packages"].as_array().unwrap();
+    packages.iter().flat_map(|package| package["targets"].as_array().unwrap().clone()).collect()
+}
+
+#[test]
+fn the_gate_runs_every_test_target_that_cargo_test_leaves_out() {
+    let targets = targets();
+    let left_out: BTreeSet<&str> = targets
+        .iter()
+        .filter(|target| target["kind"][0] == "test" && target["test"] == false)
+        .map(|target| target["name"].as_str().unwrap())
+        .collect();
+    let script = fs::read_to_string(root().join("verification/gate/tests.sh")).unwrap();
+    let lists = script.lines().filter_map(|line| line.split_once("_targets=(")?.1.strip_suffix(')'));
+    let in_gate: BTreeSet<&str> = lists.flat_map(str::split_whitespace).collect();
+    assert_eq!(left_out, in_gate, "list each target with `test = false` in verification/gate/tests.sh");
+}
+
+/// Each test program costs a compilation and a link, so targets without tests turn theirs off. A test added there would never run.
+#[test]
+fn no_test_is_in_a_target_whose_tests_are_turned_off() {
     let mut files = 0;
-    for target in targets.filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin") {
+    for target in targets().iter().filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin") {
         for (path, text) in files_of(Path::new(target["src_path"].as_str().unwrap())) {
             files += 1;
             let has_tests = text.contains("#[cfg(test)]") || text.contains("test]\n");

@@ -12,3 +12,14 @@ mod support;
 mod command_line;
 mod docs;
 mod imports;
+mod payments;
+mod runner;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Waits until no other test runs a cluster. Unoptimised nodes are slow enough without competing for the processors.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static CLUSTER: Mutex<()> = Mutex::new(());
+    // A failed test has stopped its nodes, so the next one can run.
+    CLUSTER.lock().unwrap_or_else(PoisonError::into_inner)
+}

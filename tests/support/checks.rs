@@ -103,8 +103,8 @@ impl Rig {
         let mut from = Some(0);
         while let Some(position) = from {
             let call = AccountsCall { from: position, limit: 1000, changed: true, reserved: false };
-            match self.try_ask(node, group, OperatorCall::Accounts(call)) {
-                Some(OperatorAnswer::Accounts(page)) => {
+            match self.ask(node, group.0, OperatorCall::Accounts(call)) {
+                OperatorAnswer::Accounts(page) => {
                     found.extend(page.accounts);
                     from = page.next;
                 }

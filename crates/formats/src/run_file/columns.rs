@@ -1,7 +1,7 @@
 //! Maps a file's columns by header name, by position if it has no header, or as the user says.
 
-use std::ops::Range;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use super::csv::Wrong;

@@ -1,5 +1,6 @@
 //! Tests of the simulator and the models without planted bugs.
 
+mod endings;
 mod flips;
 mod model;
 mod scale;

@@ -129,7 +129,7 @@ fn the_whole_trace_of_a_seed_is_the_same_twice() {
 #[test]
 fn the_load_does_not_grow_without_end_where_all_is_fast() {
     // No faults, and delays of 50 us: each operation is answered at once and starts several others.
-    let plan = Plan { seed: 988, with: "safety=15s".parse().expect("it is allowed") };
+    let plan = Plan { seed: 988, with: "size=large,safety=15s".parse().expect("it is allowed") };
     let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
     assert!(outcome.ending.has_passed(), "{}", outcome.ending);
     assert!(outcome.events < 1_000_000, "{} events", outcome.events);

@@ -1,6 +1,6 @@
 //! The models within small bounds.
 
-use drachma_sim::model::{self, Claim, Name, Options, Report};
+use drachma_sim::model::{self, Claim, Conclusion, Name, Options, Report};
 
 fn check(model: Name, options: &Options) -> Report {
     model::check(model, options, &|_| {})
@@ -11,8 +11,7 @@ fn assert_good(report: &Report) {
         assert!(!verdict.is_broken(), "{} is broken: {:#?}", verdict.name, verdict.path);
         assert!(!verdict.is_missing(), "{} was not seen in {:?}", verdict.name, report.progress);
     }
-    assert!(report.exhausted, "{:?}", report.progress);
-    assert!(!report.failed());
+    assert_eq!(report.conclusion(), Conclusion::Complete, "{:?}", report.progress);
 }
 
 #[test]
@@ -92,7 +91,8 @@ fn d12_no_leader_lacks_a_chosen_entry_however_many_logs_lose_their_ends() {
 fn what_the_bounds_rule_out_is_named_and_not_missed() {
     let bounds = Options { elections: 0, crashes: 0, doubts: 0, commands: 0, ..Options::of(Name::Paxos) };
     let report = check(Name::Paxos, &bounds);
-    assert_good(&report);
+    assert!(report.exhausted);
+    assert_eq!(report.conclusion(), Conclusion::Undecided, "nothing can happen within these bounds");
     let sometimes = report.verdicts.iter().filter(|verdict| verdict.claim == Claim::Sometimes);
     assert!(sometimes.into_iter().all(|verdict| verdict.needs.is_some() && verdict.path.is_none()));
 }
