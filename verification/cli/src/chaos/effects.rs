@@ -73,7 +73,7 @@ impl fmt::Display for Missing {
 pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen: impl Fn(Effect) -> bool) -> Verdict {
     let mut problems = Vec::new();
     let mut is_every_attempt_certain = true;
-    if script.steps.is_empty() {
+    if script.steps.iter().flat_map(|step| &step.verbs).all(|verb| *verb == Verb::Resume) {
         problems.push("it injects no fault; add a [[step]]".to_owned());
     }
     for (number, step) in (1..).zip(&script.steps) {
@@ -91,7 +91,7 @@ pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen
     } else if is_every_attempt_certain {
         (State::Good, format!("all faults were injected, {attempts} in total"))
     } else {
-        (State::Good, format!("all steps took effect, with {attempts} attempts in total"))
+        (State::Good, format!("each kind of step took effect at least once, in {attempts} attempts"))
     };
     Verdict { checker: "script", state, text }
 }

@@ -133,6 +133,8 @@ fn simulate_one_node(steps: &str, initial_balance: u32) -> Report {
 fn a_script_whose_fault_never_happens_is_undecided() {
     for (steps, reason) in [
         ("", "it injects no fault"),
+        ("{ do = 'resume', at = '500ms', whom = 'n1' }", "it injects no fault"),
+        ("{ do = 'pause', on = 'after vote', for = '1s' }", "no node reached `after vote`"),
         ("{ do = 'kill', on = 'after vote' }", "step 1 had no effect: no node reached `after vote`"),
         ("{ do = 'wipe', at = '500ms' }", "no disk was damaged"),
         ("{ do = 'move', at = '500ms' }", "no leadership was transferred"),
