@@ -358,8 +358,14 @@ pub(crate) async fn ensure_accounts(client: &Client, count: u64) -> Result<(), F
         let accounts: Vec<NewAccount> = ids.map(account).collect();
         for (account, created) in accounts.iter().zip(client.create_accounts(&accounts, None).await) {
             match created {
-                Ok(CreateResult::Moved) | Err(_) => {
-                    let why = format!("cannot create account {}: {created:?}", account.id);
+                Ok(CreateResult::Moved) => {
+                    let failure = Failure::unavailable(format!("no group of this cluster owns account {}", account.id));
+                    return Err(
+                        failure.hint("use fewer accounts with --accounts, or a temporary cluster with --embedded")
+                    );
+                }
+                Err(status) => {
+                    let why = format!("cannot create account {}: {status:?}", account.id);
                     return Err(Failure::unavailable(format!("{why}; --accounts sets how many are needed")));
                 }
                 Ok(_) => {}

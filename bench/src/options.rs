@@ -19,7 +19,7 @@ pub(crate) const FIRST_RUN: &str = "drachma bench run transfer --embedded --batc
 pub(crate) fn example() -> String {
     format!(
         "this measures transfers on a temporary cluster:\n  {FIRST_RUN}\n\
-         Without --embedded, it uses the cluster of `drachma up`. `drachma bench --help` lists all measurements."
+         Without --embedded, it uses your running cluster. `drachma bench --help` lists all measurements."
     )
 }
 

@@ -275,12 +275,12 @@ impl Measured {
         if let Some(cost) = &self.cost {
             let _ = writeln!(
                 text,
-                "an operation: {} us of CPU ({} user, {} system), {} context switches, {} system calls, {} syncs; {} slots a sync",
+                "an operation: {:.1} us of CPU ({:.1} user, {:.1} system), {:.3} context switches, {} system calls, {:.4} syncs; {} slots a sync",
                 cost.cpu_us,
                 cost.user_us,
                 cost.system_us,
                 cost.context_switches,
-                cost.system_calls.map_or("uncounted".to_owned(), |calls| calls.to_string()),
+                cost.system_calls.map_or("uncounted".to_owned(), |calls| format!("{calls:.3}")),
                 cost.syncs,
                 cost.slots_per_sync
             );
