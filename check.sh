@@ -17,12 +17,12 @@ seed=${DRACHMA_SEED:-$((0x$(git rev-parse --short=7 HEAD 2>/dev/null || echo 1))
 # A lane runs its steps in order, beside the other lanes, at the given niceness. Elections fail on an overloaded machine, so
 # only one lane at a time starts clusters, and no simulation runs beside it.
 gate() {
-  lane 0 build
-  lane 0 format book workflow licences alerts unit typescript go
-  wait_for_lanes
+  run_steps build
   require build
 
-  run_steps tests properties sockets optimised
+  lane 0 tests properties sockets optimised
+  lane 0 format book workflow licences alerts unit typescript go
+  wait_for_lanes
   require optimised
 
   run_steps clusters slow-clusters
