@@ -14,12 +14,12 @@ use super::{LocalCluster, LocalError, LocalOptions, temporary_directory};
 const N1: NodeId = NodeId(1);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// An executable that behaves as the script says.
+/// An executable that behaves as the script says. It finds `sleep` and the like, whatever the test's PATH is.
 fn script(scratch: &TempDir, body: &str) -> PathBuf {
     let path = scratch.path().join("node.sh");
     // Another process writes it. A child that another test starts meanwhile would inherit our open file, and a file
     // that is open for writing cannot be executed.
-    let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0""#;
+    let write = r#"printf '#!/bin/sh\nPATH=$PATH:/usr/bin:/bin\n%s\n' "$1" > "$0""#;
     assert!(Command::new("/bin/sh").args(["-c", write]).arg(&path).arg(body).status().unwrap().success());
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
     path
