@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs lines of bash, in which `drachma` is the program under test.
+/// Runs lines of bash, in which `drachma` is the program under test. They find `cat`, whatever the test's PATH is.
 fn bash(directory: &Path, lines: &str) -> Output {
-    let script = format!("drachma() {{ \"$0\" \"$@\"; }}\n{lines}");
+    let script = format!("PATH=$PATH:/usr/bin:/bin\ndrachma() {{ \"$0\" \"$@\"; }}\n{lines}");
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, env!("CARGO_BIN_EXE_drachma-verification")]);
     bash.current_dir(directory).env_remove("DRACHMA_CONFIG").output().unwrap()
