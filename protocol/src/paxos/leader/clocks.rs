@@ -26,7 +26,9 @@ use super::common::{Common, Context};
 const TOLERANCE: Span = Span::from_millis(1_000);
 /// Minimum time for which a reading is valid.
 const LIFETIME: Span = Span::from_millis(2_000);
-/// Number of heartbeats without a response during which a reading stays valid.
+/// Minimum time after a comparison of the clocks for which the leader's monotonic clock alone may advance the date.
+const MONOTONIC_TRUST: Span = Span::from_millis(250);
+/// Number of heartbeats that [`LIFETIME`] and [`MONOTONIC_TRUST`] are extended to, if heartbeats are rare.
 const HEARTBEATS: u64 = 4;
 /// Age at which a reading is replaced by a less precise one.
 const REPLACED_AFTER: Span = Span::from_millis(500);
@@ -65,9 +67,12 @@ impl Reading {
 /// Invariant: [`Clocks::date`] never goes back. Whenever its inputs change, it continues from the previous value.
 #[derive(Clone, Debug)]
 pub(super) struct Clocks {
-    // How long a reading is valid. Also limits how long the leader's monotonic clock is trusted without comparing the
-    // others: it may jump when a machine is migrated or resumed.
+    // How long a reading is valid.
     lifetime: Span,
+    // How much of a gap between two comparisons counts as time that has passed. The monotonic clock may jump when a
+    // machine is migrated or resumed. The next readings correct the agreed date, but the time that has passed is added
+    // to the last date, so its errors add up.
+    monotonic_trust: Span,
     // The start times of the latest rounds of heartbeats to all.
     rounds: VecDeque<(u64, Time)>,
     readings: BTreeMap<ReplicaId, Reading>,
@@ -84,8 +89,10 @@ pub(super) struct Clocks {
 impl Clocks {
     /// No readings yet. `heartbeat` is the interval between readings.
     pub(super) fn new(heartbeat: Span) -> Clocks {
+        let heartbeats = Span(heartbeat.0.saturating_mul(HEARTBEATS));
         Clocks {
-            lifetime: LIFETIME.max(Span(heartbeat.0.saturating_mul(HEARTBEATS))),
+            lifetime: LIFETIME.max(heartbeats),
+            monotonic_trust: MONOTONIC_TRUST.max(heartbeats),
             rounds: VecDeque::new(),
             readings: BTreeMap::new(),
             ahead: None,
@@ -99,7 +106,7 @@ impl Clocks {
     pub(super) fn date(&self, now: Time) -> Date {
         let (last, since) = self.last;
         let now = now.min(self.looked + self.lifetime);
-        let passed = now.since(since);
+        let passed = now.min(self.looked + self.monotonic_trust).since(since);
         match self.ahead {
             None => last + passed,
             Some(ahead) => at(i128::from(now.0) + ahead).max(last + Span(passed.0 / 2)),
@@ -167,7 +174,7 @@ impl Clocks {
             Bug::DateFromLastEntry => None,
             else self.agreed(&common.membership)
         );
-        if ahead != self.ahead || now >= self.looked + self.lifetime {
+        if ahead != self.ahead || now >= self.looked + self.monotonic_trust {
             self.last = (before, now);
             self.ahead = ahead;
         }
@@ -284,7 +291,8 @@ mod tests {
 
     /// Clocks that differ from [`NOW`] by these microseconds, all read 2 ms ago.
     fn clocks(differences: &[i64], count: u32) -> (Clocks, Common) {
-        let (mut clocks, common) = (Clocks::new(Span(0)), common(count));
+        let mut clocks = Clocks::new(Span(LIFETIME.0 / HEARTBEATS));
+        let common = common(count);
         for (id, difference) in (1..).zip(differences) {
             let clock = Date(NOW.0.checked_add_signed(*difference).unwrap());
             clocks.read(ReplicaId(id), clock, Time(common.now.0 - 2000), common.now);
@@ -386,11 +394,33 @@ mod tests {
     }
 
     #[test]
+    fn repeated_jumps_of_the_monotonic_clock_do_not_add_up() {
+        let heartbeat = Span::from_millis(50);
+        for jump in [Span::from_millis(400), Span::from_millis(1_900), Span(HOUR)] {
+            let mut clocks = Clocks::new(heartbeat);
+            let mut common = common(1);
+            let mut wall_clock = NOW;
+            for round in 1..1_000 {
+                wall_clock = wall_clock + heartbeat;
+                common.now = common.now + heartbeat;
+                if round % 8 == 0 {
+                    common.now = common.now + jump;
+                }
+                clocks.agree(&common);
+                clocks.read(ReplicaId(1), wall_clock, common.now, common.now);
+                clocks.agree(&common);
+                let date = clocks.date(common.now);
+                assert!((wall_clock..=wall_clock + LIFETIME).contains(&date), "{jump:?}, round {round}: {date:?}");
+            }
+        }
+    }
+
+    #[test]
     fn a_new_leader_goes_on_from_the_groups_date() {
         let mut clocks = Clocks::new(Span(0));
         clocks.go_on_from(NOW, Time(7));
         assert_eq!((clocks.date(Time(7)), clocks.date(Time(107))), (NOW, NOW + Span(100)));
-        assert_eq!(clocks.date(Time(HOUR)), NOW + LIFETIME, "a jump of the clock only counts up to `LIFETIME`");
+        assert_eq!(clocks.date(Time(HOUR)), NOW + MONOTONIC_TRUST, "only the start of a jump counts");
         clocks.go_on_from(Date(5), Time(107));
         assert_eq!(clocks.date(Time(107)), NOW + Span(100));
     }
