@@ -55,7 +55,7 @@ impl Run {
 
 /// Checks a run on a cluster in which nothing is lost: every request gets its outcome, and none is sent twice.
 ///
-/// A leader steps down if it has stood still for the election timeout of 250 ms. So if requests were repeated and
+/// Clients and other groups rightly suspect a node that is silent for over a second. So if requests were repeated and
 /// the machine stood still for that long, the run shows nothing, and another one is made.
 fn sent_once(options: &str, run: impl Fn() -> (i32, Value)) -> Value {
     let mut runs_left = 3;
@@ -69,7 +69,7 @@ fn sent_once(options: &str, run: impl Fn() -> (i32, Value)) -> Value {
             return result;
         }
         let gap = result["longest_gap_ms"].as_f64().unwrap();
-        assert!(gap >= 250.0, "{options}: {retried} were sent again without a loss");
+        assert!(gap >= 1000.0, "{options}: {retried} were sent again without a loss");
         runs_left -= 1;
         if runs_left == 0 {
             skip::skip(&format!("every run stalled; the last had {retried} retries and no response for {gap} ms"));
@@ -119,6 +119,29 @@ fn large_batches_across_groups_take_their_time_and_are_sent_once() {
     if slowest <= 50_000 {
         skip::skip(&format!("the slowest batch took {slowest} us, too little to be taken for lost"));
     }
+}
+
+#[test]
+fn pauses_of_a_node_cost_neither_its_leadership_nor_copies_of_requests() {
+    let load = "transfer --embedded --groups 1 --replicas 1 --accounts 100 --batch 1000 --clients 1 --rate 5000 \
+                --deadline 60s --warmup 0s --duration 4s";
+    sent_once(load, || {
+        let directory = tempfile::TempDir::new().unwrap();
+        let data = directory.path().join("data");
+        let mut run = Run::start(&format!("{load} --data {}", data.display()));
+        run.wait_for_load();
+        let node = run.node();
+        for signal in [Signal::STOP, Signal::CONT].repeat(3) {
+            // It fails if this thread is so late that the run has ended.
+            let _ = kill_process(node, signal);
+            // Longer than the election timeout.
+            std::thread::sleep(Duration::from_millis(300));
+        }
+        let ended = run.end();
+        let log = std::fs::read_to_string(data.join("n1.log")).unwrap();
+        assert!(!log.contains("no quorum is heard"), "{log}");
+        ended
+    });
 }
 
 // If only requests in flight were measured, there would be a single slow one per client.

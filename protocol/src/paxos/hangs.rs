@@ -1,10 +1,10 @@
-//! Tests leaders whose disk hangs while reading or writing the ledger's history (hazard L7). The scripts `l7_...` cover
-//! hanging log disks.
+//! Tests leaders that are paused, or whose disk hangs while reading or writing the ledger's history (hazard L7). The
+//! scripts `l7_...` cover hanging log disks.
 
 use super::testing::{Group, NOTHING_APPLIED, commands};
 use crate::ids::NodeId;
 use crate::message::address::RoleKind;
-use crate::message::client::Call;
+use crate::message::client::{Call, Response};
 use crate::message::local::AppliedTo;
 use crate::time::LogTime;
 
@@ -46,4 +46,52 @@ fn l7_a_leader_that_waits_for_a_page_for_ever_is_followed() {
     ["history n1 go", "run 500"].into_iter().for_each(|line| group.command(line));
     let (one, other) = (group.applied(N1), group.applied(n2));
     assert_eq!(one, other, "the entry continued where it had stopped");
+}
+
+fn group_led_by_n1(replicas: u16) -> Group {
+    let mut group = Group::new(replicas);
+    group.command("quiet");
+    group.command("run 1000");
+    assert!(group.leads(N1));
+    group
+}
+
+#[test]
+fn l7_a_leader_does_not_take_its_own_pause_for_a_lost_quorum() {
+    for replicas in [1, 3] {
+        let mut group = group_led_by_n1(replicas);
+        for millis in [240, 300, 5_000] {
+            group.command(&format!("pause {millis}"));
+            group.command("run 5");
+            group.command(&format!("transfer n1 {millis}"));
+            group.command("run 100");
+            let answers = group.answers();
+            assert!(matches!(answers[..], [Response::Transfers(_)]), "{replicas} replicas, {millis} ms: {answers:?}");
+        }
+    }
+}
+
+#[test]
+fn l7_a_paused_leader_without_a_quorum_steps_down_after_an_election_timeout() {
+    let mut group = group_led_by_n1(3);
+    group.command("cut n1");
+    group.command("pause 5000");
+    group.command("run 300");
+    assert!(!group.leads(N1));
+}
+
+#[test]
+fn l7_a_leader_that_is_always_late_steps_down_only_without_a_quorum() {
+    let mut group = group_led_by_n1(3);
+    let stutter = |group: &mut Group| {
+        for _ in 0..20 {
+            group.command("pause 400");
+            group.command("run 5");
+        }
+    };
+    stutter(&mut group);
+    assert!(group.leads(N1));
+    group.command("cut n1");
+    stutter(&mut group);
+    assert!(!group.leads(N1));
 }

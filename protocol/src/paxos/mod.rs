@@ -79,7 +79,8 @@
 //! ([`PreVoteRequest`]), so a node that returns from a partition cannot depose a healthy leader. Heartbeats contain the
 //! order of succession, so usually only one replica stands for election. A leader steps down, and announces it, when it
 //! has not heard from a majority for an election timeout, or when its own disk has not finished a write for that long
-//! while the others' disks have (hazard L7). To transfer leadership, a leader sends [`StartElection`] to its successor,
+//! while the others' disks have (hazard L7). Its own pauses do not count.
+//! To transfer leadership, a leader sends [`StartElection`] to its successor,
 //! which then skips the pre-vote but never phase 1. After four failed elections in a row, a replica stands less and less often,
 //! until a node returns or anything else changes.
 //!

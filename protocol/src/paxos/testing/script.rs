@@ -17,6 +17,7 @@
 //! | `memory NODE STATE` | its memory is `free`, `low` or `full` |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
+//! | `pause MS` | time advances while no node runs, so their timers fire late |
 //! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
 //! | `drop [FROM] [TO] [KIND]` | drops the queued messages that match |
 //! | `turn [FROM] [TO] [KIND]` | reverses the order of the queued messages that match |
@@ -120,6 +121,7 @@ impl Group {
         match words.0[0] {
             "time" => (0..steps()).for_each(|_| self.tick(false)),
             "run" => (0..steps()).for_each(|_| self.tick(true)),
+            "pause" => self.now = self.now + Span::from_millis(words.get(1)),
             "deliver" if !words.has(1) => self.deliver_all(),
             "deliver" => assert!(self.deliver_some(&words.filter()) > 0, "{line}: no queued message matches"),
             "turn" => self.reverse(&words.filter()),

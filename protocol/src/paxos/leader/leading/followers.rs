@@ -131,7 +131,11 @@ impl Follower {
 
     /// Whether it has promised, and responded recently.
     fn responds(&self, common: &Common) -> bool {
-        self.promised.is_some() && common.now.since(self.heard) < common.config.leader_timeout
+        self.has_responded_within(common.config.leader_timeout, common.now)
+    }
+
+    fn has_responded_within(&self, patience: Span, now: Time) -> bool {
+        self.promised.is_some() && now.since(self.heard) < patience
     }
 
     /// Whether it is a voter, and knows that.
@@ -256,11 +260,12 @@ impl Followers {
         order.into_iter().filter_map(|(_, follower)| follower.voter).collect()
     }
 
-    /// Whether a quorum of these members has responded recently. One that does not know their level accepts nothing, so it must
-    /// not keep this leader in office (hazard G47).
-    pub(super) fn hears_quorum(&self, membership: &Membership, common: &Common) -> bool {
+    /// Whether a quorum of these members has responded within `patience`. One that does not know their level accepts
+    /// nothing, so it must not keep this leader in office (hazard G47).
+    pub(super) fn hears_quorum(&self, membership: &Membership, patience: Span, now: Time) -> bool {
         let level = membership.level().unwrap_or_default();
-        let counts = |follower: &Follower| follower.responds(common) && !follower.is_older_than(level);
+        let counts =
+            |follower: &Follower| follower.has_responded_within(patience, now) && !follower.is_older_than(level);
         membership.is_quorum_of(|member| self.member(member).is_some_and(counts))
     }
 

@@ -1,4 +1,8 @@
 //! Decides when a leader has to step down (hazard L7).
+//!
+//! A leader that was paused, or whose thread was busy, has sent no heartbeats and read no responses. That silence says
+//! nothing about its followers or its disk, so only the time in which it ran counts. If the followers have elected
+//! another leader meanwhile, their first response deposes this one.
 
 use crate::message::local::AppliedTo;
 use crate::paxos::leader::common::{Common, Context};
@@ -17,11 +21,21 @@ const HISTORY_PATIENCE: Span = Span::from_millis(1_000);
 pub(super) struct Health {
     // When to check the quorum and the own disk next. Rounds for reads do not postpone it.
     next_check: Time,
+    // The pauses within the last election timeout of running time.
+    pauses: Vec<Pause>,
     // While applying waits for the history: the number of finished storage tasks, and since when it has not changed.
     history: Option<(u64, Time)>,
     // Whether the own replica has enough entries to apply. Waiting commands can still be refused, chosen ones must be
     // applied.
     lags: bool,
+}
+
+/// A time in which the leader did not run, as shown by a late check.
+#[derive(Clone, Debug)]
+struct Pause {
+    length: Span,
+    // The number of checks since. Each stands for one heartbeat of running time.
+    checks: u64,
 }
 
 /// The reason why a leader steps down.
@@ -48,20 +62,34 @@ impl StepDown {
 impl Health {
     /// The health of a new leader; the first check is due after `period`.
     pub(super) fn new(now: Time, period: Span) -> Health {
-        Health { next_check: now + period, history: None, lags: false }
+        Health { next_check: now + period, pauses: Vec::new(), history: None, lags: false }
     }
 
     pub(super) fn deadline(&self) -> Time {
         self.next_check
     }
 
-    /// Whether a check is due; if so, the next one follows after `period`.
-    pub(super) fn is_due(&mut self, now: Time, period: Span) -> bool {
-        let is_due = now >= self.next_check;
-        if is_due {
-            self.next_check = now + period;
+    /// Whether a check is due; if so, the next one follows after a heartbeat.
+    pub(super) fn is_due(&mut self, common: &Common) -> bool {
+        if common.now < self.next_check {
+            return false;
         }
-        is_due
+        let period = common.config.heartbeat;
+        for pause in &mut self.pauses {
+            pause.checks += 1;
+        }
+        self.pauses.retain(|pause| pause.checks * period.0 < common.config.leader_timeout.0);
+        let delay = common.now.since(self.next_check);
+        if delay >= period {
+            self.pauses.push(Pause { length: delay, checks: 0 });
+        }
+        self.next_check = common.now + period;
+        true
+    }
+
+    /// Extends a timeout by the recent pauses.
+    fn with_pauses(&self, timeout: Span) -> Span {
+        Span(timeout.0 + self.pauses.iter().map(|pause| pause.length.0).sum::<u64>())
     }
 
     /// Whether the own replica has enough entries to apply.
@@ -77,7 +105,7 @@ impl Health {
     }
 
     fn history_hangs(&self, now: Time, timeout: Span) -> bool {
-        let patience = HISTORY_PATIENCE.max(Span(4 * timeout.0));
+        let patience = self.with_pauses(HISTORY_PATIENCE.max(Span(4 * timeout.0)));
         self.history.is_some_and(|(_, since)| now.since(since) >= patience)
     }
 
@@ -103,8 +131,9 @@ impl Health {
         // better off, and an election would have to wait for the disks, too. If the others' disks work, everything
         // proposed is soon chosen, because the own disk's backlog is limited.
         let others_write = replication.in_flight() == 0;
-        let log_disk_stalls = replication.disk_stalled_for(now) >= timeout;
-        if !replication.followers.hears_quorum(&common.membership, common) {
+        let patience = self.with_pauses(timeout);
+        let log_disk_stalls = replication.disk_stalled_for(now) >= patience;
+        if !replication.followers.hears_quorum(&common.membership, patience, now) {
             Some(StepDown::NoQuorum)
         } else if others_write && log_disk_stalls {
             Some(StepDown::LogDiskStalled)

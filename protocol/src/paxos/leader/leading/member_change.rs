@@ -304,7 +304,12 @@ fn is_admitted(follower: &Follower, members: &Members, replication: &Replication
 
 /// Whether these members are valid, and majorities of them and of the present ones have responded lately.
 fn can_be_chosen(next: &Members, replication: &Replication, common: &Common) -> bool {
-    next.check().is_ok() && replication.followers.hears_quorum(&common.membership.with(next.clone()), common)
+    next.check().is_ok()
+        && replication.followers.hears_quorum(
+            &common.membership.with(next.clone()),
+            common.config.leader_timeout,
+            common.now,
+        )
 }
 
 fn answer_order(origin: Origin, result: MembersResult, cx: &mut Context<'_>) {

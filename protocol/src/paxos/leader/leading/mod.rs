@@ -257,7 +257,7 @@ impl Leading {
             return next;
         }
         self.go_on_changing_members(cx);
-        if self.health.is_due(now, cx.common.config.heartbeat) {
+        if self.health.is_due(cx.common) {
             cx.effects.timer(Timer::LeaderQuorumCheck);
             if let Some(until) = self.health.step_down(&mut self.replication, cx) {
                 return Next::Follow { until, tell: false };
