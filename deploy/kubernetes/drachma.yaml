@@ -85,7 +85,7 @@ spec:
         # An empty volume may belong to a founder, to a node that has lost its disk, or to a new node. Only an operator knows
         # which, and prepares it in this container. The mark is on the volume, so it is lost with the data.
         - name: prepare
-          image: &image localhost/drachma:0.3.0
+          image: &image localhost/drachma:0.4.0-dev
           command:
             - bash
             - -c
