@@ -460,7 +460,7 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	for _, r := range seen() {
 		sent = append(sent, r.Method+" "+r.URL.Path[2:])
 	}
-	for path, methods := range load[struct{ Paths map[string]map[string]any }]("../../crates/http/openapi.json").Paths {
+	for path, methods := range load[struct{ Paths map[string]map[string]any }]("../../services/http/openapi.json").Paths {
 		for method := range methods {
 			if !regexp.MustCompile(`health|session|openapi|problems`).MatchString(path) {
 				documented = append(documented, strings.ToUpper(method)+" "+regexp.MustCompile(`{\w+}`).ReplaceAllString(path, "x"))

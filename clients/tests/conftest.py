@@ -96,7 +96,7 @@ def java(project: Path, sources: list[str]) -> list[list[str | Path]]:
     # The generator's own archive contains Jackson, and all annotations but one.
     jar = Path(generator.origin).with_name("openapi-generator.jar")
     generate = blocks("docs/guides/generate-a-client.md", "sh").replace("openapi-generator-cli", f"java -jar {jar}")
-    (project / "openapi.json").symlink_to(ROOT / "crates/http/openapi.json")
+    (project / "openapi.json").symlink_to(ROOT / "services/http/openapi.json")
     run("bash", "-ec", generate, cwd=project)
     missing = (
         "package javax.annotation; public @interface Generated { String value(); String date(); String comments(); }"

@@ -131,9 +131,37 @@ fn commands_do_not_import_the_command_line() {
     assert!(!imported("commands", "cli"), "src/commands imports src/cli; move what both need out of src/cli");
 }
 
-/// The folders in `crates/`.
+/// The folders of the packages in `crates/` and `services/`, and that of the configuration.
 fn libraries() -> Vec<PathBuf> {
-    fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path()).collect()
+    let entries = ["crates", "services"].into_iter().flat_map(|folder| fs::read_dir(root().join(folder)).unwrap());
+    entries.map(|entry| entry.unwrap().path()).chain([root().join("actors/config")]).collect()
+}
+
+/// The top folders, from the tools down to the foundations.
+const LAYERS: [&str; 8] = ["verification", "bench", "src", "services", "clients", "actors", "protocol", "crates"];
+
+/// The position in [`LAYERS`] of the package in this folder.
+fn layer(package: &Path) -> usize {
+    let sources = package.join("src");
+    let position = LAYERS.iter().position(|layer| sources.starts_with(root().join(layer)));
+    position.unwrap_or_else(|| panic!("{} is in no layer", package.display()))
+}
+
+#[test]
+fn the_top_folders_import_in_one_direction() {
+    let mut edges = 0;
+    for package in packages() {
+        let folder = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
+        for dependency in package["dependencies"].as_array().unwrap() {
+            if dependency["kind"] != "dev"
+                && let Some(other) = dependency["path"].as_str()
+            {
+                assert!(layer(folder) <= layer(Path::new(other)), "{} depends on {other}", folder.display());
+                edges += 1;
+            }
+        }
+    }
+    assert!(edges > 50, "only {edges} dependencies were found");
 }
 
 const BUILD: &str = "--edges=normal,build";
@@ -162,10 +190,6 @@ fn crates_depend_only_on_what_is_below_them() {
     let trees = dependencies("--workspace", BUILD);
     let uses = |package: &str, other: &str| trees[package].iter().any(|line| name(line) == other);
     assert!(uses("drachma-bench", "drachma") && uses("drachma", "tokio"), "the dependencies are found");
-    for library in libraries() {
-        let package = format!("drachma-{}", library.file_name().unwrap().display());
-        assert!(!uses(&package, "drachma"), "{package} depends on the root crate");
-    }
     // An application compiles no engine, and an edit of the engine rebuilds none of these.
     for package in ["client", "payments", "framing", "tls", "formats", "workload", "trace", "backup"] {
         assert!(!uses(&format!("drachma-{package}"), "drachma-protocol"), "{package} depends on the engine");
@@ -220,13 +244,16 @@ fn tools_and_tests_add_no_features_to_dependencies_of_the_root_package() {
     assert!(changed.is_empty(), "enable the features of tools and tests for the root package, too: {changed:#?}");
 }
 
-/// The targets of all packages, as `cargo metadata` describes them.
-fn targets() -> Vec<serde_json::Value> {
+/// The packages of the workspace, as `cargo metadata` describes them.
+fn packages() -> Vec<serde_json::Value> {
     let arguments = ["metadata", "--no-deps", "--format-version=1"];
     let output = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let packages = metadata["packages"].as_array().unwrap();
-    packages.iter().flat_map(|package| package["targets"].as_array().unwrap().clone()).collect()
+    metadata["packages"].as_array().unwrap().clone()
+}
+
+fn targets() -> Vec<serde_json::Value> {
+    packages().iter().flat_map(|package| package["targets"].as_array().unwrap().clone()).collect()
 }
 
 #[test]

@@ -332,7 +332,7 @@ test("every request of the OpenAPI document has a method", async (t) => {
     ...[d.closePeriod("x", { before: "" }), d.closing("x")],
   ]);
   const sent = seen.map(({ request }) => `${request.method} ${request.url!.slice(2).split("?")[0]}`);
-  const paths: Record<string, object> = JSON.parse(readFileSync("../../crates/http/openapi.json", "utf8")).paths;
+  const paths: Record<string, object> = JSON.parse(readFileSync("../../services/http/openapi.json", "utf8")).paths;
   const documented = Object.entries(paths)
     .filter(([path]) => !/health|session|openapi|problems/.test(path))
     .flatMap(([path, methods]) =>

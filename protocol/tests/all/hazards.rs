@@ -27,9 +27,9 @@ fn check(title: &str) -> usize {
     for folder in [
         "protocol/src",
         "protocol/tests",
-        "crates/admin/src",
-        "crates/backup/src",
-        "crates/http/src",
+        "services/admin/src",
+        "services/backup/src",
+        "services/http/src",
         "crates/payments/src",
         "crates/trace/src",
         "crates/types/src",

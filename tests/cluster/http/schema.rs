@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::api::Reply;
 
 static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("../../../crates/http/openapi.json")).unwrap());
+    LazyLock::new(|| serde_json::from_str(include_str!("../../../services/http/openapi.json")).unwrap());
 
 fn resolve(value: &Value) -> &Value {
     value["$ref"].as_str().map_or(value, |target| DOCUMENT.pointer(&target[1..]).unwrap())

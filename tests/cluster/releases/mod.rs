@@ -55,7 +55,7 @@ const OVERDUE: &str = "overdue";
 const MOVE: &str = "shard move s2 g3";
 
 /// Generated files, of which a release has copies under the same names.
-const OPENAPI: &str = "crates/http/openapi.json";
+const OPENAPI: &str = "services/http/openapi.json";
 const VECTORS: &str = "docs/reference/test-vectors.json";
 const NAMED_VECTORS: &str = "docs/reference/named-vectors.json";
 /// `protocol/tests/all/peers.rs` checks the copies of this one.

@@ -1,4 +1,4 @@
-//! A backup in memory, in the real format. `crates/backup` does the same with a store.
+//! A backup in memory, in the real format. `services/backup` does the same with a store.
 
 use bytes::Bytes;
 use drachma_protocol::format::STREAM;
