@@ -1,23 +1,49 @@
 #!/usr/bin/env bash
-# Builds the fuzzers and runs them, one on each processor: verification/fuzz/run.sh [SECONDS] [TARGET...]
+# Builds the fuzzers and runs them, one on each processor.
 #
-# Without arguments every target runs for ten minutes. It starts with a copy of the corpus in git, and stores new inputs in the
-# build directory, where the next run continues. Findings are written to verification/fuzz/artifacts/TARGET/; the script then ends with
-# status 1, after all targets have run. So it does if a fuzzer has tried no new input.
-# Needs a stable toolchain and a C++ compiler. With a nightly one and cargo-fuzz,
+#   verification/fuzz/run.sh [SECONDS] [TARGET...]   fuzzes; by default every target, for ten minutes
+#   verification/fuzz/run.sh unpack [TARGET...]      extracts corpus/TARGET.tar.gz to the folder corpus/TARGET
+#   verification/fuzz/run.sh pack [TARGET...]        replaces that archive with the folder's files; needs GNU tar
+#
+# A fuzzer starts with the inputs of its archive, and stores new ones in the build directory, where the next run
+# continues. Findings are written to verification/fuzz/artifacts/TARGET/. After all targets have run, the script ends
+# with status 1 if there is a finding, or if a fuzzer has tried no new input.
+# Needs a stable toolchain and a C++ compiler. With a nightly one and cargo-fuzz, and after `unpack`,
 # `cargo fuzz run --fuzz-dir verification/fuzz --features coverage TARGET` adds the address sanitizer.
 set -euo pipefail
 cd "$(dirname "$0")"
 
-seconds=${1:-600}
+action=${1:-600}
 shift || true
 all=($(basename -s .rs targets/*.rs))
 targets=("${@:-${all[@]}}")
-usage() { echo "$1; usage: verification/fuzz/run.sh [SECONDS] [TARGET...]" >&2; exit 2; }
-[[ $seconds =~ ^[1-9][0-9]*$ ]] || usage "SECONDS must be a positive number, got '$seconds'"
+usage() { echo "$1; usage: verification/fuzz/run.sh [SECONDS|unpack|pack] [TARGET...]" >&2; exit 2; }
+[[ $action =~ ^([1-9][0-9]*|unpack|pack)$ ]] || usage "SECONDS must be a positive number, got '$action'"
 for target in "${targets[@]}"; do
   [ -e "targets/$target.rs" ] || usage "unknown target '$target'; expected one of ${all[*]}"
 done
+
+unpack() { # TARGET [FOLDER]
+  local folder=${2:-corpus/$1}
+  mkdir -p "$folder" && tar -xzmf "corpus/$1.tar.gz" -C "$folder"
+}
+
+# The same inputs give the same archive, whatever their dates, owners and permissions.
+pack() { # TARGET
+  [ -d "corpus/$1" ] || usage "the corpus of '$1' is not unpacked"
+  LC_ALL=C ls "corpus/$1" |
+    tar -c --format=ustar --mtime=@0 --owner=0 --group=0 --numeric-owner --mode=644 -C "corpus/$1" -T - |
+    gzip -9n >"corpus/$1/.archive"
+  mv "corpus/$1/.archive" "corpus/$1.tar.gz"
+  rm -r "corpus/$1"
+}
+
+if [[ $action == *pack ]]; then
+  for target in "${targets[@]}"; do "$action" "$target"; done
+  exit
+fi
+
+seconds=$action
 host=$(rustc -vV | sed -n 's/^host: //p')
 build=${CARGO_TARGET_DIR:-$PWD/../../target}/fuzzers
 
@@ -30,8 +56,9 @@ RUSTFLAGS="--cfg fuzzing $(echo $coverage)" CARGO_TARGET_DIR=$build \
 
 fuzz() { # TARGET
   local target=$1 log=$build/$1.log
-  mkdir -p "$build/corpus/$target" "artifacts/$target"
-  nice -n 19 "$build/$host/fuzz/$target" "$build/corpus/$target" "corpus/$target" -max_total_time="$seconds" \
+  mkdir -p "artifacts/$target"
+  unpack "$target" "$build/corpus/$target" || return 1
+  nice -n 19 "$build/$host/fuzz/$target" "$build/corpus/$target" -max_total_time="$seconds" \
     -max_len=4096 -len_control=0 -timeout=20 -rss_limit_mb=2048 -artifact_prefix="artifacts/$target/" >"$log" 2>&1 || {
     printf '%-14s FAILED, see %s\n%s\n' "$target" "$log" "$(grep -a -A 2 panicked "$log" || tail -n 20 "$log")"
     return 1
@@ -46,6 +73,6 @@ fuzz() { # TARGET
   fi
   printf '%-14s %s\n' "$target" "$(tail -n 1 "$log")"
 }
-export -f fuzz
+export -f fuzz unpack
 export build host seconds
 printf '%s\n' "${targets[@]}" | xargs -n 1 -P "$(nproc)" bash -c 'fuzz "$0"' || exit 1

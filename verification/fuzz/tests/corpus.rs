@@ -1,9 +1,11 @@
 //! Every input of the corpus still passes, unchanged and with a few bytes changed: a short fuzzing run without a
 //! fuzzer.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::panic::catch_unwind;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 
 use drachma_fuzz::Checked;
@@ -40,6 +42,19 @@ const HISTORY_BYTES: usize = 2048;
 
 /// The minimum number of inputs in each corpus that reach their target's last checks.
 const FULLY_CHECKED: usize = 3;
+
+/// The inputs in a corpus archive, by file name.
+fn unpack(archive: &Path) -> BTreeMap<String, Vec<u8>> {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let status = Command::new("tar").arg("-xzmf").arg(archive).current_dir(&folder).status().expect("tar is installed");
+    assert!(status.success(), "cannot unpack {}", archive.display());
+    let mut inputs = BTreeMap::new();
+    for entry in fs::read_dir(&folder).expect("the unpacked corpus") {
+        let entry = entry.expect("a file");
+        inputs.insert(entry.file_name().display().to_string(), fs::read(entry.path()).expect("a readable file"));
+    }
+    inputs
+}
 
 /// Inserts, removes or changes up to four bytes.
 fn change(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
@@ -94,19 +109,16 @@ fn the_corpus_passes_as_it_is_and_changed() {
     assert_eq!(TARGETS.len(), fuzzers, "every fuzzer's corpus is replayed");
     let mut stale = Vec::new();
     for (name, target) in TARGETS {
-        let mut files: Vec<_> =
-            fs::read_dir(corpus.join(name)).expect("a corpus").map(|entry| entry.expect("a file").path()).collect();
-        files.sort();
-        assert!(files.len() > 20, "{name} has a corpus");
+        let inputs = unpack(&corpus.join(format!("{name}.tar.gz")));
+        assert!(inputs.len() > 20, "{name} has a corpus");
         let mut fully_checked = 0;
-        for (number, file) in files.iter().enumerate() {
-            println!("{}", file.display());
-            let bytes = fs::read(file).expect("it can be read");
-            fully_checked += usize::from(target(&bytes) == Checked::Fully);
+        for (number, (file, bytes)) in inputs.iter().enumerate() {
+            println!("{name}: {file}");
+            fully_checked += usize::from(target(bytes) == Checked::Fully);
             // The same changes in every run; the fuzzers try others.
-            target(&change(&bytes, &mut Rng::new(number as u64)));
+            target(&change(bytes, &mut Rng::new(number as u64)));
         }
-        println!("{name}: {fully_checked} of {} inputs reach the last checks", files.len());
+        println!("{name}: {fully_checked} of {} inputs reach the last checks", inputs.len());
         if fully_checked < FULLY_CHECKED {
             stale.push(name);
         }
