@@ -1,20 +1,15 @@
 //! Drachma's binary as a library: the command line and clusters of local node processes.
 //!
-//! `main.rs` only calls [`cli::main`]. The load generator and the tests use [`local::LocalCluster`].
+//! `main.rs` only calls [`program::main`]. The load generator and the tests use [`local::LocalCluster`].
 
 // These macros panic if the reader of the output has gone away; `output` does not.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod cli;
-pub mod commands;
-pub mod exit;
-mod files;
-pub mod globals;
+mod commands;
 pub mod id;
 pub mod local;
 pub mod named;
-pub mod output;
-pub mod progress;
+pub mod program;
 pub mod run;
 pub mod shell;
-pub mod target;

@@ -10,11 +10,13 @@ use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, Operation, Reason, Reply};
 use drachma_protocol::time::{Date, Dated};
 
-use super::Context;
-use super::level::{LevelArgs, Requests, Unread};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::cli::Context;
+use crate::cli::action::{Action, Needs};
+use crate::cli::advice::{no_account, not_read};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::level::{LevelArgs, Requests, Unread};
+use crate::cli::output::{self, Format};
 use crate::named::{LedgerArg, Target, rows};
-use crate::output::{self, Format};
 
 /// `drachma balance`.
 #[derive(Args, Clone, Debug)]
@@ -31,6 +33,13 @@ pub struct BalanceArgs {
     /// How consistent
     #[command(flatten)]
     pub at: LevelArgs,
+}
+
+impl BalanceArgs {
+    pub(crate) fn action(self) -> Result<Action, Failure> {
+        self.ledger.check(&self.accounts).map_err(Failure::usage)?;
+        Ok(Action::connected(Needs::Data, async move |context, _| balance(context, &self).await))
+    }
 }
 
 /// Reads the balance of one account, or of several as a consistent snapshot. For a single account, standard output has
@@ -135,24 +144,4 @@ fn show(context: &Context, args: &BalanceArgs, rows: Vec<named::Balance>) -> Out
         ));
     }
     Ok(Exit::Done)
-}
-
-/// The failure of a read without a response.
-pub(super) fn not_read(ids: &[AccountId], status: Status) -> Failure {
-    let named = match ids {
-        [id] => format!("account {id}"),
-        ids => format!("one of the accounts {}", output::list(ids)),
-    };
-    match status {
-        Status::Denied => super::rights::denied(format!("read {named}")),
-        Status::Unavailable => {
-            Failure::unavailable(format!("unavailable: the group of {named} has no majority of running nodes"))
-                .hint("`drachma status` shows which nodes are down")
-        }
-        _ => Failure::unavailable(format!("timed out reading {named}")).hint("a longer --timeout may help"),
-    }
-}
-
-pub(super) fn no_account(id: AccountId) -> Failure {
-    Failure::failed(format!("account {id} does not exist"))
 }

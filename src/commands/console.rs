@@ -8,14 +8,15 @@ use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_client::{Identity, Options};
 use drachma_http::{Access, Front};
-use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use super::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::globals::Globals;
+use tempfile::TempDir;
+
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell, Format};
 use crate::local::temporary_directory;
-use crate::output::{self, Cell, Format};
 
 /// `drachma console`.
 #[derive(Args, Clone, Debug)]

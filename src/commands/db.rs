@@ -9,10 +9,9 @@ use drachma_protocol::message::operator::{AccountsCall, KeysCall, OperatorAnswer
 use drachma_protocol::model::{Balance, Key, Value};
 use serde::Serialize;
 
-use super::{Context, text};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format, Object};
-use crate::target;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell, Format, Object};
+use crate::cli::{Context, target, text};
 
 /// `drachma db`.
 #[derive(Args, Clone, Debug)]

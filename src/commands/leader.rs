@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use drachma_admin::{Error, leader, placement};
 use drachma_protocol::ids::{GroupId, NodeId};
 
-use super::{Context, advice};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell};
+use crate::cli::{Context, advice};
 
 /// `drachma leader`.
 #[derive(Args, Clone, Copy, Debug)]

@@ -4,9 +4,9 @@ use drachma_config::Node;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
-use super::Context;
-use crate::exit::{Exit, Outcome};
-use crate::output::{self, Cell};
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Outcome};
+use crate::cli::output::{self, Cell};
 
 const HEADERS: [&str; 8] = ["node", "kind", "count", "per_s", "refused", "p50_us", "p99_us", "max_us"];
 
@@ -20,7 +20,7 @@ pub async fn performance(context: &Context) -> Outcome {
     let nodes = &context.topology().nodes;
     let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::Performance(NoArguments {}));
     let answers = context.ask_all(nodes.iter().map(call).collect());
-    let (answers, work) = tokio::join!(answers, super::status::background_work(context));
+    let (answers, work) = tokio::join!(answers, crate::cli::background::background_work(context));
     for (node, answer) in nodes.iter().zip(answers) {
         let Ok(OperatorAnswer::Performance(performance)) = answer else {
             output::remark(format!("{} does not respond", node.id));

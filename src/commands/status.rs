@@ -7,16 +7,16 @@ use clap::Args;
 use drachma_admin::health::{Health, Reports};
 use drachma_admin::placement::Overview;
 use drachma_admin::replicas::{self, Absence, Group, Replica};
-use drachma_admin::shard::describe;
-use drachma_admin::{Admin, Role, Standing, node};
+use drachma_admin::{Role, Standing, node};
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{LeaderPhase, MoveStatus, NodeStatus};
+use drachma_protocol::message::operator::{LeaderPhase, NodeStatus};
 use drachma_protocol::model::Members;
 
-use super::{Context, health, outlook};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
+use crate::cli::background::moves;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::{Context, advice, outlook};
 
 /// `drachma status`.
 #[derive(Args, Clone, Copy, Debug)]
@@ -91,11 +91,11 @@ async fn show_replicas(context: &Context) -> Outcome {
     if let Some((lowest, known)) = levels.min().zip(nodes.values().map(|status| status.known_level).max())
         && lowest < known
     {
-        output::remark(super::upgrade::unfinished(known));
+        output::remark(crate::cli::advice::unfinished(known));
     }
     hints(context, &groups, &nodes).await.into_iter().for_each(output::remark);
     placement.and_then(|group| growth_hint(&group, nodes.keys().copied())).into_iter().for_each(output::remark);
-    health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
+    advice::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {
         output::remark(format!(
             "warning: the placement group is down ({}); {}",
@@ -125,31 +125,9 @@ fn report_outages(groups: &[Group], reports: &Reports, format: Format) -> Exit {
     let mut exit = Exit::Done;
     for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
         let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why)));
-        exit = failure.hint(super::recover::RUNBOOK).report(format);
+        exit = failure.hint(crate::cli::advice::RUNBOOK).report(format);
     }
     exit
-}
-
-/// The moves in progress, as each replica reports them.
-async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
-    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(describe::remark).collect();
-    drachma_admin::shard::moves(admin).await.into_iter().map(|(at, moves)| (at, remarks(moves))).collect()
-}
-
-/// The work that groups do besides serving requests, a line each: moves, and learners that catch up.
-pub(super) async fn background_work(context: &Context) -> Vec<String> {
-    let admin = &context.admin();
-    let (groups, moves) = tokio::join!(replicas::of_all_groups(admin), moves(admin));
-    let moves =
-        moves.into_iter().flat_map(|((_, group), moves)| moves.into_iter().map(move |it| format!("{group}: {it}")));
-    let learners = groups.iter().flat_map(|group| {
-        let joining = group.replicas.iter().filter(|replica| matches!(replica.standing, Standing::Joining(_)));
-        joining.map(|replica| match group.lag(replica.node) {
-            Some(lag) => format!("{}: {} is a learner, {lag} entries behind", group.id, replica.node),
-            None => format!("{}: {} is a learner, and does not respond", group.id, replica.node),
-        })
-    });
-    moves.chain(learners).collect()
 }
 
 /// The command that replaces a node that is down, if possible by one of its zone. A group without a leader cannot replace any.

@@ -1,21 +1,22 @@
 //! `drachma transfer` and its subcommands; `transfer list` is in `lists`.
 
 use clap::{Args, Subcommand};
-use drachma_client::{Answer, Status, WithLevel};
-use drachma_formats::json::{self, Conflict, Optional};
+use drachma_client::{Answer, Status};
+use drachma_formats::json::Optional;
 use drachma_formats::literals::Written;
 use drachma_formats::transaction::fields::{EarlierFields, OneName, PostFields, TransferFields, VoidFields};
 use drachma_formats::transaction::{Draft, NameFields, Step};
-use drachma_protocol::ids::{TransferId, TxnId};
-use drachma_protocol::model::{Operation, Outcome as Settled, Transaction};
+use drachma_protocol::ids::TransferId;
+use drachma_protocol::model::Operation;
 
-use super::level::{LevelArgs, Requests};
-use super::lists::ListArgs;
-use super::verdict::{blame, exit, verdict};
-use super::{Context, lists, payment, rights, txn};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::cli::action::{Action, Needs};
+use crate::cli::exit::{Failure, Outcome};
+use crate::cli::level::{LevelArgs, Requests};
+use crate::cli::lists::{self, ListArgs};
+use crate::cli::raw::{alone, row, told};
+use crate::cli::verdict::exit;
+use crate::cli::{Context, output, payment, rights};
 use crate::named::request::Request;
-use crate::output;
 
 /// `drachma transfer`.
 #[derive(Args, Clone, Debug)]
@@ -74,6 +75,11 @@ enum TransferCommand {
 }
 
 impl TransferArgs {
+    pub(crate) fn action(self) -> Result<Action, Failure> {
+        self.check().map_err(Failure::usage)?;
+        Ok(Action::connected(Needs::Data, async move |context, _| transfer(context, &self).await))
+    }
+
     /// Its step in a transaction. A post or a void gets this id if it has none.
     ///
     /// # Errors
@@ -149,76 +155,4 @@ pub(crate) async fn transfer(context: &Context, args: &TransferArgs) -> Outcome 
     let done = requests.transfer(transfer).await?;
     rights::explain(context, done.answer.status, &[operation]).await;
     told(context, &requests, txn, &done).await
-}
-
-/// Sends a single operation under its own id.
-pub(super) async fn alone(context: &Context, at: &LevelArgs, txn: TxnId, operation: Operation) -> Outcome {
-    let requests = Requests::open(context, at)?;
-    let transaction = Transaction::new(txn.id, Vec::new(), vec![operation]);
-    let WithLevel { answer: done, level_met } = txn::carry_out(&requests, &transaction).await?;
-    let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
-    told(context, &requests, txn, &WithLevel { answer, level_met }).await
-}
-
-/// Reports the outcome, and how to get a final answer if it is unknown.
-async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId, done: &WithLevel<Answer>) -> Outcome {
-    let (TxnId { id, first }, exit) = (txn, exit(done.answer.status));
-    let blame = blame(context, txn, done.answer.status).await;
-    output::outcome(context.format, [json::Outcome { blame, ..row(id, &done.answer, requests.met(done.level_met)) }])?;
-    explain_conflict(id, done.answer.status);
-    if exit == Exit::Unavailable {
-        output::remark("No final answer; `drachma health` may show why.");
-        output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
-        output::remark(format!("  drachma lookup {id} --at {first} --cancel"));
-    }
-    if exit == Exit::Done && done.answer.status == Status::Accepted {
-        output::remark("Accepted, not final yet. To see the outcome:");
-        output::remark(format!("  drachma lookup {id} --at {first}"));
-    }
-    Ok(requests.exit(exit, done.level_met || done.answer.status == Status::Denied))
-}
-
-/// The row for the outcome of a write.
-pub(super) fn row(id: TransferId, answer: &Answer, level_met: Optional<bool>) -> json::Outcome {
-    let mut row = json::Outcome::new(id, verdict(answer.status), answer.replayed, answer.attempts);
-    if let Status::IdConflict(other) = answer.status {
-        let other = verdict(other.map_or(Status::Unknown, Status::from));
-        row.conflict.0 = Some(Conflict { other_outcome: other.outcome, other_reason: other.reason });
-    }
-    json::Outcome { level_met, ..row }
-}
-
-/// Explains an id conflict on standard error, and what to do.
-pub(super) fn explain_conflict(id: TransferId, status: Status) {
-    let Status::IdConflict(other) = status else { return };
-    let became = match other {
-        Some(Settled::Committed) => "it was committed".to_owned(),
-        Some(Settled::Rejected(reason)) => format!("it was rejected: {reason}"),
-        None => "its outcome is not known yet; `drachma lookup` shows it".to_owned(),
-    };
-    output::remark(format!("id {id} belongs to another transfer; {became}. This one did not take effect."));
-    output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use drachma_protocol::model::Reason;
-
-    #[test]
-    fn every_outcome_has_its_exit_status() {
-        let of = |status| {
-            let row = row(TransferId(255), &Answer { status, replayed: false, attempts: 2 }, Optional(None));
-            (output::json(&row).unwrap(), exit(status).status())
-        };
-        let id = "\"id\":\"000000000000000000000000000000ff\"";
-        assert_eq!(of(Status::Committed), (format!("{{{id},\"outcome\":\"committed\",\"attempts\":2}}"), 0));
-        let rejected = format!("{{{id},\"outcome\":\"rejected\",\"reason\":\"exceeds_credits\",\"attempts\":2}}");
-        assert_eq!(of(Status::Rejected(Reason::ExceedsCredits)), (rejected, 1));
-        assert_eq!(of(Status::Accepted), (format!("{{{id},\"outcome\":\"accepted\",\"attempts\":2}}"), 0));
-        let conflict = format!("{{{id},\"outcome\":\"id_conflict\",\"attempts\":2,\"other_outcome\":\"unknown\"}}");
-        assert_eq!(of(Status::IdConflict(None)), (conflict, 6));
-        assert_eq!(of(Status::Unavailable).1, 3);
-        assert_eq!(of(Status::Unknown).1, 3);
-    }
 }

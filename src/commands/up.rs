@@ -1,27 +1,30 @@
 //! `drachma up` and `drachma down`: runs every node of the configuration as a process on this machine.
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_actors::storage;
 use drachma_admin::count;
+use drachma_client::Client;
 use drachma_client::books::Books;
-use drachma_client::{Client, ClientError};
 use drachma_config::address::split;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::LedgerDefinition;
 
-use super::context::warn;
-use super::{block_on, data_dir, settings, users};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::globals::Globals;
+use crate::cli::confirm::confirm;
+use crate::cli::context::warn;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::startup::{READY, bring_up};
+use crate::cli::{block_on, data_dir, settings, users};
+use crate::commands::down::started_in;
 use crate::local::{DirectoryLock, LocalCluster, LocalOptions, Variant, data, http_port, ports};
-use crate::output::{self, Cell, Format};
 
 /// `drachma up`.
 #[derive(Args, Clone, Debug)]
@@ -49,9 +52,6 @@ pub struct UpArgs {
     #[arg(long, value_name = "NAME", value_parser = drachma_config::zone, requires = "join")]
     pub zone: Option<String>,
 }
-
-/// The longest time for the nodes to recover their logs and for the groups to elect leaders.
-pub(super) const READY: Duration = Duration::from_secs(60);
 
 /// Starts the cluster; runs until interrupted, unless detached.
 ///
@@ -197,38 +197,6 @@ fn ports_are_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
     ))
 }
 
-/// Stops every node started by `up`, whatever the current configuration is.
-///
-/// # Errors
-/// Exit status 3 if there is none.
-pub fn down(globals: &Globals) -> Outcome {
-    let data = started_in(globals)?;
-    let _lock = DirectoryLock::wait(&data)?;
-    let mut cluster = LocalCluster::started_in(data)?;
-    let running = cluster.running();
-    cluster.stop_all()?;
-    let rows: Vec<Vec<Cell>> = running.iter().map(|node| vec![Cell::text(node), Cell::text("stopped")]).collect();
-    output::print(globals.output, &["node", "state"], &rows)?;
-    Ok(Exit::Done)
-}
-
-/// The data directory, even if the rest of the configuration is invalid.
-fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
-    if let Some(data) = &globals.data {
-        return Ok(data.clone());
-    }
-    let error = match Settings::load(globals.config.as_deref()) {
-        Ok(settings) => return Ok(settings.data_dir().to_owned()),
-        Err(error) => error,
-    };
-    let text = drachma_formats::text_file::read(Path::new(&error.origin)).unwrap_or_default();
-    let named = text.parse::<toml::Table>().ok().and_then(|table| {
-        let directory = table.get("cluster")?.get("data_dir")?.as_str()?;
-        Some(PathBuf::from(directory))
-    });
-    named.ok_or_else(|| Failure::from(error).hint("`drachma down --data DIR` needs no configuration"))
-}
-
 /// Ensures that every directory is formatted, and reports what was found.
 fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure> {
     let found = data::inspect(cluster.settings(), cluster.data())?;
@@ -261,17 +229,6 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     Ok(OldData::Kept)
 }
 
-/// Asks the user to confirm something that cannot be undone.
-pub(super) fn confirm(deed: &str) -> Result<(), Failure> {
-    if !io::stdin().is_terminal() {
-        return Err(Failure::usage(deed).hint("add --yes to confirm"));
-    }
-    output::remark(format!("{deed}; type `yes` to continue"));
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if answer.trim() == "yes" { Ok(()) } else { Err(Failure::usage("not confirmed: nothing was changed")) }
-}
-
 /// A node that has lost its disk must not vote as if it had promised nothing (hazard S25).
 fn partly(root: &Path, found: &data::Inventory) -> Failure {
     Failure::usage(format!(
@@ -285,32 +242,6 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
          docs/guides/replace-a-disk.md; if a group has lost its majority, docs/guides/recover.md. \
          To delete everything and start over, use `drachma up --fresh`",
     )
-}
-
-pub(super) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), Failure> {
-    let end = Instant::now() + patience;
-    let left = || end.saturating_duration_since(Instant::now());
-    let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();
-    cluster.start_all()?;
-    for node in cluster.local_nodes() {
-        cluster.wait_ready(node, left()).await?;
-    }
-    // A refused identity would otherwise look like a group without a leader.
-    if let Err(error @ ClientError::Identity(_)) = Client::connect(cluster.client_options(Some(left()))).await {
-        return Err(
-            Failure::usage(error).hint("`drachma cert user owner` renews owner.pem; --identity names another file")
-        );
-    }
-    for group in groups {
-        if !cluster.wait_leaders(&[group], left()).await {
-            let logs = cluster.data().join("*.log");
-            return Err(Failure::unavailable(format!("{group} has elected no leader in time; see {}", logs.display())));
-        }
-    }
-    if !cluster.wait_placement(None, left()).await {
-        output::remark("warning: the placement group has no leader; requests are not affected. See `drachma health`");
-    }
-    Ok(())
 }
 
 /// Names the sample's ledger `demo`, so that the first payment over HTTP is one request. Returns whether that payment can commit.

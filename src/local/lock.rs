@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use drachma_actors::storage::private;
 
 use super::LocalError;
-use crate::output;
+use crate::cli::output;
 
 /// The exclusive use of a data directory, until this is dropped or the process ends. Nodes do not take it.
 #[derive(Debug, Default)]

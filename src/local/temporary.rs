@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use tempfile::{Builder, TempDir};
 
-use crate::exit::Failure;
+use crate::cli::exit::Failure;
 
 /// Creates an empty directory that is deleted when the value is dropped. Only its owner has access (mode 0700), because
 /// it will hold a cluster's data and keys.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
+
 use tempfile::TempDir;
 
 use super::{LocalCluster, LocalError, LocalOptions, temporary_directory};

@@ -9,7 +9,7 @@ use drachma_formats::run_file::{Action, Scenario};
 use drachma_protocol::ids::AccountId;
 
 use super::request;
-use crate::exit::Failure;
+use crate::cli::exit::Failure;
 
 /// The ledgers of a scenario's named rows.
 #[derive(Debug, Default)]

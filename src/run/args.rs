@@ -54,7 +54,7 @@ pub struct RunArgs {
     #[arg(long)]
     pub step: bool,
     /// Record all requests and responses in this file, for `drachma verify`
-    #[arg(long, value_name = "FILE", value_parser = crate::files::local())]
+    #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
     pub history: Option<PathBuf>,
 }
 

@@ -6,14 +6,14 @@ use drachma_client::{Client, ClientError, Identity};
 use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::quorum::Quorum;
+
 use tempfile::TempDir;
 
 use super::plan::Plan;
-use crate::commands::{connect, identity};
-use crate::exit::Failure;
-use crate::globals::Globals;
+use crate::cli::exit::Failure;
+use crate::cli::globals::Globals;
+use crate::cli::{connect, identity, output};
 use crate::local::{LocalCluster, LocalOptions, data, temporary_directory};
-use crate::output;
 
 /// The longest time for a node to start or to catch up, and for a group to elect a leader.
 const START: Duration = Duration::from_secs(120);

@@ -24,8 +24,8 @@ use super::plan::Plan;
 use super::report::{Report, RowLine};
 use super::step::Choice;
 use super::summary::Stats;
-use crate::exit::{self, Exit, Failure};
-use crate::output;
+use crate::cli::exit::{self, Exit, Failure};
+use crate::cli::output;
 use crate::shell::Shell;
 
 /// Maximum number of printed differences from the expectation.

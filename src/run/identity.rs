@@ -13,6 +13,7 @@ use drachma_client::books::{AccountRef, Amount, LedgerRef, Leg, Payment, Quantit
 use drachma_formats::run_file::{Action, Row, Scenario};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Operation, Pend, PostPending, Subject, Transaction, Transfer, VoidPending};
+
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::named::request;

@@ -21,8 +21,8 @@ use std::process::ExitCode;
 
 pub use args::{Deadline, EXIT, RunArgs};
 
-use crate::exit::{self, Failure};
-use crate::globals::Globals;
+use crate::cli::exit::{self, Failure};
+use crate::cli::globals::Globals;
 use plan::Plan;
 
 /// Carries out `drachma run`.

@@ -11,7 +11,7 @@ use drachma_protocol::model::Balance;
 
 use super::identity::Work;
 use super::plan::Plan;
-use crate::exit::Failure;
+use crate::cli::exit::Failure;
 use crate::named::Ledgers;
 
 /// The ledgers and accounts of a run's named rows.

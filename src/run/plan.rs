@@ -8,8 +8,7 @@ use std::time::Duration;
 use drachma_client::Recorder;
 use drachma_config::{Settings, TlsMode};
 use drachma_formats::run_file::Scenario;
-use drachma_formats::text_file;
-use drachma_formats::transaction;
+use drachma_formats::{text_file, transaction};
 use drachma_protocol::ids::{AccountId, NodeId, TxnId};
 use drachma_protocol::model::Transfer;
 use drachma_protocol::placement::map::ShardMap;
@@ -17,11 +16,11 @@ use drachma_protocol::placement::map::ShardMap;
 use super::args::{Deadline, RunArgs};
 use super::expect::Expectation;
 use super::identity::{Identities, Work};
-use crate::commands::text::quoted;
-use crate::commands::{configured, present};
-use crate::exit::Failure;
-use crate::globals::Globals;
-use crate::output::Format;
+use crate::cli::exit::Failure;
+use crate::cli::globals::Globals;
+use crate::cli::output::Format;
+use crate::cli::text::quoted;
+use crate::cli::{configured, present};
 
 /// Maximum number of rows in flight.
 const CLIENTS_LIMIT: usize = 10_000;

@@ -12,12 +12,13 @@ use drachma_admin::count;
 use drachma_client::{Level, books};
 use drachma_formats::run_file::{Action, Row};
 use drachma_protocol::model::{Operation, Reason};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Serialize, Serializer};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::plan::Plan;
 use super::summary::Summary;
-use crate::output::{self, Format};
+use crate::cli::output::{self, Format};
 
 /// Files with at least this many rows have a progress bar, and their table only shows rows that failed.
 const LONG: usize = 1000;

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 use super::engine::Engine;
 use super::identity::Work;
 use super::report::{Amount, BalancesLine, Held};
-use crate::exit::{Exit, Failure};
-use crate::output;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output;
 
 /// Timeout of a replica's response.
 const ANSWER: Duration = Duration::from_secs(2);

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use drachma_formats::run_file::Set;
 
 use super::engine::Engine;
-use crate::exit::Failure;
-use crate::output;
+use crate::cli::exit::Failure;
+use crate::cli::output;
 use crate::shell::{PausedRun, Shell, Step};
 
 /// What the user wants after a set.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use drachma_admin::audit::AuditReport;
-use hdrhistogram::Histogram;
 use serde::Serialize;
+
+use hdrhistogram::Histogram;
 
 /// The maximum latency recorded: one hour, in microseconds.
 const LATENCY_LIMIT: u64 = 3_600_000_000;

@@ -12,10 +12,10 @@ use drachma_protocol::model::Transfer;
 use tokio::task::JoinSet;
 
 use super::PausedRun;
-use crate::commands::Context;
-use crate::commands::version::is_debug_build;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell};
+use crate::cli::version::is_debug_build;
 
 const HEADERS: [&str; 6] = ["kind", "count", "failed", "per_s", "p50_us", "p99_us"];
 const CLIENTS_PER_GROUP: usize = 4;

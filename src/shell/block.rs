@@ -4,10 +4,10 @@ use drachma_formats::transaction::{Draft, Step, file};
 use drachma_protocol::model::OPERATIONS_LIMIT;
 
 use super::lines::Unfinished;
+use super::txn_line::{self, wrong};
 use super::words;
-use crate::commands::text;
-use crate::commands::txn::TxnArgs;
-use crate::commands::txn::line::{self, wrong};
+use crate::cli::text;
+use crate::commands::txn::run::TxnArgs;
 use crate::named::request::Request;
 
 /// Maximum size of a block in bytes, which is also that of a transaction.
@@ -85,7 +85,8 @@ impl Block {
             }
             Content::Words(_) if is_blank(line) => {}
             Content::Words(steps) => {
-                let mut added = Draft { steps: line::read(&words::split(line).map_err(wrong)?)?, ..Draft::default() };
+                let mut added =
+                    Draft { steps: txn_line::read(&words::split(line).map_err(wrong)?)?, ..Draft::default() };
                 self.args.apply(&mut added);
                 // Its words are checked now, so that an error has its line. The whole is checked at the end.
                 if added.is_named() { Request::of(&added).map(drop) } else { added.unchecked().map(drop) }

@@ -9,7 +9,7 @@ use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
 use super::words;
-use crate::commands::text::quoted;
+use crate::cli::text::quoted;
 
 /// The names of the levels.
 const LEVELS: [&str; 7] = ["linearizable", "quorum", "all", "session", "ryw", "any", "eventual"];
@@ -161,7 +161,7 @@ impl Helper for Completion {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli;
+    use crate::program;
 
     fn found(before: &str, partial: &str) -> Candidates {
         let completion = Completion::new(cli::grammar(&[Command::new("exit")]), (&Settings::sample()).into());

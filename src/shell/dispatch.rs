@@ -7,15 +7,16 @@ use tokio::process;
 
 use super::PausedRun;
 use super::bench::bench;
-use crate::cli::{Ask, Command, Parsed, parse_line};
-use crate::commands::level::LevelArgs;
-use crate::commands::txn::{self, TxnArgs};
-use crate::commands::{Context, configured, identity, nodes, present, reshard, timeout};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::globals::Globals;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::level::LevelArgs;
+use crate::cli::{Context, configured, identity, output, present, timeout};
+use crate::commands::node::processes;
+use crate::commands::reshard;
+use crate::commands::txn::run::{self, TxnArgs};
 use crate::local::LocalCluster;
 use crate::named::request::Request;
-use crate::output;
+use crate::program::{Ask, Command, Parsed, parse_line};
 
 /// How to execute lines.
 pub(super) struct Dispatcher {
@@ -88,10 +89,10 @@ impl Dispatcher {
     /// Executes a transaction that was entered line by line.
     ///
     /// # Errors
-    /// See [`txn::transactions`].
+    /// See [`run::transactions`].
     pub(super) async fn transact(&mut self, transaction: Request, at: &LevelArgs) -> Outcome {
         let globals = self.globals.clone();
-        self.ask(&globals, async |context| txn::transactions(context, vec![transaction], at).await).await
+        self.ask(&globals, async |context| run::transactions(context, vec![transaction], at).await).await
     }
 
     /// Uses the session's connection unless the line names another cluster. The user can interrupt it.
@@ -181,9 +182,9 @@ fn controls_nodes(command: &Command) -> bool {
 /// Executes such a command on the nodes of this process, which no other process can control.
 async fn control_embedded(cluster: &mut LocalCluster, command: &Command, globals: &Globals) -> Outcome {
     match command {
-        Command::Fail(args) => nodes::fail_in(cluster, args, globals),
-        Command::Stop(args) => nodes::stop_in(cluster, args, globals),
-        Command::Start(args) => nodes::start_in(cluster, args, globals).await,
+        Command::Fail(args) => processes::fail_in(cluster, args, globals),
+        Command::Stop(args) => processes::stop_in(cluster, args, globals),
+        Command::Start(args) => processes::start_in(cluster, args, globals).await,
         _ => Err(Failure::usage("this command does not work on the cluster of `run --embedded`")
             .hint("`fail n1`, `stop n1` and `start n1` control its nodes, and `exit` ends it")),
     }

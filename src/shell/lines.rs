@@ -3,15 +3,16 @@
 use std::io::{self, BufRead, IsTerminal, Read};
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
+use tokio::sync::mpsc;
+
 use rustyline::config::{Behavior, BellStyle, ColorMode, CompletionType};
 use rustyline::error::ReadlineError;
 use rustyline::history::MemHistory;
 use rustyline::{Config, Editor};
-use tokio::sync::mpsc;
 
 use super::complete::{Completion, Names};
 use super::history::{self, History};
-use crate::output;
+use crate::cli::output;
 
 /// Maximum length of a line in bytes: twice that of the largest value in hexadecimal digits.
 pub(super) const LINE_LIMIT: usize = 1 << 20;

@@ -10,6 +10,7 @@ mod complete;
 mod dispatch;
 mod history;
 mod lines;
+pub(crate) mod txn_line;
 mod words;
 
 use std::time::Duration;
@@ -18,13 +19,13 @@ use clap::Args;
 use drachma_config::Settings;
 use drachma_formats::run_file::Scenario;
 
-use crate::cli::grammar;
-use crate::commands::level::LevelArgs;
-use crate::commands::{block_on, configured, present};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::globals::Globals;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::level::LevelArgs;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::{block_on, configured, present};
 use crate::local::LocalCluster;
-use crate::output::{self, Cell, Format};
+use crate::program::grammar;
 use block::Block;
 use complete::Names;
 use dispatch::{Dispatcher, Said};
@@ -35,7 +36,7 @@ use words::unfinished;
 /// The transaction that is entered with these lines.
 #[cfg(test)]
 pub(crate) fn transaction_of_lines(
-    args: crate::commands::txn::TxnArgs,
+    args: crate::commands::txn::run::TxnArgs,
     lines: &str,
 ) -> Result<crate::named::request::Request, String> {
     block::transaction_of_lines(args, lines).map_err(|fault| fault.message)

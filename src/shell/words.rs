@@ -144,7 +144,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::text::quoted;
+    use crate::cli::text::quoted;
 
     fn words(line: &str) -> Vec<String> {
         split(line).unwrap()

@@ -5,10 +5,10 @@ use drachma_admin::shard;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
 
-use crate::commands::shard::MoveOptions;
-use crate::commands::{Context, watch};
-use crate::exit::Failure;
-use crate::output::{self, Cell, Format};
+use crate::cli::exit::Failure;
+use crate::cli::moves::MoveOptions;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::{Context, watch};
 
 /// From this share of transfers across groups on, locality is worth a hint.
 const MANY_ACROSS: f64 = 0.2;

@@ -1,6 +1,8 @@
 //! `drachma group`: lists, adds, removes and relocates groups.
 
 mod forecast;
+mod member;
+mod replace_disk;
 
 use clap::{Args, Subcommand};
 use drachma_admin::event::{Event, Goal, Stage};
@@ -11,13 +13,14 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::plan::balance::too_few_shards;
 
-use super::Context;
-use super::events::EventOptions;
-use super::member::{self, ChangeOptions};
-use super::shard::{self, MoveOptions, Pace};
-use super::watch::{self, Watch};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::cli::Context;
+use crate::cli::action::{Action, Needs};
+use crate::cli::events::EventOptions;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::members::{self, ChangeOptions};
+use crate::cli::moves::{self, MoveOptions, Pace};
+use crate::cli::output::{self, Cell};
+use crate::cli::watch::{self, Watch};
 
 /// `drachma group`.
 #[derive(Clone, Debug, Subcommand)]
@@ -127,7 +130,7 @@ pub async fn group(context: &Context, command: &GroupCommand) -> Outcome {
         }
         GroupCommand::Resume { group } => resume(context, *group).await,
         GroupCommand::Relocate { place, options } => {
-            member::execute(context, group::relocate(&context.admin(), &place.into()).await?, options).await
+            members::execute(context, group::relocate(&context.admin(), &place.into()).await?, options).await
         }
         GroupCommand::AcceptLoss { group, yes } => accept_loss(context, *group, *yes).await,
     }
@@ -203,10 +206,10 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
         if event.goals().all(|(goal, step)| goal.is_move() || matches!(step.stage, Stage::Done(_))) {
             tell();
         }
-        shard::report(context, event, &options)
+        moves::report(context, event, &options)
     };
     let exit = match request {
-        Some(request) => shard::run(context, request, &options, report).await?,
+        Some(request) => moves::run(context, request, &options, report).await?,
         None => {
             tell();
             Exit::Done
@@ -232,7 +235,7 @@ async fn remove(context: &Context, group: GroupId, options: MoveOptions) -> Outc
         output::remark(format!("Dry run: {group}{state} would be removed"));
         return Ok(Exit::Done);
     }
-    if shard::run(context, request, &options, |event| shard::report(context, event, &options)).await? != Exit::Done {
+    if moves::run(context, request, &options, |event| moves::report(context, event, &options)).await? != Exit::Done {
         return Ok(Exit::Interrupted);
     }
     let Removal::Working { freed, .. } = removal else {

@@ -1,5 +1,6 @@
 //! `drachma log`: the replicated log as transaction records.
 
+mod committed;
 pub(crate) mod offline;
 mod page;
 
@@ -12,11 +13,11 @@ use drachma_formats::json::Data;
 use drachma_formats::literals::{Expected, name_argument};
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 
-use super::{Context, text};
-use crate::commands::version::known_level;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
-use crate::target;
+use crate::cli::action::{Action, Needs};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::version::known_level;
+use crate::cli::{Context, target, text};
 
 /// `drachma log`.
 #[derive(Args, Clone, Debug)]
@@ -37,7 +38,7 @@ pub struct LogArgs {
     #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
     pub txn: Option<TransferId>,
     /// Write the transaction's path through the logs of its groups to this file, as a web page
-    #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"], value_parser = crate::files::local())]
+    #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"], value_parser = crate::cli::files::local())]
     pub html: Option<PathBuf>,
     /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies nothing
     #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]

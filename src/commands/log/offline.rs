@@ -10,9 +10,9 @@ use drachma_protocol::wire::codec::from_stored;
 use drachma_trace::Words;
 
 use super::LogArgs;
-use crate::commands::version::known_level;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::version::known_level;
 
 const HEADERS: [&str; 7] = ["group", "slot", "chosen", "date", "bytes", "commands", "entry"];
 

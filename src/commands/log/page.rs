@@ -15,8 +15,8 @@ use drachma_protocol::wire::codec::from_stored;
 use drachma_trace::{Page, Row, Sort, Words};
 
 use super::{Context, read_on, text};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::visible_bytes;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::visible_bytes;
 
 /// The phase of a transaction after a command.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -90,7 +90,7 @@ pub(super) async fn write(context: &Context, txn: TransferId, path: &Path, reade
     }
     let page = Page { note: (!silent.is_empty()).then(|| silent.join(" ")), ..page(txn, steps) };
     let told = |error| Failure::usage(format!("{}: {error}", path.display()));
-    let mut file = BufWriter::new(crate::files::create_private(path).map_err(told)?);
+    let mut file = BufWriter::new(crate::cli::files::create_private(path).map_err(told)?);
     page.write(&mut file).and_then(|()| file.flush()).map_err(told)?;
     Ok(exit)
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use drachma_admin::reshard;
 use drachma_formats::plan_file;
 
-use crate::commands::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell};
 
 pub(super) async fn export(context: &Context, plan: &Path) -> Outcome {
     let name = plan.display();

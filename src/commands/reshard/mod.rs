@@ -9,12 +9,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use drachma_admin::shard::Stop;
 
-pub use apply::{ApplyArgs, MoveArgs, move_accounts};
+pub use apply::ApplyArgs;
 pub use plan::PlanArgs;
 pub(crate) use plan::preview_run;
 
-use super::Context;
-use crate::exit::Outcome;
+use crate::cli::Context;
+use crate::cli::exit::Outcome;
 
 /// `drachma reshard`.
 #[derive(Args, Clone, Debug)]
@@ -34,7 +34,7 @@ pub enum ReshardCommand {
     /// Save the hosts of all moved accounts as a plan, to apply it after a restore
     Export {
         /// The file to create
-        #[arg(value_parser = crate::files::local())]
+        #[arg(value_parser = crate::cli::files::local())]
         plan: PathBuf,
     },
     /// Pause all moves of accounts; applying their plan again resumes them

@@ -16,12 +16,12 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
 use serde::Serialize;
 
-use crate::commands::Context;
-use crate::commands::rights::require_operator;
-use crate::commands::watch::Watch;
-use crate::exit::{Exit, Failure, Outcome};
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::rights::require_operator;
+use crate::cli::watch::Watch;
 use crate::named::{LedgerArg, Ledgers};
-use crate::output::{self, Cell, Format};
 
 /// From this load of the busiest group on, relative to the mean, the user is warned.
 const UNEVEN: f64 = 1.25;
@@ -34,7 +34,7 @@ const MOVES_SHOWN: usize = 20;
 #[derive(Args, Clone, Debug)]
 pub struct PlanArgs {
     /// The file to write; an earlier plan is replaced
-    #[arg(value_parser = crate::files::local())]
+    #[arg(value_parser = crate::cli::files::local())]
     pub plan: PathBuf,
     /// Plan for the transactions posted since this date: 1h (ago), yesterday, 2026-11-01T10:00:00Z
     #[arg(long, value_name = "DATE", default_value = RECENT, value_parser = date::parse)]
@@ -153,7 +153,7 @@ pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     let (sampled, proposal) = propose(context, traffic, limit).await?;
     let (name, effect) = (args.plan.display().to_string(), describe(&proposal, is_history));
     // Even without moves, so that an earlier plan is not applied by mistake.
-    crate::files::create_private(&args.plan)
+    crate::cli::files::create_private(&args.plan)
         .and_then(|mut file| file.write_all(plan_file::write(&effect, &proposal.moves).as_bytes()))
         .map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))?;
     report(context.format, (&name, &effect), sampled, &proposal)

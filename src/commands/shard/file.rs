@@ -11,7 +11,7 @@ use drachma_config::shards_row;
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 
-use crate::output;
+use crate::cli::output;
 
 /// What is wrong with a file.
 #[derive(Debug, Eq, PartialEq)]

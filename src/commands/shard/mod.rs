@@ -4,28 +4,25 @@ mod args;
 mod file;
 
 use std::collections::BTreeSet;
-use std::io;
 
 use drachma_admin::Error;
-use drachma_admin::event::{Event, EventRequest, Goal, Stage};
 use drachma_admin::shard::{self, Plan, Selection, Shard, Step, Stop, StoppedMove, Survey};
 use drachma_formats::text_file;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::MoveStatus;
-use drachma_protocol::placement::event::MoveGoal;
 use drachma_protocol::placement::layout::Layout;
 
-pub use args::{MoveOptions, Pace, ShardCommand};
+pub use args::ShardCommand;
 
-use super::{Context, events};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::moves::{MoveOptions, report, run};
+use crate::cli::output::{self, Cell, Format};
 
 const SHARDS: [&str; 10] =
     ["shard", "group", "term", "range", "accounts", "keys", "key_bytes", "to", "phase", "remark"];
 /// The further fields of a move in JSON.
 const PROGRESS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left", "attempts", "waits_for"];
-const MOVES: [&str; 8] = ["shard", "from", "to", "result", "ms", "bytes", "attempts", "pause_us"];
 
 /// Runs a command.
 ///
@@ -108,45 +105,6 @@ async fn execute(context: &Context, plan: Plan, options: &MoveOptions) -> Outcom
         return show(context, &plan);
     }
     run(context, request, options, |event| report(context, event, options)).await
-}
-
-/// Runs an event with moves; see [`events::run`].
-pub(super) async fn run(
-    context: &Context,
-    request: EventRequest,
-    options: &MoveOptions,
-    report: impl FnOnce(&Event) -> io::Result<()>,
-) -> Outcome {
-    events::run(
-        context,
-        EventRequest { pace: options.pace.into(), ..request },
-        (&options.event, options.detach),
-        report,
-    )
-    .await
-}
-
-/// Prints a row for each move of an event, if it has begun.
-pub(super) fn report(context: &Context, event: &Event, options: &MoveOptions) -> io::Result<()> {
-    let columns = if options.detach { 4 } else { MOVES.len() };
-    let mut rows = Vec::new();
-    for (goal, step) in event.goals() {
-        let Goal::Move(MoveGoal { shard, from, to }) = goal else { continue };
-        let result = events::result(step, ["moving", "moved"]);
-        let mut row = vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result), events::took(step)];
-        if let Stage::Done(figures) = &step.stage
-            && figures.attempts > 0
-        {
-            row.extend([figures.bytes, figures.attempts, figures.pause.0].map(Cell::number));
-        }
-        row.resize(columns, Cell::None);
-        rows.push(row);
-    }
-    if rows.is_empty() || !events::has_begun(event) {
-        Ok(())
-    } else {
-        output::print(context.format, &MOVES[..columns], &rows)
-    }
 }
 
 fn show(context: &Context, plan: &Plan) -> Outcome {

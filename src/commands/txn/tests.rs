@@ -6,9 +6,9 @@ use drachma_formats::transaction::file;
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::Operation;
 
-use super::{HELP, TxnArgs};
-use crate::cli::{Ask, Cli, Command};
+use super::run::{HELP, TxnArgs};
 use crate::named::request::Request;
+use crate::program::{Ask, Cli, Command};
 use crate::run::operations_of_cell;
 
 /// An entry of a file, the lines of a shell, and the cell with the same meaning. Some forms do not have everything.

@@ -1,0 +1,101 @@
+//! Moves the accounts of a plan, and names those that stay.
+
+use drachma_admin::event::{Event, EventState, Goal};
+use drachma_admin::reshard::{Review, Stay};
+use drachma_protocol::message::moves::Skip;
+use drachma_protocol::placement::event::SkipCause;
+use drachma_protocol::placement::plan::reshard::PlannedMove;
+
+use super::Context;
+use super::exit::{Exit, Outcome};
+use super::moves::{self, MoveOptions};
+use super::output::{self, Cell, Format};
+
+/// Maximum number of accounts that stay in a table. JSON has all of them.
+const STAYS_SHOWN: usize = 20;
+
+pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove], options: &MoveOptions) -> Outcome {
+    let admin = &context.admin();
+    let mut review = Review::take(admin, plan).await?;
+    let in_place = review.arrived;
+    if options.dry_run {
+        report(context.format, ("would_move", review.movable()), in_place, &review.stays)?;
+        return Ok(Exit::Done);
+    }
+    while let Some(request) = review.event(name, plan) {
+        let (id, arrived, mut last) = (request.id, review.arrived, None);
+        let keep = |event: &Event| {
+            last = Some(event.clone());
+            Ok(())
+        };
+        let outcome = moves::run(context, request, options, keep).await;
+        let Some(event) = last else { return outcome };
+        if !event.state.has_ended() {
+            if matches!(outcome, Ok(Exit::Done)) {
+                report_start(context.format, &event, in_place, &review)?;
+            }
+            return outcome;
+        }
+        review = match Review::take(admin, plan).await {
+            Ok(review) => review,
+            // If a group is down now, the event's own error says more.
+            Err(error) => return outcome.and(Err(error.into())),
+        };
+        // A large plan takes several events, and an event may have skipped what can move by now.
+        let is_called_off =
+            event.steps.iter().filter_map(|it| it.stage.skip()).any(|it| it.cause == SkipCause::Cancelled);
+        let has_chance = review.arrived > arrived || event.request.id != id;
+        if event.state == EventState::Cancelled || is_called_off || !has_chance {
+            review.give_up(&event);
+        }
+    }
+    report(context.format, ("moved", review.arrived.saturating_sub(in_place)), in_place, &review.stays)?;
+    if review.stays.iter().any(|(_, stay)| *stay == Stay::Skipped(Skip::Moving)) {
+        output::remark(
+            "hint: repeat the command when the other moves have ended. `drachma reshard cancel` ends all moves of \
+             accounts, also those that --direct or a lost placement group has left behind",
+        );
+    }
+    Ok(if review.stays.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+fn report_start(format: Format, event: &Event, in_place: usize, review: &Review) -> std::io::Result<()> {
+    let size = |goal: &Goal| if let Goal::Accounts(goal) = goal { goal.accounts.len() } else { 0 };
+    let count = event.request.goals.iter().map(size).sum::<usize>().min(review.movable());
+    if count < review.movable() {
+        output::remark("The plan is too large for one event; repeat the command when this one has ended");
+    }
+    report(format, ("moving", count), in_place, &review.stays)
+}
+
+/// Prints the accounts that stay, and a summary with the `count` of those that `verb` describes.
+fn report(
+    format: Format,
+    (verb, count): (&str, usize),
+    in_place: usize,
+    stays: &[(PlannedMove, Stay)],
+) -> std::io::Result<()> {
+    let is_json = format == Format::Json;
+    let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, Stay)| {
+        vec![Cell::wide(account), Cell::text(from), Cell::text(to), Cell::text(stay.name()), Cell::text(stay)]
+    };
+    let rows = Vec::from_iter(stays.iter().take(if is_json { usize::MAX } else { STAYS_SHOWN }).map(row));
+    if !rows.is_empty() {
+        output::print(format, &["account", "from", "to", "skipped", "reason"], &rows)?;
+    }
+    if is_json {
+        return output::print(
+            format,
+            &[verb, "in_place", "skipped"],
+            &[[count, in_place, stays.len()].map(Cell::number).into()],
+        );
+    }
+    if rows.len() < stays.len() {
+        output::remark(format!("and {} more; `--output json` lists all", stays.len() - rows.len()));
+    }
+    let mut parts =
+        vec![format!("{count} {} {}", if count == 1 { "account" } else { "accounts" }, verb.replace('_', " "))];
+    parts.extend((in_place > 0).then(|| format!("{in_place} already in place")));
+    parts.extend((!stays.is_empty()).then(|| format!("{} skipped", stays.len())));
+    output::line(parts.join(", "))
+}

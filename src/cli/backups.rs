@@ -1,0 +1,71 @@
+//! Shows the progress and the warnings of commands that read or write a backup.
+
+use std::time::{Duration, Instant};
+
+use drachma_admin::count;
+use drachma_backup::{Activity, Error, moment};
+use drachma_protocol::stream::LatePostings;
+use drachma_protocol::stream::chain::FIRST;
+use tokio::sync::watch::Receiver;
+
+use super::exit::{Exit, Failure};
+use super::output;
+use super::progress::Progress;
+
+/// Shows the progress of work on a backup until it ends or the user interrupts it.
+pub(crate) async fn shown<T>(
+    activity: Receiver<Activity>,
+    verb: &str,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Failure> {
+    let work = async {
+        tokio::select! {
+            _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+            ended = work => ended.map_err(Failure::from),
+        }
+    };
+    progress(activity, verb, work).await
+}
+
+/// Shows the progress of work on a backup until it ends.
+pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: impl Future<Output = T>) -> T {
+    let (mut progress, began, mut told) = (Progress::in_parts(), Instant::now(), [None, None]);
+    let show = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let Activity { changes, bytes, position, done, waiting, alarm, .. } = activity.borrow().clone();
+            for (told, (now, over)) in
+                told.iter_mut().zip([(&waiting, "continuing"), (&alarm, "the objects are there again")])
+            {
+                if now != told {
+                    progress.tell(began.elapsed(), now.as_deref().unwrap_or(over));
+                    told.clone_from(now);
+                }
+            }
+            progress.reach(done);
+            progress.draw(began.elapsed(), |_| {
+                // The position is unknown until something has been read.
+                let at = if position > FIRST { format!(", reading at {}", moment(position)) } else { String::new() };
+                let alarm = alarm.map(|alarm| format!("{alarm}; ")).unwrap_or_default();
+                format!("{alarm}{verb} {changes} changes ({}){at}", output::bytes(bytes))
+            });
+        }
+    };
+    let ended = tokio::select! {
+        ended = work => ended,
+        never = show => never,
+    };
+    progress.end();
+    ended
+}
+
+/// Reports postings in closed periods. They do not fail a command, because every later backup has them, too (hazard R13).
+pub(crate) fn warn_of_late(late: Option<LatePostings>) {
+    if let Some(LatePostings { transactions, first }) = late {
+        output::remark(format!(
+            "warning: closed periods have changed, by {}; the first is {first}. A closing was recorded that not all groups \
+             enforced; `drachma changes` shows who sent it. Close a later date, and compare reports with --recompute",
+            count(transactions, "later transaction")
+        ));
+    }
+}

@@ -1,0 +1,285 @@
+//! The shared context for commands that talk to a running cluster.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use drachma_admin::{Admin, Error};
+use drachma_client::books::Books;
+use drachma_client::{Client, ClientError, Identity, Options};
+use drachma_config::{Settings, TlsMode};
+use drachma_formats::literals::Word;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId};
+use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, OperatorCall};
+
+use super::exit::{Exit, Failure, Outcome};
+use super::globals::Globals;
+use super::level::LevelArgs;
+use super::output::{self, Format};
+use super::target::Topology;
+use crate::local::{Variant, data, tls};
+use crate::named::{LedgerArg, Target};
+
+/// How long a command waits to learn whether a restore is unfinished.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection to a running cluster, and the output format.
+pub struct Context {
+    /// The connection.
+    pub client: Client,
+    /// The same connection, with names.
+    pub books: Books,
+    /// The configuration. It belongs to the cluster only if `verified`.
+    pub settings: Settings,
+    /// The cluster's id matches the configuration.
+    pub verified: bool,
+    /// The output format.
+    pub format: Format,
+    /// The timeout of a response.
+    pub timeout: Duration,
+    /// The consistency level of commands that do not set one.
+    pub usual: LevelArgs,
+    /// The cluster is not known to wait for a restore, so a shell need not ask again.
+    pub is_filled: AtomicBool,
+}
+
+impl Context {
+    /// A context for an existing connection to the cluster of these settings.
+    pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
+        let books = Books::new(client.clone()).lenient();
+        let is_filled = AtomicBool::new(!settings.is_restored());
+        Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default(), is_filled }
+    }
+
+    /// Connects as specified by the global options.
+    ///
+    /// # Errors
+    /// Exit status 2 if the configuration is invalid, 3 if no node responds.
+    pub async fn connect(globals: &Globals) -> Result<Context, Failure> {
+        let mut settings = settings(globals)?;
+        // Endpoints without a configuration may lead to any cluster; a configuration must be that of the cluster.
+        let verified = globals.endpoints.is_empty() || globals.config.is_some();
+        if verified {
+            // If the nodes' directories are on this machine, they have the cluster's id.
+            let is_plain = !settings.is_restored() && settings.known_id().is_none();
+            settings = present(globals, &settings);
+            if is_plain && settings.is_restored() {
+                let data = data_dir(globals, &settings);
+                let why =
+                    format!("{} has a restored cluster, which {} does not name", data.display(), settings.origin());
+                return Err(Failure::usage(why).hint("use the configuration that `drachma restore --prepare` wrote"));
+            }
+        }
+        let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
+        let timeout = timeout(globals, &settings);
+        let identity = identity(globals, &settings);
+        let connected = match verified {
+            true => connect(&settings, endpoints, identity, Some(timeout)).await,
+            false => {
+                Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None })
+                    .await
+            }
+        };
+        let client = connected.map_err(|error| match error {
+            ClientError::Unreachable(_) => {
+                let hint = match globals.endpoints.is_empty() {
+                    true => format!("the addresses are from {}; name others with --endpoints", settings.origin()),
+                    false => "the addresses (HOST:PORT) are from --endpoints or DRACHMA_ENDPOINTS".to_owned(),
+                };
+                Failure::unavailable(error).hint(format!("{hint}. `drachma up` starts a local cluster"))
+            }
+            ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
+        })?;
+        Ok(Context { verified, ..Context::new(client, settings, globals.output, timeout) })
+    }
+
+    /// Runs a command that needs the cluster's data, unless the cluster waits for a restore: it would only time out, or find nothing.
+    ///
+    /// # Errors
+    /// Those of the command; exit status 3 if a restore is unfinished.
+    pub async fn with_data(&self, command: impl Future<Output = Outcome>) -> Outcome {
+        if !self.is_filled.load(Ordering::Relaxed) {
+            self.require_restored().await?;
+            self.is_filled.store(true, Ordering::Relaxed);
+        }
+        let outcome = command.await;
+        // Without the cluster's configuration, only a failure justifies the question.
+        if !self.verified && matches!(outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. })) {
+            self.require_restored().await?;
+        }
+        outcome
+    }
+
+    /// Asks the leaders whether they wait for a restore.
+    ///
+    /// # Errors
+    /// Exit status 3 if one does.
+    pub async fn require_restored(&self) -> Result<(), Failure> {
+        if !self.client.awaits_restore(Some(RESTORE_TIMEOUT)).await {
+            return Ok(());
+        }
+        Err(Failure::unavailable("the restore of this cluster is unfinished")
+            .hint("wait for `drachma restore URL`, or run it again: it continues where it stopped"))
+    }
+
+    /// The number of an account in a command.
+    ///
+    /// # Errors
+    /// Exit status 2 if the word is invalid. In a ledger with a name: 1 if there is no such account, 3 if it cannot be read.
+    pub async fn account_id(&self, ledger: &LedgerArg, account: &Word) -> Result<AccountId, Failure> {
+        match ledger.target(account).map_err(Failure::usage)? {
+            Target::Raw(id) => Ok(id),
+            Target::Named(ledger, account) => {
+                Ok(self.books.account(&ledger, &account, Some(self.timeout)).await?.raw.id)
+            }
+        }
+    }
+
+    /// The connection, for administration.
+    pub fn admin(&self) -> Admin {
+        Admin::new(self.client.clone(), self.timeout)
+    }
+
+    /// The cluster's present nodes and groups, as far as the connection knows them. The configuration only has those of
+    /// its founding.
+    pub fn topology(&self) -> Topology {
+        Topology::from(&self.client.map())
+    }
+
+    /// Sends a request to one node.
+    ///
+    /// # Errors
+    /// If it does not respond in time, with the reason.
+    pub async fn ask(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Result<OperatorAnswer, ClientError> {
+        self.client.operator(node, group, call, self.timeout).await
+    }
+
+    /// Sends the request to several nodes in parallel; returns one response each, in their order.
+    pub async fn ask_all(
+        &self,
+        asked: Vec<(NodeId, GroupId, OperatorCall)>,
+    ) -> Vec<Result<OperatorAnswer, ClientError>> {
+        self.client.operators(asked, self.timeout).await
+    }
+
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile.
+    ///
+    /// # Errors
+    /// Those of `walk`. Exit status 3 if a group does not respond in time, or data keeps moving.
+    pub async fn between_moves<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        walk: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        self.client.between_moves(Some(self.timeout), walk).await.map_err(|_| {
+            Failure::unavailable("cannot read all groups: one does not respond, or data keeps moving")
+                .hint("`drachma status` shows why")
+        })?
+    }
+
+    /// The node that leads a group and serves requests, with its status.
+    pub async fn leader(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
+        self.client.leader(group, self.timeout).await
+    }
+}
+
+/// Connects to the cluster of these settings. Their nodes know its id only if its data is on this machine or the id is
+/// configured; otherwise the name must be right.
+///
+/// # Errors
+/// If no node responds in time, or the nodes belong to another cluster.
+pub async fn connect(
+    settings: &Settings,
+    endpoints: Vec<String>,
+    identity: Identity,
+    deadline: Option<Duration>,
+) -> Result<Client, ClientError> {
+    // Connecting anyway tells a cluster that was never started from a missing file.
+    let lacks_identity = identity == Identity::None && settings.tls_mode() == TlsMode::Required;
+    let client =
+        Client::connect(Options { endpoints, cluster: settings.known_id(), deadline, identity, token: None }).await?;
+    if lacks_identity {
+        let origin = settings.origin();
+        let advice = "name your identity file with --identity, or the nodes' configuration with --config";
+        return Err(ClientError::Identity(format!("{origin} requires TLS, but a node responded without it: {advice}")));
+    }
+    let (found, expected) = (client.map().name, settings.name());
+    if found == expected {
+        return Ok(client);
+    }
+    Err(ClientError::Protocol(format!("the nodes belong to cluster `{found}`, not to `{expected}`")))
+}
+
+/// The failure for a response that does not match the request, as from a node of a different version.
+pub(crate) fn unexpected(answer: &OperatorAnswer) -> Failure {
+    Error::unexpected(answer).into()
+}
+
+/// The configuration specified by the global options, with the `--single` and `--port` that `up` has left in its data directory.
+///
+/// # Errors
+/// Exit status 2 if it is invalid.
+pub fn configured(globals: &Globals) -> Result<Settings, Failure> {
+    let settings = Settings::load(globals.config.as_deref())?;
+    Ok(Variant::load(&settings, &data_dir(globals, &settings))?.apply(settings)?)
+}
+
+/// The same; its warnings go to standard error.
+///
+/// # Errors
+/// Exit status 2 if it is invalid.
+pub fn settings(globals: &Globals) -> Result<Settings, Failure> {
+    configured(globals).inspect(warn)
+}
+
+/// Prints the warnings of a configuration; each once, although a command may read it several times.
+pub(crate) fn warn(settings: &Settings) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    for warning in settings.warnings() {
+        let line = format!("warning: {}: {warning}", settings.origin());
+        if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(line.clone()) {
+            output::remark(line);
+        }
+    }
+}
+
+/// The settings with the nodes and groups that the data directories on this machine know; unchanged without intact ones.
+pub fn present(globals: &Globals, settings: &Settings) -> Settings {
+    data::joined_by_intact(settings, &data_dir(globals, settings)).unwrap_or_else(|_| settings.clone())
+}
+
+/// The directory with one data directory per node.
+pub fn data_dir(globals: &Globals, settings: &Settings) -> PathBuf {
+    globals.data.clone().unwrap_or_else(|| settings.data_dir().to_owned())
+}
+
+/// The identity of a command: from the global options, else the owner's if its file is on this machine.
+pub fn identity(globals: &Globals, settings: &Settings) -> Identity {
+    tls::identity(settings, globals.identity.as_deref(), tls::directory(settings, &data_dir(globals, settings)).owner())
+}
+
+/// The timeout of a response.
+pub fn timeout(globals: &Globals, settings: &Settings) -> Duration {
+    globals.timeout.unwrap_or(Duration::from_micros(settings.timers().deadline.0))
+}
+
+/// Runs a future to completion on this thread.
+///
+/// # Errors
+/// If the runtime cannot be created, or those of the future.
+pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
+}
+
+/// Runs a command that sends requests to a running cluster.
+///
+/// # Errors
+/// Those of the command, and of [`Context::connect`].
+pub fn ask(globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
+    block_on(async {
+        let context = Context::connect(globals).await?;
+        command(&context).await
+    })
+}

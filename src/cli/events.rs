@@ -1,0 +1,147 @@
+//! Submits the event of a command, and follows it.
+
+use std::io;
+
+use clap::Args;
+use drachma_admin::event::{Event, EventRequest, EventState, Following, Goal, Stage, StepWait, Until};
+use drachma_admin::shard::describe;
+use drachma_protocol::placement::event::{MoveGoal, SkipCause, Step, TEXT_LIMIT};
+use drachma_protocol::placer::detail;
+
+use super::Context;
+use super::exit::{Exit, Outcome};
+use super::output::{self, Cell};
+use super::watch::Watch;
+
+/// Maximum number of steps in the status line.
+const SHOWN_STEPS: usize = 4;
+
+/// How a command's event is submitted.
+#[derive(Args, Clone, Debug, Default)]
+pub struct EventOptions {
+    /// Why you make the change; `drachma events` shows it
+    #[arg(long, value_name = "TEXT", value_parser = reason)]
+    pub reason: Option<String>,
+    /// Allow a majority of a group in one zone, and copies to disks that are nearly full
+    #[arg(long)]
+    pub force: bool,
+    /// Run the steps in this command, without the placement group, for when that is down
+    #[arg(long, conflicts_with = "reason")]
+    pub direct: bool,
+}
+
+fn reason(text: &str) -> Result<String, String> {
+    let is_plain = text.len() <= TEXT_LIMIT && !text.chars().any(char::is_control);
+    is_plain.then(|| text.to_owned()).ok_or_else(|| format!("expected one line of at most {TEXT_LIMIT} bytes"))
+}
+
+/// Submits an event, and follows it until it has ended, or with `detach` until it has started. Then, also after an error or an
+/// interruption, `report` prints how far it has got.
+pub(crate) async fn run(
+    context: &Context,
+    request: EventRequest,
+    (options, detach): (&EventOptions, bool),
+    report: impl FnOnce(&Event) -> io::Result<()>,
+) -> Outcome {
+    let request = EventRequest { reason: options.reason.clone().unwrap_or_default(), force: options.force, ..request };
+    let (admin, mut found) = (&context.admin(), None);
+    let outcome = Watch::new(1).run(async |watch| {
+        let following = found.insert(match options.direct {
+            true => Following::direct(admin, request).await?,
+            false => Following::submit(admin, request).await?,
+        });
+        if following.is_repeated() {
+            output::remark(format!("Following event {}, which is already open", following.event().number));
+        }
+        let mut told = Vec::from_iter(following.event().steps.iter().map(|step| step.stage.has_ended()));
+        following
+            .follow(admin, if detach { Until::Started } else { Until::Ended }, |now| show(now, &mut told, watch))
+            .await
+    });
+    let outcome = outcome.await;
+    if let Some(following) = &found {
+        report(following.event())?;
+    }
+    let open =
+        found.as_ref().filter(|it| !it.event().state.has_ended()).and_then(|it| Some((it.number()?, it.event())));
+    match (&outcome, open) {
+        (Ok(exit), Some((number, event))) => {
+            let state = match (event.waits_for, event.state) {
+                (Some(other), _) => format!("continues after event {other}"),
+                (_, EventState::Running) => "continues".to_owned(),
+                (_, state) => format!("is {state}"),
+            };
+            let start = if *exit == Exit::Interrupted { "Interrupted; event" } else { "Event" };
+            output::remark(format!(
+                "{start} {number} {state}. Repeat the command to follow it; `drachma events cancel {number}` ends it"
+            ));
+        }
+        (Ok(Exit::Interrupted), None) => {
+            output::remark("Interrupted; steps that have begun continue. Repeat the command to finish the plan");
+        }
+        _ => {}
+    }
+    outcome
+}
+
+/// Prints the moves that have ended since the last call, and updates the status line.
+fn show(following: &Following, told: &mut [bool], watch: &mut Watch) {
+    let event = following.event();
+    let several = event.steps.len() > 1;
+    for ((goal, step), is_told) in event.goals().zip(told) {
+        if let (Goal::Move(MoveGoal { shard, from, to }), Stage::Done(_)) = (goal, &step.stage)
+            && !std::mem::replace(is_told, true)
+            && several
+        {
+            watch.event(&format!("{shard} moved from {from} to {to}"));
+        }
+    }
+    if event.state.has_ended() {
+        return;
+    }
+    let mut parts = Vec::from_iter(several.then(|| format!("{} done", progress(event.done(), event.steps.len()))));
+    parts.extend((event.state == EventState::Paused).then(|| "paused".to_owned()));
+    parts.extend(Some(detail(event, None)).filter(|text| !text.is_empty()));
+    match following.is_stale() {
+        true => parts.push("the placement group has no leader, so new steps wait".to_owned()),
+        false => parts.extend(following.waits().iter().take(SHOWN_STEPS).map(waiting)),
+    }
+    parts.dedup();
+    let name = following.number().map_or_else(String::new, |number| format!("event {number}: "));
+    watch.status(format!("{name}{}", output::visible(&parts.join("; "))));
+}
+
+/// What a step waits for, with the progress of a move.
+pub(crate) fn waiting(wait: &StepWait) -> String {
+    wait.status.as_ref().and_then(describe::remark).unwrap_or_else(|| wait.text.clone())
+}
+
+pub(crate) fn progress(done: usize, steps: usize) -> String {
+    format!("{done}/{steps} steps")
+}
+
+/// Whether an event's steps are worth a table. If they were only refused, the error says it all.
+pub(crate) fn has_begun(event: &Event) -> bool {
+    event.steps.iter().any(|step| ![NOT_STARTED, REFUSED].contains(&result(step, ["", ""])))
+}
+
+const NOT_STARTED: &str = "not_started";
+
+const REFUSED: &str = "refused";
+
+/// A step's column `result`, given the words for a step that is running and for one that is done.
+pub(crate) fn result(step: &Step, [running, done]: [&'static str; 2]) -> &'static str {
+    match &step.stage {
+        Stage::Planned(_) => NOT_STARTED,
+        Stage::Skipped(skip) if skip.cause == SkipCause::NotStarted => NOT_STARTED,
+        Stage::Skipped(skip) if skip.cause == SkipCause::Refused => REFUSED,
+        Stage::Skipped(_) => "cancelled",
+        Stage::Sending(_) | Stage::Running(_) | Stage::Cancelling(_) => running,
+        Stage::Done(_) => done,
+    }
+}
+
+/// A step's column `ms`.
+pub(crate) fn took(step: &Step) -> Cell {
+    if matches!(step.stage, Stage::Done(_)) { Cell::number(step.took.as_millis()) } else { Cell::None }
+}

@@ -1,0 +1,88 @@
+//! The options and the report of commands that change the members of groups.
+
+use clap::Args;
+use drachma_admin::event::Goal;
+use drachma_admin::member::Plan;
+use drachma_admin::{Error, Role};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::placement::event::MembersGoal;
+
+use super::events::{self, EventOptions};
+use super::exit::{Exit, Outcome};
+use super::output::{self, Cell};
+use super::{Context, watch};
+
+/// How members are changed.
+#[derive(Args, Clone, Debug)]
+pub struct ChangeOptions {
+    /// Start the change, and return without waiting for it
+    #[arg(long, conflicts_with = "direct")]
+    pub detach: bool,
+    /// Print the plan without changing anything
+    #[arg(long, conflicts_with = "detach")]
+    pub dry_run: bool,
+    /// How to submit it
+    #[command(flatten)]
+    pub event: EventOptions,
+}
+
+/// Executes a plan and prints a row for each group, or only shows the plan.
+pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptions) -> Outcome {
+    match plan.omitted() {
+        Some(group) if options.event.direct => output::remark(format!(
+            "warning: the placement group {group} has no leader, so its members stay; repeat the command when it has one"
+        )),
+        Some(group) => return Err(Error::PlacementDown(group).into()),
+        None => {}
+    }
+    for (group, members) in plan.unchanged() {
+        let voters = output::list(members.voters.iter().map(|member| member.node));
+        let others = output::list(&members.read_only);
+        let others = if others.is_empty() { others } else { format!(", and the read-only members {others}") };
+        output::remark(format!("Nothing to do: {group} has the voters {voters}{others}"));
+    }
+    let Some(request) = plan.event() else { return Ok(Exit::Done) };
+    let (admin, mut rows) = (&context.admin(), Vec::new());
+    for step in plan.steps() {
+        let copy = step.estimate(admin).await?;
+        let is_refused = step.crowding.is_some() && !options.event.force;
+        if !options.dry_run && !is_refused && !copy.nodes.is_empty() {
+            let (size, time) = (output::bytes(copy.bytes), watch::time(copy.seconds));
+            output::remark(format!(
+                "Copying {} to {}: about {size}, {time}",
+                step.goal.group,
+                output::list(copy.nodes)
+            ));
+        }
+        rows.push(change(&step.goal).chain([copy.bytes, copy.seconds].map(Cell::number)).collect());
+    }
+    if options.dry_run {
+        output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
+        let crowded = plan.steps().iter().filter_map(|step| step.crowding.as_ref());
+        crowded.for_each(|why| output::remark(format!("warning: {why}; that needs --force")));
+        output::remark("Dry run: nothing has changed; bytes and seconds are estimates");
+        return Ok(Exit::Done);
+    }
+    events::run(context, request, (&options.event, options.detach), |event| {
+        let row = |(goal, step): (&Goal, _)| {
+            let Goal::Members(goal) = goal else { return None };
+            let result = events::result(step, ["changing", "changed"]);
+            Some(change(goal).chain([Cell::text(result), events::took(step)]).collect())
+        };
+        let rows = Vec::from_iter(event.goals().filter_map(row));
+        match events::has_begun(event) {
+            true => output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows),
+            false => Ok(()),
+        }
+    })
+    .await
+}
+
+/// The columns `group`, `add` and `remove`.
+fn change(goal: &MembersGoal) -> impl Iterator<Item = Cell> + use<> {
+    let named = |(node, role): &(NodeId, Option<Role>)| {
+        role.map(|role| if role == Role::Voter { format!("{node}") } else { format!("{node}({role})") })
+    };
+    let leaving = goal.roles.iter().filter(|(_, role)| role.is_none()).map(|(node, _)| node);
+    [Cell::text(goal.group), Cell::list(goal.roles.iter().filter_map(named)), Cell::list(leaving)].into_iter()
+}

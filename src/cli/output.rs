@@ -1,0 +1,353 @@
+//! Command output: a table, or one JSON object per line, never with colours.
+//!
+//! Keys, values, names and texts of nodes are untrusted data. JSON has them unchanged; tables have them [`visible`], so
+//! that they cannot control the terminal.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use drachma_formats::date;
+use drachma_formats::json::{Row, Table};
+use serde::Serialize;
+
+use comfy_table::{CellAlignment, TableStyle};
+pub use drachma_admin::{bytes, list};
+pub use drachma_formats::json::{Cell, Object, wide};
+
+/// The text for a key that does not exist, in tables.
+pub const ABSENT: &str = "(none)";
+
+/// Output format.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
+pub enum Format {
+    /// For people.
+    #[default]
+    Table,
+    /// For programs: one object a line, and nothing else.
+    Json,
+}
+
+/// A cell's text in a table.
+fn shown(cell: &Cell) -> String {
+    match cell {
+        Cell::Text(text) => visible(text).into_owned(),
+        Cell::Bytes(bytes) => visible_bytes(bytes),
+        Cell::Number(digits) | Cell::Wide(digits) => digits.clone(),
+        Cell::Moment(micros) => date::show(*micros),
+        Cell::Bool(value) => if *value { "yes" } else { "no" }.to_owned(),
+        Cell::List(items) => visible(&items.join(" ")).into_owned(),
+        Cell::Pairs(pairs) => visible(&list(pairs.iter().map(|(name, text)| format!("{name}={text}")))).into_owned(),
+        Cell::Absent => ABSENT.to_owned(),
+        Cell::None => String::new(),
+    }
+}
+
+/// Text for a terminal: control and format characters, which could control the terminal, hide text or reverse its
+/// direction, are escaped, as in `\n` and `\u{202e}`.
+pub fn visible(text: &str) -> Cow<'_, str> {
+    if text.chars().all(is_visible) {
+        return Cow::Borrowed(text);
+    }
+    let mut shown = String::with_capacity(text.len() + 8);
+    for character in text.chars() {
+        if is_visible(character) {
+            shown.push(character);
+        } else {
+            shown.extend(character.escape_debug());
+        }
+    }
+    Cow::Owned(shown)
+}
+
+/// Bytes for a terminal: like [`visible`], with `\xff` for bytes that are not UTF-8.
+pub fn visible_bytes(bytes: &[u8]) -> String {
+    let parts = bytes.utf8_chunks();
+    parts.map(|part| format!("{}{}", visible(part.valid()), part.invalid().escape_ascii())).collect()
+}
+
+/// Like [`visible`], but keeps line breaks.
+fn visible_lines(text: &str) -> String {
+    text.split('\n').map(visible).collect::<Vec<_>>().join("\n")
+}
+
+pub(crate) fn is_visible(character: char) -> bool {
+    match character {
+        ' '..='~' => true,
+        _ if character.is_control() => false,
+        // After a letter, this leaves all visible characters unchanged, including combining marks.
+        _ => String::from_iter(['a', character]).escape_debug().nth(1) == Some(character),
+    }
+}
+
+/// A value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.
+///
+/// # Errors
+/// If it cannot be represented in JSON.
+pub fn json(value: &impl Serialize) -> serde_json::Result<String> {
+    serde_json::to_string(value).map(escaped)
+}
+
+/// Outside strings, JSON only has visible characters.
+fn escaped(json: String) -> String {
+    if json.chars().all(is_visible) {
+        return json;
+    }
+    let mut text = String::with_capacity(json.len() + 8);
+    for character in json.chars() {
+        if is_visible(character) {
+            text.push(character);
+        } else {
+            character.encode_utf16(&mut [0; 2]).iter().for_each(|unit| text.push_str(&format!("\\u{unit:04x}")));
+        }
+    }
+    text
+}
+
+/// One row as a JSON object with the headers as keys.
+pub fn object(headers: &[&str], row: &[Cell]) -> String {
+    json(&Object(headers.iter().zip(row).collect())).expect("every cell has a representation in JSON")
+}
+
+/// Prints rows under `headers`: as a table, or each as an object with the headers as keys.
+///
+/// # Errors
+/// If writing to `out` fails.
+pub fn rows(out: &mut impl Write, format: Format, headers: &[&str], rows: &[Vec<Cell>]) -> io::Result<()> {
+    match format {
+        Format::Json => rows.iter().try_for_each(|row| writeln!(out, "{}", object(headers, row))),
+        Format::Table => writeln!(out, "{}", table(headers, rows)),
+    }
+}
+
+/// A table of text without lines between its columns.
+pub fn table(headers: &[&str], rows: &[Vec<Cell>]) -> String {
+    let mut table = comfy_table::Table::new();
+    table.load_style(TableStyle::new()).set_header(headers.iter().map(|header| header.replace('_', " ")));
+    for row in rows {
+        table.add_row(row.iter().map(shown));
+    }
+    for (index, column) in table.column_iter_mut().enumerate() {
+        column.set_padding((0, 2));
+        if rows.iter().any(|row| matches!(row.get(index), Some(Cell::Number(_) | Cell::Wide(_)))) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    table.trim_fmt()
+}
+
+/// Prints rows to standard output. It is not an error if the reader has gone away (`| head`).
+///
+/// # Errors
+/// If writing to standard output fails otherwise.
+pub fn print(format: Format, headers: &[&str], cells: &[Vec<Cell>]) -> io::Result<()> {
+    closed_is_fine(rows(&mut io::stdout().lock(), format, headers, cells))
+}
+
+/// Prints typed rows, like [`print()`].
+///
+/// # Errors
+/// See [`print()`].
+pub fn print_rows(format: Format, rows: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
+    page(format, Table::of(rows), None)
+}
+
+/// Prints a page of a list, like [`print()`]. `next` is where the next page begins: JSON has it in the last row; for a
+/// table the caller must report it.
+///
+/// # Errors
+/// See [`print()`].
+pub fn page(format: Format, table: Table, next: Option<Cell>) -> io::Result<()> {
+    let Table { mut headers, mut rows } = table;
+    if let (Format::Json, Some(next), Some(last)) = (format, next, rows.last_mut()) {
+        headers.push("next");
+        last.push(next);
+    }
+    print(format, &headers, &rows)
+}
+
+/// Prints text and a line break to standard output, like [`print()`]. Its lines are shown [`visible`].
+///
+/// # Errors
+/// See [`print()`].
+pub fn line(text: impl Display) -> io::Result<()> {
+    closed_is_fine(writeln!(io::stdout().lock(), "{}", visible_lines(&text.to_string())))
+}
+
+/// Prints a value as [`json`] to standard output, like [`print()`].
+///
+/// # Errors
+/// If it has no representation in JSON; see also [`print()`].
+pub fn json_line(value: &impl Serialize) -> io::Result<()> {
+    line(json(value)?)
+}
+
+/// Prints a value to standard output: its bytes unchanged, followed by a line break. On a terminal its lines are shown
+/// [`visible`].
+///
+/// # Errors
+/// See [`print()`].
+pub fn value(bytes: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    if out.is_terminal() {
+        let lines: Vec<String> = bytes.split(|byte| *byte == b'\n').map(visible_bytes).collect();
+        return closed_is_fine(writeln!(out, "{}", lines.join("\n")));
+    }
+    closed_is_fine(out.write_all(bytes).and_then(|()| out.write_all(b"\n")))
+}
+
+/// Prints a remark for the user to standard error. Write errors are ignored.
+pub fn remark(text: impl Display) {
+    let _ = drachma_actors::logging::Stderr.write_all(format!("{}\n", visible_lines(&text.to_string())).as_bytes());
+}
+
+/// Prints the outcome of a change, like [`print()`]. If the reader of standard output has gone away, it goes to
+/// standard error, because money may have moved and the user must know.
+///
+/// # Errors
+/// See [`print()`].
+pub fn outcome(format: Format, outcomes: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
+    let Table { headers, rows: cells } = &Table::of(outcomes);
+    print(format, headers, cells)?;
+    if is_closed() {
+        // If standard error is closed, too, nothing else can be done.
+        let _ = rows(&mut io::stderr().lock(), format, headers, cells);
+    }
+    Ok(())
+}
+
+static CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the reader of standard output has gone away. Commands that print without end check this.
+pub fn is_closed() -> bool {
+    CLOSED.load(Ordering::Relaxed)
+}
+
+fn closed_is_fine(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            CLOSED.store(true, Ordering::Relaxed);
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_formats::bytes::to_hex;
+    use drachma_protocol::ids::{AccountId, Slot};
+    use drachma_protocol::model::Balance;
+    use drachma_protocol::time::Date;
+
+    use super::*;
+
+    fn sample() -> Vec<Vec<Cell>> {
+        vec![
+            vec![Cell::text("n1"), Cell::number(u128::MAX), Cell::Bool(true), Cell::None],
+            vec![
+                Cell::text("a \"b\"\n"),
+                Cell::number(7_u64),
+                Cell::Bool(false),
+                Cell::List(vec!["g1".into(), "g2".into()]),
+            ],
+        ]
+    }
+
+    #[test]
+    fn json_is_one_object_a_line() {
+        let mut out = Vec::new();
+        rows(&mut out, Format::Json, &["node", "amount", "up", "groups"], &sample()).unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "{\"node\":\"n1\",\"amount\":\"340282366920938463463374607431768211455\",\"up\":true}\n\
+             {\"node\":\"a \\\"b\\\"\\n\",\"amount\":7,\"up\":false,\"groups\":[\"g1\",\"g2\"]}\n"
+        );
+    }
+
+    #[test]
+    fn a_moment_is_a_text_for_people_and_a_number_beside_it_for_programs() {
+        let row = [Cell::moment(Date(1_793_491_200_000_001)), Cell::text("x")];
+        assert_eq!(
+            object(&["posted_at", "id"], &row),
+            r#"{"posted_at":"2026-11-01T00:00:00.000001Z","posted_at_us":1793491200000001,"id":"x"}"#
+        );
+        assert!(table(&["posted_at", "id"], &[row.to_vec()]).contains("2026-11-01T00:00:00.000001Z"));
+    }
+
+    #[test]
+    fn numbers_that_others_would_round_are_texts_in_json_whatever_their_size() {
+        let balance = Balance { negative: true, magnitude: 5 };
+        for (cell, json) in [
+            (Cell::number(AccountId(5)), "\"5\""),
+            (Cell::number(balance), "\"-5\""),
+            (Cell::number(1_u128), "\"1\""),
+            (Cell::number(i64::MIN), "\"-9223372036854775808\""),
+            (Cell::wide(u64::MAX), "\"18446744073709551615\""),
+            (Cell::number(Slot(5)), "5"),
+            (Cell::number(5_u32), "5"),
+        ] {
+            assert_eq!(serde_json::to_string(&cell).unwrap(), json, "{cell:?}");
+        }
+    }
+
+    #[test]
+    fn json_has_every_value_itself_and_each_another_text() {
+        let values: [&[u8]; 9] = [
+            b"a\nb",
+            b"a\\nb",
+            "Zo\u{eb}\t\u{1b}[31m".as_bytes(),
+            "\u{202e}\u{7f}\u{85}\u{e0001}".as_bytes(),
+            b"\xff",
+            b"\\xff",
+            b"{\"hex\":\"ff\"}",
+            b"a\0b",
+            b"",
+        ];
+        for value in values {
+            let json = json(&Cell::Bytes(value.to_vec())).unwrap();
+            assert!(json.chars().all(is_visible), "{json:?}");
+            let read: serde_json::Value = serde_json::from_str(&json).unwrap();
+            match std::str::from_utf8(value) {
+                Ok(text) => assert_eq!(read, text),
+                Err(_) => assert_eq!(read, serde_json::json!({ "hex": to_hex(value) })),
+            }
+        }
+    }
+
+    #[test]
+    fn a_table_shows_letters_as_they_are_and_nothing_that_acts_on_a_terminal() {
+        for (text, shown) in [
+            ("a \"b\" \u{eb} e\u{308} \u{1f600}", "a \"b\" \u{eb} e\u{308} \u{1f600}"),
+            ("\u{1b}]0;title\u{7}", "\\u{1b}]0;title\\u{7}"),
+            ("a\nforged\r\t", "a\\nforged\\r\\t"),
+            ("abc\u{202e}fdp", "abc\\u{202e}fdp"),
+            ("\u{9b}31m \u{200b}\u{feff}\u{2028}", "\\u{9b}31m \\u{200b}\\u{feff}\\u{2028}"),
+        ] {
+            assert_eq!(visible(text), shown);
+            for cell in [Cell::text(text), Cell::Bytes(text.into()), Cell::List(vec![text.to_owned()])] {
+                assert_eq!(table(&["x"], &[vec![cell]]).lines().nth(1).map(str::trim_end), Some(shown));
+            }
+        }
+        assert_eq!(visible_bytes(b"a\n\xc3\xab\xff\xe2\x80"), "a\\n\u{eb}\\xff\\xe2\\x80");
+        assert_eq!(visible_lines("one\n\u{1b}two"), "one\n\\u{1b}two");
+    }
+
+    #[test]
+    fn a_table_has_no_colour_and_numbers_stand_right() {
+        let cells = vec![vec![Cell::text("n1"), Cell::number(5_u64)], vec![Cell::text("n10"), Cell::number(1234_u128)]];
+        let text = table(&["node", "log_length"], &cells);
+        assert!(!text.contains('\u{1b}'), "{text:?}");
+        let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
+        assert_eq!(lines, ["node  log length", "n1             5", "n10         1234"]);
+    }
+
+    #[test]
+    fn an_empty_table_has_its_header_and_empty_json_nothing() {
+        assert_eq!(table(&["node"], &[]).trim_end(), "node");
+        let mut out = Vec::new();
+        rows(&mut out, Format::Json, &["node"], &[]).unwrap();
+        assert!(out.is_empty());
+    }
+}

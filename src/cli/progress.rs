@@ -1,0 +1,88 @@
+//! Reports progress on standard error: a live status line, and events as they happen.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use super::output;
+
+/// Update interval on a terminal.
+const DRAWN: Duration = Duration::from_millis(200);
+/// Update interval elsewhere.
+const WRITTEN: Duration = Duration::from_secs(10);
+/// The length of a bar that does not show time.
+const PARTS: u64 = 1000;
+
+/// The status line.
+pub struct Progress {
+    bar: ProgressBar,
+    next: Instant,
+    reached: Option<u64>,
+}
+
+impl Progress {
+    /// For an operation of this length.
+    pub fn new(length: Duration) -> Progress {
+        Progress::with("{bar:30} {msg}", Some(length.as_millis() as u64))
+    }
+
+    /// For an operation that reports which [part](Progress::reach) of it is done.
+    pub fn in_parts() -> Progress {
+        Progress::with("{elapsed:>4} {bar:30} {wide_msg}", Some(PARTS))
+    }
+
+    /// For an operation whose length is unknown.
+    pub fn without_end() -> Progress {
+        Progress::with("{elapsed:>4} {wide_msg}", None)
+    }
+
+    fn with(template: &str, length: Option<u64>) -> Progress {
+        let bar = if std::io::stderr().is_terminal() {
+            let style = ProgressStyle::with_template(template);
+            ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr())
+                .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        } else {
+            ProgressBar::hidden()
+        };
+        Progress { bar, next: Instant::now(), reached: None }
+    }
+
+    /// Sets the part that is done, from 0 to 1.
+    pub fn reach(&mut self, part: f64) {
+        self.reached = Some((part * PARTS as f64) as u64);
+    }
+
+    /// Prints an event.
+    pub fn tell(&self, at: Duration, text: &str) {
+        self.bar.suspend(|| output::remark(format!("{:>7.2} s  {text}", at.as_secs_f64())));
+    }
+
+    /// Updates the status line if it is time. `line` gets the length of the period that it should cover: a second, or
+    /// the time since the last line.
+    pub fn draw(&mut self, at: Duration, line: impl FnOnce(Duration) -> String) {
+        if Instant::now() < self.next {
+            return;
+        }
+        let every = if self.bar.is_hidden() { WRITTEN } else { DRAWN };
+        self.next = Instant::now() + every;
+        let line = line(Duration::from_secs(1).max(every));
+        if self.bar.is_hidden() {
+            output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
+        } else {
+            self.bar.set_position(self.reached.unwrap_or(at.as_millis() as u64));
+            self.bar.set_message(output::visible(&line).into_owned());
+        }
+    }
+
+    /// As [`draw`](Progress::draw), for work of which this share, from 0 to 1, is done.
+    pub fn draw_share(&mut self, at: Duration, share: f64, line: impl FnOnce() -> String) {
+        self.draw(at, |_| line());
+        self.bar.set_position((share * self.bar.length().unwrap_or(0) as f64) as u64);
+    }
+
+    /// Removes the status line.
+    pub fn end(&self) {
+        self.bar.finish_and_clear();
+    }
+}

@@ -1,0 +1,39 @@
+//! Starts a local cluster, and waits until it serves.
+
+use std::time::{Duration, Instant};
+
+use drachma_client::{Client, ClientError};
+use drachma_protocol::ids::GroupId;
+
+use super::exit::Failure;
+use super::output;
+use crate::local::LocalCluster;
+
+/// The longest time for the nodes to recover their logs and for the groups to elect leaders.
+pub(crate) const READY: Duration = Duration::from_secs(60);
+
+pub(crate) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), Failure> {
+    let end = Instant::now() + patience;
+    let left = || end.saturating_duration_since(Instant::now());
+    let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();
+    cluster.start_all()?;
+    for node in cluster.local_nodes() {
+        cluster.wait_ready(node, left()).await?;
+    }
+    // A refused identity would otherwise look like a group without a leader.
+    if let Err(error @ ClientError::Identity(_)) = Client::connect(cluster.client_options(Some(left()))).await {
+        return Err(
+            Failure::usage(error).hint("`drachma cert user owner` renews owner.pem; --identity names another file")
+        );
+    }
+    for group in groups {
+        if !cluster.wait_leaders(&[group], left()).await {
+            let logs = cluster.data().join("*.log");
+            return Err(Failure::unavailable(format!("{group} has elected no leader in time; see {}", logs.display())));
+        }
+    }
+    if !cluster.wait_placement(None, left()).await {
+        output::remark("warning: the placement group has no leader; requests are not affected. See `drachma health`");
+    }
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! Asks all nodes for the cluster map, and one for the settings that the cluster was created with.
+
+use std::time::Duration;
+
+use drachma_client::Client;
+use drachma_config::Settings;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{Founding, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::ClusterMap;
+
+use super::context::unexpected;
+use super::exit::Failure;
+
+pub(crate) const PLACE: &str = "the running cluster";
+
+/// What a running cluster says about itself.
+pub(crate) struct Survey {
+    /// The merged maps of the nodes that have responded.
+    pub(crate) map: ClusterMap,
+    pub(crate) founding: Founding,
+    /// The lowest of these nodes. Two nodes that join at once both ask it, so only one gets an id (hazard G43).
+    first: NodeId,
+}
+
+impl Survey {
+    /// Asks all nodes.
+    pub(crate) async fn take(client: &Client, timeout: Duration) -> Result<Survey, Failure> {
+        let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|it| it.node).collect();
+        nodes.sort_unstable();
+        let asked = nodes.iter().map(|node| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}))).collect();
+        let (mut maps, mut last) = (Vec::new(), String::new());
+        for (node, answer) in nodes.iter().zip(client.operators(asked, timeout).await) {
+            match answer.map_err(Failure::unavailable).and_then(valid_map) {
+                Ok(theirs) => maps.push((*node, theirs)),
+                Err(failure) => last = failure.message,
+            }
+        }
+        let ((map, _), first) = (ClusterMap::gather(&maps), maps.first().map(|(node, _)| *node));
+        let first = first.ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last}")))?;
+        match ask(client, first, OperatorCall::Founding(NoArguments {}), timeout).await? {
+            OperatorAnswer::Founding(founding) => Ok(Survey { map, founding, first }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// The settings for this cluster; without a configuration, those of the node that was asked.
+    pub(crate) fn settings(&self, own: Option<Settings>, client: &Client) -> Result<Settings, Failure> {
+        let own = own.map_or_else(|| Settings::adopted(&self.founding.settings, PLACE), Ok)?;
+        Ok(own.joined(client.cluster(), &self.founding.configuration, self.map.clone(), PLACE)?)
+    }
+}
+
+pub(crate) async fn ask(
+    client: &Client,
+    node: NodeId,
+    call: OperatorCall,
+    timeout: Duration,
+) -> Result<OperatorAnswer, Failure> {
+    let answer = client.operator(node, GroupId::NONE, call, timeout).await;
+    answer.map_err(|error| Failure::unavailable(error).hint("repeat the command; it continues where it stopped"))
+}
+
+pub(crate) fn valid_map(answer: OperatorAnswer) -> Result<ClusterMap, Failure> {
+    let OperatorAnswer::Cluster(page) = answer else { return Err(unexpected(&answer)) };
+    page.map.check().map_err(|why| Failure::unavailable(format!("a node has sent an invalid cluster map: {why}")))?;
+    Ok(page.map)
+}

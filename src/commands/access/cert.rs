@@ -1,0 +1,258 @@
+//! `drachma cert`: creates, revokes and shows certificates. It needs a running cluster only for an access list, and for the
+//! names of ledgers.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use drachma_config::{Settings, TlsMode};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::UserName;
+use drachma_tls::files::{self, Protection};
+use drachma_tls::{Certificate, Denial, Directory, FileError, JOIN_DAYS, NODE_DAYS, Serial, USER_DAYS, expiry};
+
+use crate::cli::block_on;
+use crate::cli::context::present;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::grants::{RightsArgs, warn_of_shared_names};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::users::{self, Users};
+
+/// `drachma cert`.
+#[derive(Args, Clone, Debug)]
+pub struct CertArgs {
+    /// Directory with the certificates [default: from the configuration]
+    #[arg(long, global = true, value_name = "DIR", value_parser = crate::cli::files::local())]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: CertCommand,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum CertCommand {
+    /// Create any missing files: the CA, one identity file per node, owner.pem and access.toml
+    Create,
+    /// Add a user and create NAME.pem; without --role, renew the certificate of an existing user
+    User(UserArgs),
+    /// Issue new identity files for nodes or users
+    Renew {
+        /// Nodes and users, such as `n1 n10 payments`
+        #[arg(required = true)]
+        names: Vec<UserName>,
+        /// Validity of the certificates [default: 3653 for nodes, 365 for users]
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7300))]
+        days: Option<u16>,
+    },
+    /// Revoke a certificate of a user or node
+    Revoke {
+        /// The user or node
+        name: UserName,
+        /// The serial number, from `cert show` or a node's log [default: that of NAME.pem]
+        #[arg(long)]
+        serial: Option<Serial>,
+        /// Tell each node itself, for nodes that cannot reach the placement group
+        #[arg(long)]
+        direct: bool,
+    },
+    /// Show names, serial numbers and expiry dates; exit status 1 if a certificate in use is due for renewal
+    Show {
+        /// An identity file [default: all in the directory]
+        file: Option<PathBuf>,
+    },
+    /// Create a new node's identity file: its key, its certificate and the cluster's addresses
+    Join {
+        /// The new node, such as n10
+        node: NodeId,
+        /// The node's failure domain, such as a rack
+        #[arg(long, value_name = "NAME", value_parser = drachma_config::zone)]
+        zone: Option<String>,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+struct UserArgs {
+    /// Lower-case letters, digits and hyphens
+    name: UserName,
+    #[command(flatten)]
+    rights: RightsArgs,
+    /// Validity of the certificate
+    #[arg(long, default_value_t = USER_DAYS, value_parser = clap::value_parser!(u16).range(1..=7300))]
+    days: u16,
+}
+
+/// Runs a `cert` command.
+///
+/// # Errors
+/// Exit status 2 if a file is unusable, or the CA's key is not on this machine.
+pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
+    let (settings, directory) = users::directory(args.dir, globals)?;
+    let (created, advice) = match args.command {
+        CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
+        CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
+        CertCommand::Create => create(&directory, &settings, &present(globals, &settings))?,
+        CertCommand::User(args) => return block_on(user(&directory, args, globals)),
+        CertCommand::Revoke { name, serial, direct } => {
+            return block_on(revoke(&directory, (name, serial), direct, globals));
+        }
+        CertCommand::Renew { names, days } => block_on(renew(&directory, &names, days, globals))?,
+        CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
+        CertCommand::Join { node, zone } => {
+            let settings = present(globals, &settings);
+            let seeds =
+                if globals.endpoints.is_empty() { settings.seeds(Some(node)) } else { globals.endpoints.clone() };
+            let advice =
+                format!("This file contains the key of {node}: keep it secret. Use it within {JOIN_DAYS} days");
+            (vec![directory.join(node, &seeds, zone.as_deref())?], advice)
+        }
+    };
+    print((created, advice), globals)
+}
+
+fn print((created, advice): Created, globals: &Globals) -> Outcome {
+    let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();
+    if !rows.is_empty() {
+        output::print(globals.output, &["created"], &rows)?;
+    }
+    if globals.output == Format::Table && !advice.is_empty() {
+        output::remark(advice);
+    }
+    Ok(Exit::Done)
+}
+
+/// The new files, and what to do next.
+type Created = (Vec<PathBuf>, String);
+
+fn create(directory: &Directory, settings: &Settings, present: &Settings) -> Result<Created, FileError> {
+    let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
+    let created = directory.complete(&nodes, present.cluster_map().founding_level())?;
+    let mut advice = match created.is_empty() {
+        true => "Nothing is missing. `drachma cert renew` replaces certificates".to_owned(),
+        false => {
+            "Copy access.toml and its own file to each node. Keep ca.key on a machine that runs no node".to_owned()
+        }
+    };
+    if settings.tls_mode() == TlsMode::Off {
+        advice += &format!("\nTLS is still off: set `mode` in [tls] of {}", settings.origin());
+    }
+    Ok((created, advice))
+}
+
+/// The serial number in an identity file, which is its only record.
+fn serial_of(file: &Path) -> Result<Serial, FileError> {
+    let own = certificates(file)?.into_iter().next().map(|own| own.serial).unwrap_or_default();
+    own.parse().map_err(|_| FileError::new(file, "it has no certificate"))
+}
+
+async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outcome {
+    let UserArgs { name, rights, days } = args;
+    if name.as_str().parse::<NodeId>().is_ok() && rights.role.is_empty() {
+        return Err(Failure::usage(format!("{name} is a node"))
+            .hint(format!("`drachma cert renew {name}` renews its certificate")));
+    }
+    let old = serial_of(&directory.identity(&name)).ok();
+    let unless = |old| format!("unless you run `drachma cert revoke {name} --serial {old}`");
+    if rights.role.is_empty() {
+        let (created, advice) = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
+        let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
+        return print((created, advice), globals);
+    }
+    let users = Users::find(directory, globals).await?;
+    let user = rights.user(&name, &users, globals).await?.expect("it has a role");
+    let changed = users.change(|users, _| directory.add_user(users, &user, days)).await?;
+    let advice = old.map(|old| format!("Earlier certificates of {name} are valid again {}", unless(old)));
+    print((vec![changed.result.clone()], advice.unwrap_or_default()), globals)?;
+    warn_of_shared_names(&changed.users);
+    users.conclude(&format!("Added {name} to"), &changed).await
+}
+
+async fn revoke(
+    directory: &Directory,
+    (name, serial): (UserName, Option<Serial>),
+    is_direct: bool,
+    globals: &Globals,
+) -> Outcome {
+    let serial = serial.map_or_else(|| serial_of(&directory.identity(&name)), Ok);
+    let serial =
+        serial.map_err(|error| Failure::from(error).hint("--serial names a certificate whose file is elsewhere"))?;
+    let exit = if is_direct {
+        users::deny(&users::connect(directory, globals).await?.admin(), &Denial::Certificate(serial.clone())).await?
+    } else {
+        let users = Users::find(directory, globals).await?;
+        let changed = users.change(|users, _| users.revoke_certificate(&name, &serial)).await?;
+        users.conclude_revocation("Revoked it in", &changed).await?
+    };
+    output::print(globals.output, &["name", "revoked"], &[vec![Cell::text(name), Cell::text(serial)]])?;
+    Ok(exit)
+}
+
+async fn renew(
+    directory: &Directory,
+    names: &[UserName],
+    days: Option<u16>,
+    globals: &Globals,
+) -> Result<Created, Failure> {
+    let mut created = Vec::new();
+    for name in names {
+        if let Ok(node) = name.as_str().parse() {
+            created.push(directory.renew_node(node, days.unwrap_or(NODE_DAYS))?);
+            continue;
+        }
+        // Files come first, because the certificate with which to ask the cluster may be the one that has expired.
+        let mut known = users::last_seen(directory).into_iter().chain(directory.read_access());
+        let users = match known.find(|users| users.access().has(name)) {
+            Some(users) => users,
+            None => Users::find(directory, globals).await?.read().await?,
+        };
+        created.push(directory.renew_user(&users, name, days.unwrap_or(USER_DAYS))?);
+    }
+    let advice = "Replace the file that each node or program uses; none needs a restart. The previous certificates stay valid \
+                  unless you revoke them with `drachma cert revoke`";
+    Ok((created, advice.to_owned()))
+}
+
+fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
+    let wrong = |what: String| FileError::new(directory, format!("{what}; `drachma cert create` creates certificates"));
+    let entries = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
+    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
+    files.sort();
+    if files.is_empty() { Err(wrong("no .pem files".to_owned())) } else { Ok(files) }
+}
+
+fn certificates(file: &Path) -> Result<Vec<Certificate>, FileError> {
+    Certificate::all_in(&files::read(file, Protection::None)?).map_err(|message| FileError::new(file, message))
+}
+
+fn show(files: &[PathBuf], format: Format) -> Outcome {
+    let (mut rows, mut seen, mut exit) = (Vec::new(), std::collections::BTreeSet::new(), Exit::Done);
+    for file in files {
+        let all = certificates(file)?;
+        // A file without an owner, such as ca.pem, uses all its certificates.
+        let path = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
+        for certificate in &all {
+            let is_used = path.as_ref().is_none_or(|path| path.iter().any(|it| std::ptr::eq(*it, certificate)));
+            let Certificate { names, title, serial, begins, expires, is_authority, .. } = certificate.clone();
+            // Every file contains the CA.
+            if is_authority && !seen.insert((title.clone(), serial.clone(), is_used)) {
+                continue;
+            }
+            let problem = match drachma_tls::now() {
+                _ if !is_used => Some("only trusted; not an issuer of this file's certificate".to_owned()),
+                now if now < begins => Some("is not valid yet".to_owned()),
+                now => (certificate.due() <= now).then(|| expiry(u64::try_from(expires - now).unwrap_or(0))),
+            };
+            if is_used && problem.is_some() {
+                exit = Exit::Failed;
+            }
+            rows.push(vec![
+                Cell::text(file.display()),
+                Cell::Text(if names.is_empty() { title } else { names.join(", ") }),
+                Cell::Text(serial),
+                Cell::Moment(u64::try_from(expires).unwrap_or(0).saturating_mul(1_000_000)),
+                Cell::maybe(problem),
+            ]);
+        }
+    }
+    output::print(format, &["file", "names", "serial", "expires", "remark"], &rows)?;
+    Ok(exit)
+}

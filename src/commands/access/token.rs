@@ -1,0 +1,127 @@
+//! `drachma token`: creates, lists and revokes bearer tokens for the HTTP API, in the cluster's access list or in `access.toml`.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use drachma_protocol::model::UserName;
+use drachma_tls::{AccessText, Denial, Directory, LIST, Token, TokenHash};
+
+use crate::cli::block_on;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::grants::{RightsArgs, warn_of_shared_names};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::users::{self, Users};
+
+/// `drachma token`.
+#[derive(Args, Clone, Debug)]
+pub struct TokenArgs {
+    /// Directory with access.toml [default: from the configuration]
+    #[arg(long, global = true, value_name = "DIR", value_parser = crate::cli::files::local())]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: TokenCommand,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum TokenCommand {
+    /// Print a new token for a user; with --role, add the user first
+    #[command(
+        after_help = "The token is shown only once: only its hash is kept. A user may have several, for rotation."
+    )]
+    Create {
+        /// Lower-case letters, digits and hyphens
+        user: UserName,
+        #[command(flatten)]
+        rights: RightsArgs,
+        /// Also accept the forms in which a missing member or the amount "all" means everything, and any effective date. Only
+        /// for programs that were written for version 0.2.0
+        #[arg(long)]
+        lenient: bool,
+    },
+    /// List the ids of all tokens
+    List,
+    /// Revoke a token
+    Revoke {
+        /// Its id from `token list`, or the token itself
+        id: String,
+        /// Tell each node itself, for nodes that cannot reach the placement group
+        #[arg(long)]
+        direct: bool,
+    },
+}
+
+/// Runs a `token` command.
+///
+/// # Errors
+/// Exit status 2 if `access.toml` is unusable, or there is no such user or token. With an access list: 1 if the change is refused,
+/// and 3 if the placement group is down. A revocation also gets 3 if a running cluster cannot be asked.
+pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
+    let (_, directory) = users::directory(args.dir, globals)?;
+    block_on(async {
+        match args.command {
+            TokenCommand::Create { user, rights, lenient } => {
+                let users = Users::find(&directory, globals).await?;
+                let token = if lenient { Token::generate_lenient() } else { Token::generate() };
+                let token = token.ok_or_else(|| Failure::usage("the system has no random numbers"))?;
+                create(&users, (user, token), rights, globals).await
+            }
+            TokenCommand::List => {
+                let users = Users::find(&directory, globals).await?.read().await?;
+                output::print(globals.output, &["user", "id"], &Vec::from_iter(users.access().tokens().map(row)))?;
+                Ok(Exit::Done)
+            }
+            TokenCommand::Revoke { id, direct: true } => revoke_directly(&directory, &id, globals).await,
+            TokenCommand::Revoke { id, direct: false } => {
+                let users = Users::find(&directory, globals).await?;
+                let changed = users.change(|users, _| users.revoke_token(&id)).await?;
+                output::print(globals.output, &["user", "revoked"], &[row(changed.result.clone())])?;
+                users.conclude_revocation("Removed it from", &changed).await
+            }
+        }
+    })
+}
+
+fn row((user, hash): (UserName, TokenHash)) -> Vec<Cell> {
+    vec![Cell::text(user), Cell::text(hash.id())]
+}
+
+async fn create(users: &Users<'_>, (user, token): (UserName, Token), rights: RightsArgs, globals: &Globals) -> Outcome {
+    let new = rights.user(&user, users, globals).await?;
+    let changed = users.change(|users, _| {
+        new.iter().try_for_each(|new| users.add_user(new, "add a token"))?;
+        users.add_token(&user, token.digest())
+    });
+    let changed = changed.await?;
+    match globals.output {
+        // Alone, for `TOKEN=$(drachma token create shop)`.
+        Format::Table => output::line(token.as_str())?,
+        Format::Json => {
+            let row = [row((user.clone(), token.digest())), vec![Cell::text(token.as_str())]].concat();
+            output::print(globals.output, &["user", "id", "token"], &[row])?;
+        }
+    }
+    let exit = users.conclude(&format!("Added token {} of {user} to", token.digest().id()), &changed).await;
+    if new.is_some() {
+        warn_of_shared_names(&changed.users);
+    }
+    exit
+}
+
+async fn revoke_directly(directory: &Directory, id: &str, globals: &Globals) -> Outcome {
+    let admin = users::connect(directory, globals).await?.admin();
+    let survey = users::survey(&admin).await?;
+    // The newest list may lack it already. A node that has missed the adoption has the tokens of the file.
+    let parse = |text: &String| AccessText::parse(text.clone(), Path::new(LIST), directory.domain()).ok();
+    let mut lists = survey.pages().filter_map(|(_, page)| parse(&page.text)).chain(directory.read_access());
+    let found = lists.find_map(|list| list.access().find_token(id));
+    // A mistyped id must not look like a success.
+    let hash = found.as_ref().map(|(_, hash)| *hash).or_else(|| id.parse().ok().map(|token: Token| token.digest()));
+    let hash = hash.ok_or_else(|| {
+        Failure::usage("no node that responds has such a token").hint("`drachma token list` shows the ids")
+    })?;
+    let exit = users::deny(&admin, &Denial::Token(hash.id())).await?;
+    let row = vec![Cell::maybe(found.map(|(user, _)| user)), Cell::text(hash.id())];
+    output::print(globals.output, &["user", "revoked"], &[row])?;
+    Ok(exit)
+}

@@ -1,0 +1,33 @@
+//! `drachma access whoami`: shows the user and its rights.
+
+use drachma_protocol::model::UserRole;
+
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Outcome};
+use crate::cli::output::{self, Cell};
+
+/// Shows the user and its rights, as a node sees them.
+///
+/// # Errors
+/// Exit status 3 if no node responds.
+pub async fn whoami(context: &Context) -> Outcome {
+    fn list<T: ToString>(items: Option<&[T]>) -> Cell {
+        match items {
+            None => Cell::text("all"),
+            Some([]) => Cell::text("none"),
+            Some(items) => Cell::text(items.iter().map(T::to_string).collect::<Vec<_>>().join(",")),
+        }
+    }
+    let grant = context.client.grant(context.timeout).await?;
+    let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), list(grant.ledgers()), list(grant.keys())];
+    output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
+    if let Some(most) = grant.max_amount() {
+        output::remark(format!("One transfer may move or hold at most {most} smallest units"));
+    }
+    if grant.user().is_none() {
+        output::remark("This connection has no TLS, so it has no user and every right");
+    } else if grant.has(UserRole::Operator) && (grant.ledgers().is_some() || grant.keys().is_some()) {
+        output::remark("An operator may read all ledgers and keys");
+    }
+    Ok(Exit::Done)
+}

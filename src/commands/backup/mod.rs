@@ -1,0 +1,182 @@
+//! `drachma backup`: writes the backup of a running cluster, or verifies one.
+
+mod recover;
+mod restore;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use clap::{Args, Subcommand};
+use drachma_actors::signals::StopSignals;
+use drachma_admin::count;
+use drachma_backup::{Activity, Backup, Error, Verified, moment};
+use drachma_client::{ChangeCursor, ChangesError};
+use drachma_formats::bytes::to_hex;
+use drachma_protocol::stream::chain::{FIRST, Flaw};
+use drachma_protocol::time::Timestamp;
+use serde_json::json;
+
+use crate::cli::action::{Action, Needs};
+use crate::cli::backups::{progress, shown, warn_of_late};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::metrics::{metrics_page, serve_metrics};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::{Context, ask, block_on};
+
+/// The arguments of `drachma backup`.
+#[derive(Args, Debug)]
+#[command(
+    subcommand_negates_reqs = true,
+    after_help = "The backup has everything that was acknowledged before the command began. A later run continues it. S3 is \
+                  configured with AWS_PROFILE, or with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL \
+                  and AWS_CA_BUNDLE. On SIGTERM or Ctrl-C it first stores what it has read."
+)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(required = true, value_parser = crate::cli::files::location)]
+    url: Option<String>,
+    /// Keep running, and store new changes every 10 seconds
+    #[arg(long)]
+    follow: bool,
+    /// The backup's encryption key: a file with 64 hexadecimal digits
+    #[arg(long, global = true, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Serve the backup's age to Prometheus at this address
+    #[arg(long, value_name = "ADDR")]
+    metrics: Option<SocketAddr>,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Check that a backup is complete and its books are right; needs no cluster
+    Verify {
+        /// A directory, or s3://BUCKET/PREFIX
+        #[arg(value_parser = crate::cli::files::location)]
+        url: String,
+    },
+}
+
+/// Exit status 1 for a bad backup, 2 if the command line can fix it, 3 if waiting may help.
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Store { .. } | Error::KeysTooFast | Error::Changes(ChangesError::Waiting(_)) => {
+                Failure::unavailable(error)
+            }
+            Error::Changes(ChangesError::Denied) => {
+                Failure::failed("denied: a backup needs a user who may read everything")
+                    .hint("`drachma whoami` shows your rights")
+            }
+            Error::Object { flaw: Flaw::Level(_), .. } => Failure::usage(error),
+            Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
+                Failure::failed(error)
+            }
+            _ => Failure::usage(error),
+        }
+    }
+}
+
+/// Runs `drachma backup`.
+///
+/// # Errors
+/// If the backup cannot be written, or is not correct.
+pub fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
+    match (&args.command, &args.url) {
+        (None, Some(url)) => ask(globals, async |context| context.with_data(write(url, &args, context)).await),
+        (Some(BackupCommand::Verify { url }), None) if !args.follow && args.metrics.is_none() => block_on(async {
+            let backup = Backup::open(url, args.key.as_deref()).await?;
+            let verified = shown(backup.activity(), "verified", backup.verify()).await?;
+            print(&backup, &verified, globals.output)
+        }),
+        _ => Err(Failure::usage("`backup verify` only takes a URL and --key")),
+    }
+}
+
+async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
+    let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
+    if let Some(address) = args.metrics {
+        let (activity, began) = (backup.activity(), SystemTime::now());
+        serve_metrics(address, move || metrics(&activity.borrow(), began)).await?;
+    }
+    let (activity, mut stop) = (backup.activity(), StopSignals::new()?);
+    let is_done =
+        progress(activity.clone(), "stored", backup.extend(&context.client, args.follow, stop.wait())).await?;
+    let Activity { changes, bytes, alarm, .. } = activity.borrow().clone();
+    if !is_done && !args.follow {
+        output::remark(format!(
+            "Interrupted after storing {changes} changes; run the command again to finish the backup"
+        ));
+        return Ok(Exit::Interrupted);
+    }
+    let (cursor, hash) = (ChangeCursor::before(backup.cluster(), backup.end()).to_string(), to_hex(backup.hash()));
+    match context.format {
+        Format::Json => {
+            output::json_line(&json!({ "changes": changes, "bytes": bytes, "cursor": cursor, "hash": hash }))?
+        }
+        Format::Table => output::line(format!(
+            "Stored {changes} new changes ({}) in {url}\nend        {}\ncursor     {cursor}\nlast hash  {hash}\n\
+             `drachma backup verify` checks whether all of it can be restored",
+            output::bytes(bytes),
+            moment(backup.end())
+        ))?,
+    }
+    alarm.map_or(Ok(Exit::Done), |alarm| Err(Failure::failed(alarm)))
+}
+
+/// The page for Prometheus. A backup without changes is as old as the command.
+fn metrics(activity: &Activity, began: SystemTime) -> String {
+    let current_at = activity.current_at.unwrap_or(began);
+    let age =
+        activity.intact_at.map_or(current_at, |it| it.min(current_at)).elapsed().unwrap_or_default().as_secs_f64();
+    let rows = [
+        ("age_seconds", "gauge", "The backup has every change that was acknowledged this long ago", age),
+        ("changes_total", "counter", "Changes that this process has stored", activity.changes as f64),
+        ("bytes_total", "counter", "Bytes that this process has stored", activity.bytes as f64),
+    ];
+    metrics_page("backup", &rows)
+}
+
+fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
+    let Verified { objects, transactions, checks, checked, ledgers, periods, late } = verified;
+    warn_of_late(*late);
+    let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
+    let (hash, end) = (to_hex(backup.hash()), backup.end());
+    let amount = |sum: Option<u128>| sum.map_or_else(|| Cell::text("overflow"), Cell::number);
+    let headers = ["ledger", "accounts", "debits", "credits", "held"];
+    let rows = Vec::from_iter(ledgers.iter().map(|(ledger, it)| {
+        let [ledger, accounts] = [u64::from(*ledger), it.accounts].map(Cell::number);
+        vec![ledger, accounts, amount(it.posted), amount(it.posted), amount(it.pending)]
+    }));
+    if format == Format::Json {
+        let ledgers = Vec::from_iter(rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())));
+        let periods = Vec::from_iter(periods.iter().map(|it| json!({ "from": cursor(it.0), "to": cursor(it.1) })));
+        output::json_line(&json!({
+            "cluster": backup.cluster().to_string(), "objects": objects, "transactions": transactions, "checks": checks,
+            "checked": checked.map(cursor), "cursor": cursor(end), "hash": hash, "ledgers": ledgers, "periods": periods,
+            "late_transactions": late.map_or(0, |it| it.transactions),
+        }))?;
+        return Ok(Exit::Done);
+    }
+    output::line(format!("The backup of cluster {} is intact, and its books are right.", backup.cluster()))?;
+    output::print(format, &headers, &rows)?;
+    let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
+    let mut lines = vec![format!("contents    {}", contents.join(", "))];
+    lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
+    if *periods != [(FIRST, end)] {
+        lines.push(format!(
+            "restorable  from the founding to {}, with --without-lost-keys or --without-keys",
+            moment(end)
+        ));
+    }
+    lines.push(match checked {
+        Some(cut) => format!("checked     against the cluster's state up to {}", moment(*cut)),
+        None => "checked     never against the cluster's state: no run of `drachma backup` has finished".to_owned(),
+    });
+    lines.extend([format!("cursor      {}", cursor(end)), format!("last hash   {hash}")]);
+    output::line(lines.join("\n"))?;
+    Ok(Exit::Done)
+}

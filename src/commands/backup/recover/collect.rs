@@ -1,0 +1,172 @@
+//! `drachma recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
+
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use drachma_actors::storage::{self, StorageError, Survivor};
+use drachma_config::LogSettings;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::recover::{Contents, LostRows, Salvage};
+use drachma_protocol::time::Date;
+
+use super::file::{self, SalvageFile};
+use super::report::shown;
+use super::{Bar, at, begin_file, finish, occupy, unfinished};
+use crate::cli::exit::Failure;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::version::known_level;
+use crate::cli::{confirm, logging};
+use crate::local::data;
+
+/// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least one.
+pub(super) fn survivors(places: &[PathBuf]) -> Result<Vec<Survivor>, Failure> {
+    let mut survivors: Vec<Survivor> = Vec::new();
+    for place in places {
+        for directory in directories(place)? {
+            let new = Survivor::open(&directory, known_level()).map_err(unusable)?;
+            let (cluster, node) = (new.identity.cluster, new.identity.node);
+            if let Some(old) = survivors.iter().find(|it| it.identity.cluster != cluster || it.identity.node == node) {
+                let what = if old.identity.cluster == cluster { "the same node" } else { "different clusters" };
+                let (old, new) = (old.path.display(), new.path.display());
+                return Err(Failure::usage(format!("{old} and {new} belong to {what}; leave one out")));
+            }
+            survivors.push(new);
+        }
+    }
+    Ok(survivors)
+}
+
+/// A data directory itself, or those that it contains.
+fn directories(place: &Path) -> Result<Vec<PathBuf>, Failure> {
+    if storage::identity(place).map_err(unusable)?.is_some() {
+        return Ok(vec![place.to_owned()]);
+    }
+    let mut found = Vec::new();
+    for node in data::named(place, "") {
+        let directory = data::directory(place, node);
+        if !data::is_empty(&directory)? {
+            found.push(directory);
+        }
+    }
+    if found.is_empty() {
+        std::fs::metadata(place).map_err(at(place))?;
+        return Err(Failure::usage(format!("{} is not a data directory, and contains none", place.display())));
+    }
+    Ok(found)
+}
+
+fn unusable(error: StorageError) -> Failure {
+    Failure::usage(&error).hint(match error {
+        StorageError::InUse { .. } => "stop all nodes of the cluster first, also the healthy ones",
+        _ => "that advice needs a majority, so do not discard anything. For a recovery, repair this directory, or name only the other \
+              ones with --data; it then counts as lost",
+    })
+}
+
+/// The nodes of a cluster whose addresses accept connections. That is only a hint: another program may have taken a port.
+fn running(survivor: &Survivor) -> Vec<NodeId> {
+    let listens = |address: &str| {
+        let mut resolved = address.to_socket_addrs().into_iter().flatten();
+        resolved.any(|it| TcpStream::connect_timeout(&it, Duration::from_secs(1)).is_ok())
+    };
+    std::thread::scope(|scope| {
+        let asked = survivor.map.present_nodes().map(|it| scope.spawn(move || listens(&it.address).then_some(it.node)));
+        Vec::from_iter(asked).into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
+    })
+}
+
+/// Shows the replicas, asks, and collects them into `out`.
+pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: Format) -> Result<(), Failure> {
+    let rows = survivors.iter().flat_map(|survivor| {
+        survivor.replicas.iter().map(|it| {
+            let doubt = it.maybe_truncated.then_some("log tail may be lost");
+            let remark = it.incarnation.is_witness().then_some("witness").into_iter().chain(doubt);
+            let place = [Cell::text(survivor.path.display()), Cell::text(it.node), Cell::text(it.group)];
+            let log = [Cell::number(it.length), Cell::number(it.chosen), Cell::list(remark)];
+            Vec::from_iter(place.into_iter().chain(log))
+        })
+    });
+    output::print(format, &["directory", "node", "group", "length", "chosen", "remark"], &Vec::from_iter(rows))?;
+    let target = |node| file::path(out, node);
+    for it in &survivors {
+        // A damaged file is replaced, but not the only copy of another cluster's data.
+        let old = SalvageFile::open(&target(it.identity.node));
+        if old.is_ok_and(|(old, _)| old.salvages.iter().any(|(old, _)| old.cluster != it.identity.cluster)) {
+            return Err(Failure::usage(format!(
+                "{} has files of another cluster; choose another directory",
+                out.display()
+            )));
+        }
+    }
+    let nodes = output::list(survivors.iter().map(|it| it.identity.node));
+    let running = survivors.first().map(running).unwrap_or_default();
+    if !running.is_empty() {
+        output::remark(format!(
+            "warning: STILL RUNNING: something listens at the addresses of {}. Stop all nodes: the new cluster lacks whatever they \
+             acknowledge from now on",
+            output::list(running)
+        ));
+    }
+    if !yes {
+        confirm::confirm(&format!(
+            "this saves the data of {nodes} in {}; these nodes then refuse to start",
+            out.display()
+        ))?;
+    }
+    let _lock = occupy(out)?;
+    // A failure of a disk that is no damage ends the process, and is only reported in the log.
+    logging::start_logging(&LogSettings { level: "error".to_owned(), json: format == Format::Json })?;
+    survivors.iter().try_for_each(Survivor::mark).map_err(Failure::usage)?;
+    for survivor in survivors {
+        let path = target(survivor.identity.node);
+        save(survivor, &path)?;
+        output::remark(format!("Wrote {}", path.display()));
+    }
+    Ok(())
+}
+
+/// Says what a replica has not given.
+fn remark_losses(contents: &Contents, name: &str) {
+    /// The most ranges of rows that the terminal gets. The report of the merge has all.
+    const RANGES: usize = 20;
+    if let Some(slot) = contents.stopped {
+        let why = if contents.is_at_hole { "is damaged, or needs a damaged row" } else { "cannot be applied" };
+        output::remark(format!("The entry at slot {slot} of {name} {why}; saved all before its failing step"));
+    }
+    for LostRows { what, count, from, to } in contents.lost.iter().take(RANGES) {
+        output::remark(format!("{name} has lost {count} rows of {what}, from {} to {}", shown(*from), shown(*to)));
+    }
+    if contents.lost.len() > RANGES {
+        output::remark(format!("{name} has lost {} more ranges of rows", contents.lost.len() - RANGES));
+    }
+}
+
+fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
+    let (mut file, mut warnings) = (SalvageFile::new(begin_file(path)?, &unfinished(path)), Vec::new());
+    for replica in std::mem::take(&mut survivor.replicas) {
+        let (mut bar, name, mut blocks) = (Bar::new(), format!("{} on {}", replica.group, replica.node), 0);
+        let replayed = (!replica.incarnation.is_witness())
+            .then(|| survivor.replay(&replica, |done| bar.show(done, || format!("replaying {name}"))));
+        let contents = match replayed {
+            Some(Ok(collector)) => Some(collector.finish(|block| {
+                blocks += 1;
+                bar.show(1.0, || format!("saved {blocks} blocks of {name}"));
+                file.push(block)
+            })?),
+            Some(Err(error)) => {
+                warnings.push(format!("the state of {name} cannot be used: {error}"));
+                None
+            }
+            None => None,
+        };
+        drop(bar);
+        contents.iter().for_each(|contents| remark_losses(contents, &name));
+        let (cluster, origin) = (survivor.identity.cluster, survivor.origin());
+        file.add(Salvage { cluster, origin, replica: Some(replica), contents });
+    }
+    warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
+    let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+    file.seal(((survivor.identity.node, now), survivor.map.clone(), warnings))?;
+    finish(path)
+}

@@ -1,0 +1,175 @@
+//! Salvage files. Each has all replicas of one node, so that none can be lost unnoticed when files are copied between machines.
+//!
+//! The blocks come first, then the head, and then the head's length in 8 bytes. Blocks and head are compressed and sealed like the
+//! objects of a backup. The head has the place and the hash of every block.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::format::STREAM;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::recover::{Block, Salvage};
+use drachma_protocol::stream::chain::{self, Envelope, Flaw, OBJECT_LIMIT};
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::{Decode, Encode};
+
+use bytes::Bytes;
+
+use super::at;
+use crate::cli::exit::Failure;
+
+const EXTENSION: &str = "salvage";
+
+/// The file of a node in a directory.
+pub(super) fn path(directory: &Path, node: NodeId) -> PathBuf {
+    directory.join(format!("{node}.{EXTENSION}"))
+}
+
+/// The files in a directory, without the hidden ones that some systems add when they copy.
+pub(super) fn all(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let paths =
+        std::fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.path())).collect::<Result<Vec<_>, _>>());
+    let is_hidden = |path: &Path| path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."));
+    let is_salvage =
+        |path: &PathBuf| path.extension().is_some_and(|it| it == EXTENSION) && path.is_file() && !is_hidden(path);
+    Ok(paths.map_err(at(directory))?.into_iter().filter(is_salvage).collect())
+}
+
+/// The node and when it was collected, its cluster map, and a warning for each replica that was unusable.
+pub(super) type Source = ((NodeId, Date), ClusterMap, Vec<String>);
+
+/// The offset, length and SHA-256 of a block.
+type Extent = (u64, u64, Bytes);
+
+/// The maximum size of an encoded block or head that begins at this offset. A head grows with the blocks before it, so a fixed limit
+/// would cap the history, and none would let a small forged file claim any amount of memory. The format stores the size in 32 bits.
+fn limit(offset: u64) -> u32 {
+    u32::try_from(offset.saturating_add(OBJECT_LIMIT as u64)).unwrap_or(u32::MAX)
+}
+
+/// A salvage file that is being written or read.
+pub(super) struct SalvageFile {
+    file: File,
+    path: PathBuf,
+    length: u64,
+    /// Each salvage with its blocks.
+    pub(super) salvages: Vec<(Salvage, Vec<Extent>)>,
+    /// The blocks of the next salvage.
+    blocks: Vec<Extent>,
+}
+
+impl SalvageFile {
+    /// Begins to write an empty file. `path` is for errors.
+    pub(super) fn new(file: File, path: &Path) -> SalvageFile {
+        SalvageFile { file, path: path.to_owned(), length: 0, salvages: Vec::new(), blocks: Vec::new() }
+    }
+
+    fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
+        let content = chain::pack(value, limit(self.length))
+            .map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
+        let bytes = Envelope { level: STREAM, is_encrypted: false, content }.seal();
+        let (offset, length) = (self.length, bytes.len() as u64);
+        self.file.write_all_at(&bytes, offset).map_err(at(&self.path))?;
+        self.length += length;
+        Ok((offset, length, chain::hash_of(&bytes)))
+    }
+
+    /// Adds a block of the next salvage.
+    pub(super) fn push(&mut self, block: &Block) -> Result<(), Failure> {
+        self.append(block).map(|extent| self.blocks.push(extent))
+    }
+
+    /// Adds a salvage, after its blocks.
+    pub(super) fn add(&mut self, salvage: Salvage) {
+        self.salvages.push((salvage, std::mem::take(&mut self.blocks)));
+    }
+
+    /// Writes the head.
+    pub(super) fn seal(mut self, source: Source) -> Result<(), Failure> {
+        let head = (source, std::mem::take(&mut self.salvages));
+        let (_, length, _) = self.append(&head)?;
+        self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(at(&self.path))
+    }
+
+    /// Reads the head of a file.
+    pub(super) fn open(path: &Path) -> Result<(SalvageFile, Source), Failure> {
+        let mut file = SalvageFile::new(File::open(path).map_err(at(path))?, path);
+        file.length = file.file.metadata().map_err(at(path))?.len();
+        let (end, mut length) = (file.length.saturating_sub(8), [0; 8]);
+        length.copy_from_slice(&file.bytes(end, 8)?);
+        let length = u64::from_be_bytes(length);
+        let offset = end.saturating_sub(length);
+        let (source, salvages): (Source, _) = file.unseal(offset, &file.bytes(offset, length)?)?;
+        source.1.check().map_err(|what| file.flawed(Flaw::Invalid(what)))?;
+        Ok((SalvageFile { salvages, ..file }, source))
+    }
+
+    /// Reads a block of the salvage with this index.
+    pub(super) fn block(&self, salvage: usize, number: u64) -> Result<Block, Failure> {
+        let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
+        let (offset, length, hash) = extent.ok_or_else(|| self.flawed(Flaw::Invalid("a block is missing")))?;
+        let bytes = self.bytes(*offset, *length)?;
+        if chain::hash_of(&bytes) == *hash { self.unseal(*offset, &bytes) } else { Err(self.flawed(Flaw::Checksum)) }
+    }
+
+    fn bytes(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
+        // LZ4 makes some data a little longer.
+        let most = u64::from(limit(offset)) * 9 / 8;
+        if length > most || offset.saturating_add(length) > self.length {
+            return Err(self.flawed(Flaw::Invalid("it is truncated, or not a salvage file")));
+        }
+        let mut bytes = vec![0; length as usize];
+        self.file.read_exact_at(&mut bytes, offset).map_err(at(&self.path))?;
+        Ok(bytes.into())
+    }
+
+    fn unseal<T: Decode>(&self, offset: u64, bytes: &Bytes) -> Result<T, Failure> {
+        Envelope::open(bytes).and_then(|it| chain::unpack(&it.content, limit(offset))).map_err(|flaw| self.flawed(flaw))
+    }
+
+    fn flawed(&self, flaw: Flaw) -> Failure {
+        Failure::failed(format!("{} {flaw}", self.path.display()))
+            .hint("copy it again, or repeat `drachma recover collect` for that node with this release")
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use drachma_protocol::ids::ClusterId;
+    use drachma_protocol::message::changes::StreamOrigin;
+    use drachma_protocol::placement::layout::Layout;
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    #[test]
+    fn the_head_of_a_large_file_may_exceed_the_limits_of_arrays_and_objects() {
+        // Long hashes stand in for millions of blocks. They repeat too far apart for LZ4 to shorten them.
+        let noise = Bytes::from_iter((0..24 * 1024u64).flat_map(|it| xxh3_64(&it.to_be_bytes()).to_be_bytes()));
+        let hashes = noise.chunks(192).map(|it| noise.slice_ref(it)).cycle();
+        let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| (offset, 1, hash)).collect();
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
+        let salvages = vec![(Salvage { cluster: ClusterId(1), origin, replica: None, contents: None }, blocks)];
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        // The blocks are a hole in a sparse file.
+        let length = OBJECT_LIMIT as u64;
+        let file = SalvageFile { length, salvages: salvages.clone(), ..SalvageFile::new(file, &path) };
+        file.seal(((NodeId(1), Date(0)), ClusterMap::default(), Vec::new())).unwrap();
+        let (file, _) = SalvageFile::open(&path).unwrap();
+        assert!(file.length > 2 * length && file.salvages == salvages);
+    }
+
+    #[test]
+    fn a_small_file_cannot_claim_a_large_head() {
+        let content = chain::pack(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
+        let head = Envelope { level: STREAM, is_encrypted: false, content }.seal();
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        for (length, flaw) in [(head.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {
+            std::fs::write(&path, [&head[..], &length.to_be_bytes()[..]].concat()).unwrap();
+            assert!(SalvageFile::open(&path).is_err_and(|it| it.message.contains(flaw)), "{flaw}");
+        }
+    }
+}

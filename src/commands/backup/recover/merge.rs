@@ -1,0 +1,177 @@
+//! `drachma recover merge`: turns salvage files into a verified backup and a report.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use drachma_backup::{Assembly, Backup, Verified};
+use drachma_formats::date;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::recover::{BackupCollector, Merge, MergeError, Merged, Salvage};
+use drachma_protocol::stream::ReplayError;
+
+use super::file::{self, SalvageFile};
+use super::report::Report;
+use super::{Bar, MergeArgs, at, begin_directory, finish, occupy, unfinished};
+use crate::cli::confirm;
+use crate::cli::exit::Failure;
+use crate::cli::output::{self, Format};
+
+/// The name of the result. It only exists once it is verified and confirmed.
+pub(super) const BACKUP: &str = "backup";
+/// The name of the report.
+pub(super) const REPORT: &str = "report.jsonl";
+
+impl From<MergeError> for Failure {
+    fn from(error: MergeError) -> Failure {
+        match error {
+            MergeError::NoSuspense(_) => Failure::usage(error),
+            MergeError::LostRows(_, to) => Failure::usage(error).hint(format!(
+                "pass --backup with one that has all changes up to {}. Or let the surviving nodes repair each other, and collect \
+                 them again; see docs/guides/recover.md",
+                super::report::shown(to)
+            )),
+            MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
+                .hint(
+                "if any node has run since another was collected, stop all nodes, and collect them again. If a group was ever set \
+                 back to a copy of its disks, name it with --went-back",
+            ),
+            _ => Failure::failed(error),
+        }
+    }
+}
+
+impl From<ReplayError> for Failure {
+    fn from(error: ReplayError) -> Failure {
+        Failure::failed(format!("the books of the backup are wrong: {error}")).hint("run `drachma backup verify` on it")
+    }
+}
+
+/// A directory as the location of a backup.
+pub(super) fn url(path: &Path) -> Result<&str, Failure> {
+    path.to_str().ok_or_else(|| Failure::usage(format!("{}: the path must be valid UTF-8", path.display())))
+}
+
+/// Merges the files in `directory`, shows the result, and asks whether to keep it.
+pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Result<(), Failure> {
+    let suspense = BTreeMap::from_iter(args.suspense.iter().copied());
+    if suspense.len() < args.suspense.len() {
+        return Err(Failure::usage("--suspense names a ledger twice"));
+    }
+    let (mut files, warnings) = open_all(directory)?;
+    let (_lock, result, report_path) = (occupy(directory)?, directory.join(BACKUP), directory.join(REPORT));
+    if result.exists() || report_path.exists() && !unfinished(&result).exists() {
+        return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
+            "restore it with `drachma restore`. To merge again, first move the backup and its report elsewhere",
+        ));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if let Some(url) = &args.backup {
+        files.push(runtime.block_on(of_backup(url, args.key.as_deref(), directory))?);
+    }
+    let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
+    let salvages = Vec::from_iter(places.iter().map(|(file, index)| file.salvages[*index].0.clone()));
+    salvages.iter().try_for_each(|it| drachma_backup::fits_memory(&it.origin))?;
+    let merge = Merge::after_going_back(&salvages, suspense, &args.went_back)?;
+    if let Some(group) = args.went_back.iter().find(|group| merge.plan().groups.iter().all(|it| it.group != **group)) {
+        return Err(Failure::usage(format!("--went-back: no replica of {group} was collected")));
+    }
+    let (mut report, draft) = (Report::new(&report_path, merge.plan(), warnings)?, begin_directory(&result)?);
+    report.show_plan(format)?;
+
+    let mut assembly = runtime.block_on(Assembly::create(url(&draft)?, merge.origin()))?;
+    let (mut bar, mut blocks) = (Bar::new(), 0);
+    let total: usize = places.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
+    let read = |salvage: usize, number| {
+        blocks += 1;
+        bar.show(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
+        places[salvage].0.block(places[salvage].1, number)
+    };
+    merge.run(read, |merged| match merged {
+        Merged::Part(part) => Ok(runtime.block_on(assembly.add(&part))?),
+        Merged::Finding(finding) => report.add(&finding),
+    })?;
+    drop(bar);
+    runtime.block_on(assembly.flush())?;
+    let verified = runtime.block_on(verify(url(&draft)?))?;
+    report.end(&verified, format)?;
+    if !args.yes {
+        confirm::confirm(&format!("this accepts these losses and repairs, and writes {}", result.display()))?;
+    }
+    finish(&report_path)?;
+    finish(&result)?;
+    output::remark(format!("Wrote {} and {}", result.display(), report_path.display()));
+    Ok(())
+}
+
+/// The salvage files in a directory, and warnings about what they lack.
+fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure> {
+    let (mut files, mut warnings, mut map) = (BTreeMap::new(), Vec::new(), None::<ClusterMap>);
+    let mut dates = Vec::new();
+    for path in file::all(directory)? {
+        let (file, ((node, date), known, unusable)) = SalvageFile::open(&path)?;
+        if files.insert(node, file).is_some() {
+            return Err(Failure::usage(format!("{} is a second file of {node}; keep the newer one", path.display())));
+        }
+        map.get_or_insert_with(|| known.clone()).merge(&known);
+        warnings.extend(unusable);
+        dates.push((date, node));
+    }
+    if let Some((date, node)) = dates.into_iter().min() {
+        output::remark(format!("{node} was collected first, at {}. No node may have run since", date::show(date.0)));
+    }
+    let Some(map) = map else {
+        return Err(Failure::usage(format!("{} has no salvage files", directory.display()))
+            .hint("`drachma recover collect` writes them"));
+    };
+    let absent = Vec::from_iter(map.present_nodes().map(|it| it.node).filter(|node| !files.contains_key(node)));
+    if !absent.is_empty() {
+        warnings.push(format!(
+            "NOT COLLECTED: {}. Continue only if their disks are lost, and they can never start again: a node that still runs may \
+             acknowledge payments that the new cluster lacks",
+            output::list(absent)
+        ));
+    }
+    Ok((files.into_values().collect(), warnings))
+}
+
+/// A backup as one more salvage, in a temporary file.
+async fn of_backup(url: &str, key: Option<&Path>, directory: &Path) -> Result<SalvageFile, Failure> {
+    let backup = Backup::open(url, key).await?;
+    let mut file = SalvageFile::new(tempfile::tempfile_in(directory).map_err(at(directory))?, directory);
+    drachma_backup::fits_memory(backup.origin())?;
+    if !backup.has_keys() {
+        output::remark(format!("warning: {url} ends within a gap of its keys, so only its ledger is used"));
+    }
+    output::remark(format!("{url} has all changes before {}", date::show(backup.complete().0)));
+    let mut collector = BackupCollector::new(backup.origin());
+    let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
+    shown(&backup, "read", read).await?;
+    let contents = Some(collector.finish(|block| file.push(block))?);
+    file.add(Salvage { cluster: backup.cluster(), origin: backup.origin().clone(), replica: None, contents });
+    Ok(file)
+}
+
+async fn verify(url: &str) -> Result<Verified, Failure> {
+    let backup = Backup::open(url, None).await?;
+    shown(&backup, "verified", backup.verify()).await.map_err(|error| {
+        Failure::failed(format!("the merged backup is not correct: {error}"))
+            .hint("keep the salvage files and the data directories, and report this")
+    })
+}
+
+/// Shows the progress of reading a backup. It installs no signal handler, so that Ctrl-C still ends the later steps.
+async fn shown<T>(backup: &Backup, verb: &str, work: impl Future<Output = T>) -> T {
+    let (mut bar, activity) = (Bar::new(), backup.activity());
+    let show = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let activity = activity.borrow().clone();
+            bar.show(activity.done, || format!("{verb} {} changes", activity.changes));
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        never = show => never,
+    }
+}

@@ -1,0 +1,192 @@
+//! `drachma recover`: builds a new cluster from the surviving disks of one that has lost a majority, or cannot apply an entry.
+//!
+//! [`drachma_protocol::recover`] makes every decision. This module has the files, the questions and the report.
+
+mod collect;
+mod file;
+mod merge;
+mod rebuild;
+mod report;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use drachma_actors::storage::private;
+use drachma_protocol::ids::{AccountId, GroupId};
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output;
+use crate::cli::progress::Progress;
+
+/// The arguments of `drachma recover`.
+#[derive(Args, Debug)]
+#[command(
+    subcommand_negates_reqs = true,
+    args_conflicts_with_subcommands = true,
+    after_help = "Stop all nodes first. With --into, one command collects, merges and restores; the new cluster gets the nodes and \
+                  groups of --config. If the disks are on several machines, run `collect` on each, then `merge`, then `drachma \
+                  restore`. Acknowledged payments may be lost: read docs/guides/recover.md first."
+)]
+pub struct RecoverArgs {
+    #[command(subcommand)]
+    command: Option<RecoverCommand>,
+    /// A surviving data directory, or a directory that contains some; can be repeated
+    #[arg(long, value_name = "DIR", required = true)]
+    data: Vec<PathBuf>,
+    /// The directory for the new cluster's configuration and data, and for the report
+    #[arg(long, value_name = "DIR", required = true, value_parser = crate::cli::files::local())]
+    into: Option<PathBuf>,
+    #[command(flatten)]
+    merge: MergeArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum RecoverCommand {
+    /// Save the contents of stopped nodes, which then refuse to start
+    Collect {
+        /// A surviving data directory, or a directory that contains some; can be repeated
+        #[arg(long, value_name = "DIR", required = true)]
+        data: Vec<PathBuf>,
+        /// The directory that gets one salvage file for each node
+        #[arg(value_parser = crate::cli::files::local())]
+        out: PathBuf,
+        /// Continue without asking; required without a terminal
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Merge the salvage files of all surviving nodes into a verified backup
+    Merge {
+        /// The directory with the salvage files; it gets `backup` and `report.jsonl`
+        #[arg(value_parser = crate::cli::files::local())]
+        dir: PathBuf,
+        #[command(flatten)]
+        merge: MergeArgs,
+    },
+}
+
+#[derive(Args, Debug)]
+struct MergeArgs {
+    /// The account that covers lost funding in a ledger, both by number, such as 1=9000; can be repeated
+    #[arg(long, value_name = "LEDGER=ACCOUNT", value_parser = suspense)]
+    suspense: Vec<(u32, AccountId)>,
+    /// Also use this backup of the old cluster: a directory, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL", value_parser = crate::cli::files::location)]
+    backup: Option<String>,
+    /// The file with that backup's encryption key
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    key: Option<PathBuf>,
+    /// A group that was set back to a copy of its disks; it gets its lost sides of transfers back. Can be repeated
+    #[arg(long, value_name = "GROUP", conflicts_with = "backup")]
+    went_back: Vec<GroupId>,
+    /// Continue without asking; required without a terminal
+    #[arg(long)]
+    yes: bool,
+}
+
+fn suspense(text: &str) -> Result<(u32, AccountId), String> {
+    let pair = text.split_once('=').and_then(|(ledger, account)| ledger.parse().ok().zip(account.parse().ok()));
+    let advice = "expected the number of a ledger and the number of an account, such as 978=9000, because a stopped cluster \
+                  cannot look up names. Without this option, the merge prints the numbers of the ledgers that need it";
+    pair.ok_or_else(|| advice.to_owned())
+}
+
+/// Runs `drachma recover`.
+///
+/// # Errors
+/// Exit status 1 if a file is damaged or the merge fails, 2 if a node runs, a directory is unusable or the user does not confirm.
+pub fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
+    match (&args.command, &args.into) {
+        (Some(RecoverCommand::Collect { data, out, yes }), _) => {
+            collect::collect(collect::survivors(data)?, out, *yes, globals.output)?;
+            let out = out.display();
+            output::remark(format!(
+                "Collect every other surviving node, and copy all salvage files into one directory. Then run:\n  \
+                 drachma recover merge {out}"
+            ));
+        }
+        (Some(RecoverCommand::Merge { dir, merge }), _) => {
+            merge::merge(dir, merge, globals.output)?;
+            let backup = dir.join(merge::BACKUP);
+            output::remark(format!(
+                "Restore it into a new cluster, with the nodes and groups of --config:\n  drachma restore {} --prepare new.toml",
+                backup.display()
+            ));
+        }
+        (None, Some(into)) => rebuild::rebuild(args, into, globals)?,
+        (None, None) => return Err(Failure::usage("name the new cluster's directory with --into")),
+    }
+    Ok(Exit::Done)
+}
+
+/// Adds the path to the error of a file operation.
+fn at(path: &Path) -> impl Fn(std::io::Error) -> Failure {
+    move |error| Failure::usage(format!("{}: {error}", path.display()))
+}
+
+/// Creates a private directory, and locks it against other recoveries until the result is dropped.
+fn occupy(directory: &Path) -> Result<File, Failure> {
+    let file = private::make_directory(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
+    match file.try_lock() {
+        Err(std::fs::TryLockError::WouldBlock) => {
+            Err(Failure::usage(format!("another `drachma recover` is using {}", directory.display())))
+        }
+        // Not all network file systems have locks.
+        _ => Ok(file),
+    }
+}
+
+/// The name under which a file or directory is written.
+fn unfinished(path: &Path) -> PathBuf {
+    path.with_added_extension("unfinished")
+}
+
+/// Deletes what an interrupted run has left of a directory. Returns the name under which to write it.
+fn begin_directory(path: &Path) -> Result<PathBuf, Failure> {
+    let path = unfinished(path);
+    if path.exists() {
+        std::fs::remove_dir_all(&path).map_err(at(&path))?;
+    }
+    Ok(path)
+}
+
+/// Begins a private file, for reading and writing.
+fn begin_file(path: &Path) -> Result<File, Failure> {
+    let path = unfinished(path);
+    private::options().read(true).write(true).create(true).truncate(true).open(&path).map_err(at(&path))
+}
+
+/// Gives a file or directory its final name, durably.
+fn finish(path: &Path) -> Result<(), Failure> {
+    let (from, sync) = (unfinished(path), |path: &Path| File::open(path)?.sync_all());
+    let renamed = sync(&from).and_then(|()| std::fs::rename(&from, path)).and_then(|()| std::path::absolute(path));
+    let whole = renamed.map_err(at(path))?;
+    let parent = whole.parent().unwrap_or(&whole);
+    // The directory may be new itself. If its own parent cannot be opened, it is not.
+    let _ = sync(&parent.join(".."));
+    sync(parent).map_err(at(parent))
+}
+
+/// The progress bar of one step. A short step shows none.
+struct Bar(Progress, Instant);
+
+impl Bar {
+    fn new() -> Bar {
+        Bar(Progress::in_parts(), Instant::now())
+    }
+
+    fn show(&mut self, done: f64, line: impl FnOnce() -> String) {
+        if self.1.elapsed() >= Duration::from_secs(1) {
+            self.0.reach(done);
+            self.0.draw(self.1.elapsed(), |_| line());
+        }
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}

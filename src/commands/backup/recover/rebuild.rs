@@ -1,0 +1,139 @@
+//! `drachma recover --into`: collects, merges, and restores into new data directories.
+//!
+//! Each step ends with a rename, so a repeated command continues after the last finished step.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use drachma_actors::storage::{self, Survivor};
+use drachma_backup::Backup;
+use drachma_client::Client;
+use drachma_config::{Settings, TlsMode};
+use drachma_protocol::ids::ClusterId;
+
+use super::merge::{self, BACKUP, REPORT};
+use super::{RecoverArgs, at, begin_directory, begin_file, collect, file, finish, occupy, unfinished};
+use crate::cli::exit::Failure;
+use crate::cli::globals::Globals;
+use crate::cli::{Context, block_on, output, settings, startup, timeout};
+use crate::commands::backup::restore;
+use crate::local::{LocalCluster, LocalOptions};
+
+const CONFIG: &str = "cluster.toml";
+const INPUTS: &str = "inputs";
+const DATA: &str = "data";
+
+/// Runs the steps that are not finished, and says how to start the new cluster.
+pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
+    let (shape, survivors) = (settings(globals)?, collect::survivors(&args.data)?);
+    if shape.is_sample() && survivors.iter().any(|it| it.founded.name() != shape.name()) {
+        return Err(Failure::usage("the new cluster needs a configuration")
+            .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
+    }
+    let (backup, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
+    let (inputs, noted) = (inputs(args, &survivors), into.join(INPUTS));
+    if backup.exists() {
+        let is_marked = survivors.iter().all(|it| storage::refuse_collected(&it.path).is_err());
+        if !is_marked || !std::fs::read_to_string(&noted).is_ok_and(|earlier| earlier == inputs) {
+            return Err(Failure::usage(format!("{} is from a recovery with other data or options", backup.display()))
+                .hint("choose a new directory with --into"));
+        }
+        output::remark(format!("Continuing with {}, the result of the earlier run", backup.display()));
+    } else if config.exists() || data.exists() {
+        return Err(Failure::usage(format!("{} already has a cluster; choose a new directory", into.display())));
+    } else {
+        check_sources(args, &survivors, into)?;
+        let (nodes, groups, origin) = (shape.nodes().len(), shape.groups().len(), shape.origin());
+        output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
+        collect::collect(survivors, into, args.merge.yes, globals.output)?;
+        begin_file(&noted)?.write_all(inputs.as_bytes()).map_err(at(&noted))?;
+        finish(&noted)?;
+        merge::merge(into, &args.merge, globals.output)?;
+    }
+    let _lock = occupy(into)?;
+    // The configuration comes last. With it the cluster exists, even if its directories have been moved to their machines since.
+    if !config.exists() {
+        if !data.exists() {
+            block_on(fill(&shape, into, globals))?;
+        } else if !unfinished(&config).exists() || unfinished(&data).exists() {
+            return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
+        }
+        finish(&config)?;
+    }
+    if shape.tls_mode() != TlsMode::Off {
+        output::remark(format!(
+            "Unless [tls] has a `dir`, first copy the old certificates and access.toml to {}/tls",
+            data.display()
+        ));
+        output::remark(
+            "If the cluster had an access list, `drachma access export --offline DIR` prints its access.toml",
+        );
+    }
+    let (config, data, report) = (config.display(), data.display(), into.join(REPORT));
+    output::remark(format!(
+        "The new cluster is in {data}. Start it, audit it, and resend what {} says:\n  \
+         drachma --config {config} up --detach\n  drachma --config {config} audit\n\
+         To run a node on another machine instead, move {data}/NODE into a directory DIR there, copy the configuration, and run:\n  \
+         drachma --config {CONFIG} --data DIR node --id NODE",
+        report.display()
+    ));
+    Ok(())
+}
+
+/// Describes what a merge depends on. A node that has run since has other logs.
+fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
+    let logs = BTreeMap::from_iter(survivors.iter().map(|it| (it.identity.node, (it.identity.cluster, &it.replicas))));
+    let super::MergeArgs { backup, suspense, went_back, .. } = &args.merge;
+    format!("backup {backup:?}\nsuspense {suspense:?}\nwent back {went_back:?}\nlogs {logs:?}\n")
+}
+
+/// Checks what the merge would use besides the survivors, before these are marked.
+fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Result<(), Failure> {
+    let is_own = |path: &PathBuf| survivors.iter().any(|it| *path == file::path(into, it.identity.node));
+    if let Some(other) = file::all(into).unwrap_or_default().iter().find(|path| !is_own(path)) {
+        return Err(Failure::usage(format!(
+            "{} is not from a directory in --data, so it may be outdated",
+            other.display()
+        ))
+        .hint("choose a new directory with --into. If that node has not run since, use `drachma recover merge`"));
+    }
+    let Some(url) = &args.merge.backup else { return Ok(()) };
+    block_on(async { Ok(Backup::open(url, args.merge.key.as_deref()).await.map(drop)?) })
+}
+
+/// Founds the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports and certificates,
+/// so that no client reaches it.
+async fn fill(shape: &Settings, into: &Path, globals: &Globals) -> Result<(), Failure> {
+    let (location, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
+    let (url, draft) = (merge::url(&location)?, begin_directory(&data)?);
+    let backup = Backup::open(url, None).await?;
+    let text = shape.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
+    let settings = Settings::parse(&text, &config.display().to_string())?;
+    let id = restore_into(&settings, &draft, (url, &backup), globals).await?;
+    std::fs::remove_file(draft.join(CONFIG)).map_err(at(&draft))?;
+    if settings.tls_mode() != TlsMode::Off {
+        std::fs::remove_dir_all(draft.join("tls")).map_err(at(&draft))?;
+    }
+    let text = settings.with_id(id).with_data_dir(std::path::absolute(&data)?).to_toml();
+    let mut file = begin_file(&config)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(at(&config))?;
+    finish(&data)
+}
+
+/// Returns the id of the new cluster.
+async fn restore_into(
+    settings: &Settings,
+    data: &Path,
+    (url, backup): (&str, &Backup),
+    globals: &Globals,
+) -> Result<ClusterId, Failure> {
+    let mut cluster = LocalCluster::create(settings.clone(), data.to_owned(), LocalOptions::embedded())?;
+    cluster.format_all()?;
+    startup::bring_up(&mut cluster, startup::READY).await?;
+    let timeout = timeout(globals, settings);
+    let client = Client::connect(cluster.client_options(Some(startup::READY))).await?;
+    restore::fill(url, backup, &Context::new(client, cluster.settings().clone(), globals.output, timeout)).await?;
+    cluster.stop_all()?;
+    Ok(cluster.settings().cluster_id())
+}

@@ -1,0 +1,476 @@
+//! `drachma restore`: fills a new cluster from a backup. It acts as the source of one move for each shard.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use drachma_admin::Admin;
+use drachma_backup::{Backup, moment};
+use drachma_client::ClientError;
+use drachma_formats::date;
+use drachma_formats::literals::not_an_option;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_protocol::ledger::{Copies, Obstacle, Restore, ShardMessage};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::moves::CopyState;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
+use drachma_protocol::model::{Change, TxnName};
+use drachma_protocol::stream::{ChangeCursor, CursorError, Replay};
+use drachma_protocol::time::{Date, Timestamp};
+use tokio::task::JoinSet;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell};
+use crate::cli::progress::Progress;
+use crate::cli::{Context, block_on, settings};
+
+/// Messages that are sent at once. Two waves of pieces may be under way.
+const WAVE: usize = 64;
+/// The least timeout of a message. A wave has 2 MiB, which every replica writes and applies.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the cluster may take nothing before the command gives up.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// A replay that is shorter than this shows no progress.
+const QUIET: Duration = Duration::from_secs(1);
+
+const ANEW: &str = "repeat the first run's options, or delete the new cluster's data directories and start again";
+
+/// The arguments of `drachma restore`.
+#[derive(Args, Debug, Default)]
+pub struct RestoreArgs {
+    /// The backup: a directory, file://PATH or s3://BUCKET/PREFIX
+    #[arg(value_parser = crate::cli::files::location)]
+    url: String,
+    /// Check the backup, and write the new cluster's configuration to this file, with the nodes and groups of --config
+    #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
+    prepare: Option<PathBuf>,
+    /// Stop before the first change with this date or a later one [default: the end of the backup]
+    #[arg(long, value_name = "DATE", value_parser = date::parse, group = "cut")]
+    at: Option<u64>,
+    /// Stop before this transaction: a name, an id, or ID@ACCOUNT
+    #[arg(long, value_name = "ID", group = "cut", value_parser = not_an_option, allow_hyphen_values = true)]
+    before: Option<String>,
+    /// Stop at this cursor of the change stream
+    #[arg(long, value_name = "CURSOR", group = "cut")]
+    cursor: Option<ChangeCursor>,
+    /// File with the key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Restore the ledger, but no keys
+    #[arg(long)]
+    without_keys: bool,
+    /// If the backup has missed changes of some keys at that moment, restore only the other keys
+    #[arg(long, conflicts_with = "without_keys")]
+    without_lost_keys: bool,
+}
+
+/// Ends a replay: a fault of the backup, or any other failure.
+struct Stopped(Failure);
+
+impl From<drachma_backup::Error> for Stopped {
+    fn from(error: drachma_backup::Error) -> Stopped {
+        Stopped(Failure::from(error))
+    }
+}
+
+/// Restores a backup into the configured cluster, or writes the configuration for that.
+///
+/// # Errors
+/// Exit status 1 if the backup is damaged or the cluster cannot take it, 2 if the cluster or the cut does not fit the backup, 3 if
+/// the cluster does not respond.
+pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
+    block_on(async {
+        let backup = open(args).await?;
+        let chosen = chosen_cut(args, &backup).await?;
+        match &args.prepare {
+            Some(file) => prepare(args, &backup, chosen.unwrap_or(backup.end()), file, globals).await,
+            None => {
+                let context = Context::connect(globals).await.map_err(|it| hinted(it, &args.url, globals))?;
+                load(args, &backup, chosen, &context).await
+            }
+        }
+    })
+}
+
+/// The backup. If a newer version has continued it, only the part before that: this is the way back after an upgrade.
+async fn open(args: &RestoreArgs) -> Result<Backup, Failure> {
+    let (backup, newer) = Backup::open_readable(&args.url, args.key.as_deref()).await?;
+    let Some(newer) = newer else { return Ok(backup) };
+    let (end, cursor) = (moment(backup.end()), ChangeCursor::before(backup.cluster(), backup.end()));
+    // Without --prepare, the cut is that of the new cluster.
+    if args.prepare.is_some() && args.at.is_none() && args.before.is_none() && args.cursor.is_none() {
+        let hint = format!("or restore only the changes up to {end}, and lose all later ones, with --cursor {cursor}");
+        return Err(Failure::from(newer).hint(hint));
+    }
+    output::remark(format!(
+        "warning: this version reads the backup only up to {end}; all later changes have a newer format level, and are ignored"
+    ));
+    Ok(backup)
+}
+
+fn how_to_prepare(url: &str) -> String {
+    format!("`drachma restore {url} --prepare new.toml` writes the configuration of a new cluster for this backup")
+}
+
+/// A cluster that does not respond has probably not been prepared, if its configuration lacks `[restore]`.
+fn hinted(failure: Failure, url: &str, globals: &Globals) -> Failure {
+    let is_plain = globals.endpoints.is_empty() && settings(globals).is_ok_and(|it| !it.is_restored());
+    if is_plain { failure.hint(how_to_prepare(url)) } else { failure }
+}
+
+/// The cut that the options name, if they name one.
+async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timestamp>, Failure> {
+    let beyond = |what: &str| {
+        let complete = date::show(backup.complete().0);
+        Failure::usage(format!("the backup ends before this {what}; it is complete up to {complete}"))
+            .hint(format!("`drachma backup verify {}` shows what it has", args.url))
+    };
+    if let Some(cursor) = args.cursor {
+        let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
+        let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()).max(1));
+        if cut > backup.end() {
+            return Err(beyond("cursor"));
+        }
+        return if backup.proves(&cursor).await? { Ok(Some(cut)) } else { Err(Failure::usage(CursorError::Lost)) };
+    }
+    if let Some(date) = args.at.map(Date) {
+        return match first(backup, |row| row.at.date >= date).await? {
+            Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
+            Some((cut, false)) => Ok(Some(cut)),
+            None if date <= backup.complete() => Ok(Some(backup.end())),
+            None => Err(beyond("date")),
+        };
+    }
+    let Some(text) = &args.before else { return Ok(None) };
+    let (id, account) = match text.split_once('@') {
+        Some((id, account)) => account.parse::<AccountId>().map_or((None, None), |it| (id.parse().ok(), Some(it))),
+        None => (text.parse::<TransferId>().ok(), None),
+    };
+    let name = text.parse::<TxnName>().ok().map(|name| name.id());
+    let is_it = |row: &Change| {
+        (Some(row.txn.id) == id && account.is_none_or(|it| it == row.txn.first)) || Some(row.txn.id) == name
+    };
+    let missing = || {
+        Failure::usage(format!("the backup has no transaction `{}`", output::visible(text)))
+            .hint(format!("`drachma changes --backup {}` lists its transactions", args.url))
+    };
+    Ok(Some(first(backup, is_it).await?.ok_or_else(missing)?.0))
+}
+
+/// The timestamp of the first row that satisfies `is`, and whether it is the very first of the backup.
+async fn first(backup: &Backup, is: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
+    let (mut windows, mut is_first) = (backup.windows(Timestamp(1)), true);
+    while let Some(window) = windows.next().await? {
+        if let Some(index) = window.rows.iter().position(&is) {
+            return Ok(Some((window.rows[index].at.timestamp, is_first && index == 0)));
+        }
+        is_first &= window.rows.is_empty();
+    }
+    Ok(None)
+}
+
+/// Replays the backup up to the cut, with a progress bar. Returns the books, and the number of transactions.
+async fn replay(
+    args: &RestoreArgs,
+    backup: &Backup,
+    cut: Timestamp,
+    mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), Failure>,
+) -> Result<(Replay, u64), Failure> {
+    // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup covers.
+    let (mut progress, began) = (None, Instant::now());
+    let (mut count, verb) = (0_u64, if args.prepare.is_some() { "checked" } else { "restored" });
+    let each = async |transaction: &[Change], books: &Replay| {
+        count += 1;
+        if let Some(row) = transaction.first().filter(|_| count % 256 == 1) {
+            let now = row.at.timestamp.0;
+            let (bar, start) = progress.get_or_insert_with(|| (Progress::new(Duration::from_secs(1)), now));
+            let share = now.saturating_sub(*start) as f64 / cut.0.saturating_sub(*start).max(1) as f64;
+            if began.elapsed() >= QUIET {
+                bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
+            }
+            // Replaying never waits, and a wave that is under way needs this thread to be sent.
+            tokio::task::yield_now().await;
+        }
+        each(transaction, books).await.map_err(Stopped)
+    };
+    let replayed = match args.without_lost_keys {
+        true => backup.replay_without_lost_keys(cut, each).await,
+        false => backup.replay(cut, args.without_keys, each).await.map(|books| (books, None)),
+    };
+    progress.iter().for_each(|(bar, _)| bar.end());
+    let (mut books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
+    if let planted @ 1.. = books.remove_planted_keys() {
+        output::remark(format!(
+            "warning: {planted} of the reserved keys are left out, because they were not set as charts of accounts. Under version \
+             0.2.0, any poster could write them"
+        ));
+    }
+    crate::cli::backups::warn_of_late(books.late);
+    if let Some(lost) = lost {
+        output::remark(format!("warning: the keys of {lost} are left out, because the backup lacks changes of them"));
+    }
+    Ok((books, count))
+}
+
+fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Replay, u64)) -> Outcome {
+    let counts = [*transactions, books.holds().count() as u64, books.keys.len() as u64];
+    let row = [Cell::text(cut.to_string())].into_iter().chain(counts.map(Cell::number)).collect();
+    output::print(format, &["cut", "transactions", "open_holds", "keys"], &[row])?;
+    Ok(Exit::Done)
+}
+
+async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Path, globals: &Globals) -> Outcome {
+    let unwritable = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
+    if file.exists() {
+        return Err(unwritable(&"the file exists; name another one"));
+    }
+    let text = settings(globals)?.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
+    // The cut cannot be changed after the founding, so it must be known to be restorable now.
+    // A replay only meets the checks up to the cut. The later ones prove that nothing before it is missing.
+    backup.verify().await?;
+    let replayed = replay(args, backup, cut, async |_, _| Ok(())).await?;
+    let written = std::fs::File::create_new(file).and_then(|mut out| out.write_all(text.as_bytes()));
+    written.map_err(|error| unwritable(&error))?;
+    let (file, url) = (file.display(), &args.url);
+    let key = args.key.as_ref().map_or(String::new(), |key| format!(" --key {}", key.display()));
+    let keys = [(args.without_keys, " --without-keys"), (args.without_lost_keys, " --without-lost-keys")];
+    let keys = keys.into_iter().find(|(is_set, _)| *is_set).map_or("", |(_, flag)| flag);
+    output::remark(format!(
+        "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
+         drachma --config {file} up --detach\n  drachma --config {file} restore {url}{key}{keys}"
+    ));
+    report(globals.output, ChangeCursor::before(backup.cluster(), cut), &replayed)
+}
+
+/// The cut for which the cluster was founded.
+async fn founded_cut(
+    url: &str,
+    backup: &Backup,
+    chosen: Option<Timestamp>,
+    context: &Context,
+) -> Result<Timestamp, Failure> {
+    let origin = context.client.origin(Some(context.timeout.max(TIMEOUT))).await.map_err(Failure::unavailable)?;
+    let (own, wrong) = (backup.origin(), |why: String| Err(Failure::usage(why).hint(how_to_prepare(url))));
+    let Some(&(cluster, cut)) = origin.ancestors.last() else {
+        return wrong("this cluster was not created for a restore, and a restore never replaces data".to_owned());
+    };
+    if cluster != backup.cluster() {
+        return wrong(format!("this cluster restores cluster {cluster}, but the backup is of {}", backup.cluster()));
+    }
+    if (&origin.layout, origin.accounts, origin.initial_balance) != (&own.layout, own.accounts, own.initial_balance) {
+        return wrong("this cluster has another [placement] or [data_set] than the backup".to_owned());
+    }
+    let cursor = ChangeCursor::before(cluster, cut);
+    match chosen {
+        Some(chosen) if chosen != cut => wrong(format!("this cluster was created for another cut, {cursor}")),
+        _ if cut > backup.end() => wrong(format!("the backup ends before this cluster's cut, {cursor}")),
+        _ => Ok(cut),
+    }
+}
+
+async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Outcome {
+    let cut = founded_cut(&args.url, backup, chosen, context).await?;
+    let replayed = copy(args, backup, cut, context).await?;
+    if context.format == output::Format::Table {
+        output::remark(
+            "The cluster is restored, and serves now. Audit it, and start a new backup in another location.",
+        );
+    }
+    report(context.format, ChangeCursor::before(backup.cluster(), cut), &replayed)
+}
+
+/// Restores a whole backup into a cluster that was founded for that.
+pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Result<(), Failure> {
+    let args = RestoreArgs { url: url.to_owned(), ..RestoreArgs::default() };
+    copy(&args, backup, backup.end(), context).await.map(drop)
+}
+
+/// Moves every shard from the backup into the cluster. Returns what [`replay`] does.
+async fn copy(
+    args: &RestoreArgs,
+    backup: &Backup,
+    cut: Timestamp,
+    context: &Context,
+) -> Result<(Replay, u64), Failure> {
+    let mut sender = Sender::open(&args.url, context).await?;
+    let mut restore = Restore::new(&backup.origin().layout, cut);
+    let replayed = replay(args, backup, cut, async |transaction, books| {
+        restore.add(transaction, books);
+        sender.push(&mut restore).await
+    })
+    .await?;
+    for tables in restore.tables(&replayed.0) {
+        restore.seal(tables).map_err(Failure::failed)?;
+        sender.push(&mut restore).await?;
+    }
+    sender.finish(&restore).await?;
+    Ok(replayed)
+}
+
+/// Delivers messages to the leaders of the new cluster, through failovers.
+struct Sender {
+    admin: Admin,
+    timeout: Duration,
+    owners: Vec<GroupId>,
+    leaders: BTreeMap<GroupId, NodeId>,
+    copies: Copies,
+    queue: Vec<ShardMessage>,
+    /// The last wave of pieces, whose responses are not awaited yet.
+    under_way: Option<Attempt>,
+}
+
+/// Messages that were sent once. Calls and failures have the positions of their messages.
+struct Attempt {
+    messages: Vec<ShardMessage>,
+    calls: JoinSet<(usize, NodeId, Result<Response, ClientError>)>,
+    failed: BTreeMap<usize, String>,
+}
+
+impl Sender {
+    /// Offers every shard, and so learns what an earlier run has copied.
+    async fn open(url: &str, context: &Context) -> Result<Sender, Failure> {
+        let (timeout, owners) = (context.timeout.max(TIMEOUT), context.client.map().map.owners);
+        let offers = Copies::offers(owners.len());
+        let (leaders, copies, queue, under_way) = Default::default();
+        let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue, under_way };
+        sender.send(offers).await?;
+        if sender.copies.is_empty() {
+            return Err(Failure::usage("this cluster is already restored, and a restore never replaces data")
+                .hint(how_to_prepare(url)));
+        }
+        Ok(sender)
+    }
+
+    /// Queues the pieces that the cluster lacks, and sends them once they fill a wave.
+    async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
+        self.queue.extend(self.copies.lacking(restore).map_err(hindered)?);
+        while self.queue.len() >= WAVE {
+            let wave = Vec::from_iter(self.queue.drain(..WAVE));
+            let next = self.attempt(wave).await;
+            self.complete_before(Some(next)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the wave before `next` has taken effect. The cluster then works on `next` while the command makes another.
+    async fn complete_before(&mut self, next: Option<Attempt>) -> Result<(), Failure> {
+        let Some(earlier) = std::mem::replace(&mut self.under_way, next) else { return Ok(()) };
+        let mut again = Vec::from_iter(self.failures(earlier).await?.into_iter().map(|(message, _)| message));
+        if !again.is_empty() {
+            // A piece has no effect before its predecessor, and would only time out.
+            again.extend(self.under_way.take().into_iter().flat_map(|next| next.messages));
+            self.leaders.clear();
+        }
+        self.send(again).await
+    }
+
+    /// Sends the rest, and makes the shards serve.
+    async fn finish(&mut self, restore: &Restore) -> Result<(), Failure> {
+        self.complete_before(None).await?;
+        let queue = std::mem::take(&mut self.queue);
+        self.send(queue).await?;
+        let again = self.copies.seals_again().map_err(hindered)?;
+        self.send(again).await?;
+        let ends = self.copies.ends(restore).map_err(hindered)?;
+        self.send(ends).await
+    }
+
+    /// Repeats the messages until each has taken effect. Those of a shard are in order.
+    async fn send(&mut self, messages: Vec<ShardMessage>) -> Result<(), Failure> {
+        for wave in messages.chunks(WAVE) {
+            let (mut left, mut since) = (wave.to_vec(), Instant::now());
+            while !left.is_empty() {
+                let (count, attempt) = (left.len(), self.attempt(left).await);
+                let failed = self.failures(attempt).await?;
+                if failed.len() < count {
+                    since = Instant::now();
+                }
+                if let Some((_, why)) = failed.first() {
+                    if since.elapsed() > PATIENCE {
+                        let hint = "`drachma status` shows why. Run the command again to continue the restore";
+                        return Err(Failure::unavailable(why).hint(hint));
+                    }
+                    self.leaders.clear();
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                left = failed.into_iter().map(|(message, _)| message).collect();
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends each message once.
+    async fn attempt(&mut self, messages: Vec<ShardMessage>) -> Attempt {
+        let (mut calls, mut failed, mut asked) = (JoinSet::new(), BTreeMap::new(), Vec::new());
+        for (index, (shard, message)) in messages.iter().enumerate() {
+            let group = self.owners[usize::from(shard.0)];
+            if !self.leaders.contains_key(&group) && !asked.contains(&group) {
+                asked.push(group);
+                self.leaders.extend(self.admin.elected(group).await.map(|(node, _)| (group, node)));
+            }
+            let Some(&node) = self.leaders.get(&group) else {
+                failed.insert(index, format!("{group} has no leader"));
+                continue;
+            };
+            let request = Request { group, call: Call::Operator(OperatorCall::Restore(RestoreCall::new(message))) };
+            let (client, timeout) = (self.admin.client().clone(), self.timeout);
+            calls.spawn(async move { (index, node, client.request(node, &request, timeout).await) });
+        }
+        Attempt { messages, calls, failed }
+    }
+
+    /// Takes the responses. Returns the messages that must be repeated, in order and with the reasons.
+    async fn failures(&mut self, attempt: Attempt) -> Result<Vec<(ShardMessage, String)>, Failure> {
+        let Attempt { messages, calls, mut failed } = attempt;
+        for (index, node, response) in calls.join_all().await {
+            match response {
+                Ok(Response::Operator(OperatorAnswer::Restore(done))) => {
+                    let unknown =
+                        |_| Failure::failed(format!("unexpected response from {node}. Does it run another version?"));
+                    self.copies.on_progress(messages[index].0, done.decoded().map_err(unknown)?).map_err(hindered)?;
+                }
+                Ok(Response::Refused(refused)) if refused.why == Why::Denied => {
+                    return Err(Failure::failed(
+                        "denied: a restore needs the roles operator and manager, without bounds",
+                    ));
+                }
+                Ok(Response::Refused(refused)) => {
+                    drop(failed.insert(index, format!("{node} refuses: {:?}", refused.why)))
+                }
+                Ok(_) => drop(failed.insert(index, format!("unexpected response from {node}"))),
+                Err(error) => drop(failed.insert(index, error.to_string())),
+            }
+        }
+        Ok(failed.into_iter().map(|(index, why)| (messages[index].clone(), why)).collect())
+    }
+}
+
+/// Why the copies cannot be completed.
+fn hindered(obstacle: Obstacle) -> Failure {
+    let copy = match obstacle {
+        Obstacle::Copy(copy) => copy,
+        Obstacle::OtherRows(shard) => {
+            return Failure::failed(format!("an earlier run has copied other rows into shard {shard}")).hint(ANEW);
+        }
+    };
+    let (shard, group) = (copy.stream.id.shard, copy.target);
+    let (why, hint) = match copy.state {
+        CopyState::DiskFull => ("one of its disks is too full", "free some space, and run the command again"),
+        CopyState::NoRoom => (
+            "it would have too many accounts, keys or ledgers",
+            "raise [limits] accounts or key_bytes, restart the nodes and run the command again; or restore into more groups",
+        ),
+        CopyState::DatesDiffer => {
+            ("the backup has dates in its future", "correct its nodes' clocks or wait, and run the command again")
+        }
+        CopyState::LevelsDiffer => (
+            "it has another format level than a new cluster of this version",
+            "restore with the version that created this cluster, or create the cluster again with this version",
+        ),
+        _ => ("its copy differs from the backup", ANEW),
+    };
+    Failure::failed(format!("{group} cannot take shard {shard}: {why}")).hint(hint)
+}

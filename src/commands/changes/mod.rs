@@ -1,0 +1,373 @@
+//! `drachma changes`: prints the change stream of a cluster or a backup.
+
+mod webhook;
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use drachma_backup::Backup;
+use drachma_client::books::{Events, LedgerName};
+use drachma_client::{
+    ChangeCursor, ChangeFilter, Changed, Changes, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
+};
+use drachma_formats::date;
+use drachma_formats::literals::Word;
+use drachma_http::{ChangeTransaction, Event};
+use drachma_protocol::model::{Label, Transition};
+use drachma_protocol::stream::Opening;
+use serde::Serialize;
+
+use crate::cli::Context;
+use crate::cli::action::{Action, Needs};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Format};
+use crate::named::{LedgerArg, Target, not_in_backup};
+
+/// The arguments of `drachma changes`.
+#[derive(Args, Debug)]
+pub struct ChangesArgs {
+    /// Where to begin: after the `cursor` of a line, at a date, at the `start`, or `now`
+    #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = place)]
+    from: Place,
+    /// Keep printing new changes
+    #[arg(long, conflicts_with = "backup")]
+    follow: bool,
+    /// Print events instead, with names and decimal amounts: one on each line
+    #[arg(long, conflicts_with_all = ["backup", "keys"])]
+    named: bool,
+    #[command(flatten)]
+    selection: Selection,
+    /// Add the changes of the keys that begin with this text; '' for all keys
+    #[arg(long, value_name = "PREFIX")]
+    keys: Option<String>,
+    /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PATH
+    #[arg(long, value_name = "URL", value_parser = crate::cli::files::location)]
+    pub backup: Option<String>,
+    /// The file with the backup's encryption key
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    key: Option<PathBuf>,
+}
+
+/// The options that select changes of the ledger.
+#[derive(Args, Debug)]
+pub(super) struct Selection {
+    #[command(flatten)]
+    ledger: LedgerArg,
+    /// Only this account, on either side of a transfer
+    #[arg(long)]
+    account: Option<Word>,
+    /// Only transfers, holds and new accounts with this code
+    #[arg(long)]
+    code: Option<u16>,
+}
+
+/// The value of `--from`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Place {
+    Cursor(ChangeCursor),
+    Before(Timestamp),
+    Now,
+}
+
+pub(super) fn place(text: &str) -> Result<Place, String> {
+    match (text, text.parse()) {
+        ("start", _) => Ok(Place::Before(Timestamp(0))),
+        ("now", _) => Ok(Place::Now),
+        (_, Ok(cursor)) => Ok(Place::Cursor(cursor)),
+        _ => {
+            let micros = date::parse(text)
+                .map_err(|error| format!("not a whole cursor, `start` or `now`; as a date: {error}"))?;
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            if u128::from(micros) > now.as_micros() {
+                return Err("this date is in the future; `--from now --follow` prints what comes".to_owned());
+            }
+            Ok(Place::Before(Date(micros).into()))
+        }
+    }
+}
+
+impl ChangesArgs {
+    /// Checks the account against `--ledger`.
+    ///
+    /// # Errors
+    /// If it is not valid in that ledger.
+    pub fn check(&self) -> Result<(), String> {
+        self.selection.check()
+    }
+
+    fn with_keys(&self, filter: ChangeFilter) -> ChangeFilter {
+        ChangeFilter { keys: self.keys.clone().map(Into::into), ..filter }
+    }
+}
+
+impl Selection {
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.ledger.check(&self.account)
+    }
+
+    /// The filter in a running cluster.
+    pub(super) async fn resolve(&self, context: &Context) -> Result<ChangeFilter, Failure> {
+        match self.ledger.named() {
+            Some(name) => self.filter(Some(context.books.ledger(&name, Some(context.timeout)).await?.number)),
+            None => self.filter(self.ledger.number()),
+        }
+    }
+
+    /// `ledger` is the number of `--ledger`. The account need not exist yet.
+    fn filter(&self, ledger: Option<u32>) -> Result<ChangeFilter, Failure> {
+        let target = self.account.as_ref().map(|word| self.ledger.target(word)).transpose().map_err(Failure::usage)?;
+        let account = target.and_then(|target| match target {
+            Target::Raw(id) => Some(id),
+            Target::Named(_, account) => ledger.map(|ledger| account.id(ledger)),
+        });
+        Ok(ChangeFilter { of_ledger: true, ledger, account, code: self.code, keys: None })
+    }
+}
+
+/// Prints one line of JSON for each transaction, or each event. Without `--follow`, it ends after all that was acknowledged before it began.
+/// While a group is down it waits.
+///
+/// # Errors
+/// Exit status 2 for a cursor of another cluster or of lost changes; 1 if changes of keys are missing, a row is unreadable, or the user may not read.
+pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
+    if let Some(url) = &args.backup {
+        return of_backup(url, args, context.format).await;
+    }
+    let (deadline, mut waits) = (Some(context.timeout), Waits::default());
+    let filter = args.with_keys(args.selection.resolve(context).await?);
+    let from = waits.cursor(context, args.from).await?;
+    let mut stream = loop {
+        let opened = match args.named {
+            true => context.books.events(from, filter.clone(), deadline).await.map(|it| Stream::Events(Box::new(it))),
+            false => {
+                let changes = context.client.changes(from, filter.clone(), deadline).await;
+                changes.map(|it| Stream::Rows(Box::new(it.read_ahead())))
+            }
+        };
+        match opened {
+            Ok(stream) => break stream,
+            Err(error) => waits.bear(error)?,
+        }
+    };
+    let (mut lacks_end, mut is_time) = (!args.follow, true);
+    while !output::is_closed() {
+        // Without a leader there is no cut. Reading on prints what the followers have, and finds out which group is down.
+        if lacks_end && is_time {
+            let end = waits.cut(context).await?;
+            stream.stop_at(end);
+            lacks_end = end.is_none();
+        }
+        is_time = match stream.print_next(deadline).await {
+            Ok(Some(printed)) => {
+                if !lacks_end {
+                    waits.0 = None;
+                }
+                printed?
+            }
+            Ok(None) => return Ok(ended(stream.cursor(), context.format)),
+            Err(error) => {
+                if error == ChangesError::Waiting(Vec::new()) {
+                    context.require_restored().await?;
+                }
+                waits.bear(error).map(|()| false)?
+            }
+        };
+    }
+    Ok(Exit::Done)
+}
+
+/// What the command prints.
+enum Stream {
+    Rows(Box<Changes>),
+    Events(Box<Events>),
+}
+
+impl Stream {
+    fn stop_at(&mut self, end: Option<Timestamp>) {
+        match self {
+            Stream::Rows(changes) => changes.stop_at(end),
+            Stream::Events(events) => events.stop_at(end),
+        }
+    }
+
+    fn cursor(&self) -> ChangeCursor {
+        match self {
+            Stream::Rows(changes) => changes.cursor(),
+            Stream::Events(events) => events.cursor(),
+        }
+    }
+
+    /// Prints the next window, and returns whether it is current; `None` at the end.
+    async fn print_next(&mut self, deadline: Option<Duration>) -> Result<Option<std::io::Result<bool>>, ChangesError> {
+        let cluster = self.cursor().cluster;
+        Ok(match self {
+            Stream::Rows(changes) => {
+                changes.next(deadline).await?.map(|it| print(cluster, &it).map(|()| it.is_current))
+            }
+            Stream::Events(events) => {
+                let page = events.next(deadline).await?;
+                page.map(|it| print_lines(it.events.into_iter().map(Event::from)).map(|()| it.is_current))
+            }
+        })
+    }
+}
+
+/// What the command last said that it waits for, so that it says each thing once.
+#[derive(Default)]
+pub(super) struct Waits(Option<String>);
+
+impl Waits {
+    /// The cursor at a place. For `now`, it waits for all groups.
+    pub(super) async fn cursor(&mut self, context: &Context, place: Place) -> Result<ChangeCursor, Failure> {
+        match place {
+            Place::Cursor(cursor) => loop {
+                match context.client.require_past(cursor, Some(context.timeout)).await {
+                    Ok(()) => break Ok(cursor),
+                    Err(error) => self.bear(error)?,
+                }
+            },
+            Place::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
+            Place::Now => loop {
+                if let Some(cut) = self.cut(context).await? {
+                    match context.client.cursor_at(cut, Some(context.timeout)).await {
+                        Ok(cursor) => break Ok(cursor),
+                        Err(error) => self.bear(error)?,
+                    }
+                }
+            },
+        }
+    }
+
+    fn say(&mut self, what: String) {
+        if self.0.as_ref() != Some(&what) {
+            output::remark(format!("Waiting for {what}; `drachma status` shows why"));
+            self.0 = Some(what);
+        }
+    }
+
+    async fn cut(&mut self, context: &Context) -> Result<Option<Timestamp>, Failure> {
+        match context.client.cut(None, Some(context.timeout)).await {
+            Ok(cut) => Ok(Some(cut)),
+            Err(Status::Denied) => Err(Failure::failed(ChangesError::Denied)),
+            Err(_) => {
+                self.say("a group without a leader".to_owned());
+                Ok(None)
+            }
+        }
+    }
+
+    /// Returns the errors that waiting does not end.
+    pub(super) fn bear(&mut self, error: ChangesError) -> Result<(), Failure> {
+        match error {
+            ChangesError::Waiting(groups) => {
+                self.say(if groups.is_empty() { "a move to end".to_owned() } else { output::list(groups) });
+                Ok(())
+            }
+            ChangesError::Cursor(error) => Err(refused(error)),
+            ChangesError::KeysTrimmed(_) => Err(Failure::failed(
+                "keys_trimmed: changes of keys from this place on are no longer kept",
+            )
+            .hint(
+                "continue without --keys, read them with --backup, or begin with `--from now` and scan the keys again",
+            )),
+            ChangesError::Denied | ChangesError::Unreadable { .. } | ChangesError::Stream(_) => {
+                Err(Failure::failed(error))
+            }
+        }
+    }
+}
+
+fn refused(error: CursorError) -> Failure {
+    // A reader that is running can lose its place, too.
+    Failure::usage(if error == CursorError::Lost {
+        format!("cursor_diverged: {error}")
+    } else {
+        format!("--from: {error}")
+    })
+}
+
+/// The same from a backup, up to its end. It needs no cluster.
+///
+/// # Errors
+/// Exit status 2 for a wrong location or key, or a cursor of another cluster; 1 if the backup is damaged, or lacks changes of keys
+/// that are asked for; 3 if its store does not respond.
+pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
+    let backup = Backup::open(url, args.key.as_deref()).await?;
+    let cluster = backup.cluster();
+    let end = ChangeCursor::before(cluster, backup.end());
+    let from = match args.from {
+        Place::Cursor(cursor) => cursor.in_stream(cluster, backup.origin()).map_err(refused)?,
+        Place::Before(timestamp) => ChangeCursor::before(cluster, timestamp),
+        Place::Now => end,
+    };
+    if (from.timestamp, from.txn) > (end.timestamp, end.txn) {
+        return Err(Failure::usage(format!("--from is beyond the end of the backup, {end}")));
+    }
+    if !backup.proves(&from).await? {
+        return Err(refused(CursorError::Lost));
+    }
+    let ledger = match args.selection.ledger.name() {
+        Some(name) => Some(defined(&backup, name).await?),
+        None => args.selection.ledger.number(),
+    };
+    let filter = args.with_keys(args.selection.filter(ledger)?);
+    let (mut opening, mut windows) = (Opening::new(backup.origin(), &from), backup.windows(from.timestamp));
+    while !output::is_closed() {
+        let window = match opening.next() {
+            Some(window) => Some(window),
+            None => windows.next().await?,
+        };
+        let Some(mut window) = window else { return Ok(ended(backup.cursor(), format)) };
+        let is_concerned = filter.keys.as_ref().is_some_and(|prefix| window.lost.has_prefix(prefix));
+        if is_concerned && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
+            let after = ChangeCursor::before(cluster, window.until);
+            return Err(Failure::failed(format!("keys_trimmed: the backup lacks changes of keys before {after}"))
+                .hint("continue without --keys, or from that cursor"));
+        }
+        window.rows.retain(|row| !from.has_passed(row));
+        window.retain(&filter);
+        print(cluster, &window)?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Finds the number of a ledger in a backup.
+async fn defined(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
+    let (mut windows, mut others) = (backup.windows(Timestamp(0)), Vec::new());
+    while let Some(window) = windows.next().await? {
+        for row in window.rows {
+            if let Changed::Transition(transition) = row.what
+                && let Transition::Created((_, Some(Label::Ledger(ledger)))) = *transition
+            {
+                if ledger.name == *name {
+                    return Ok(ledger.number);
+                }
+                others.push(ledger.name);
+            }
+        }
+    }
+    Err(Failure::failed(not_in_backup(name, others)))
+}
+
+fn print(cluster: ClusterId, window: &Window) -> std::io::Result<()> {
+    print_lines(window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, rows)))
+}
+
+fn print_lines(lines: impl Iterator<Item = impl Serialize>) -> std::io::Result<()> {
+    let mut lines = lines.peekable();
+    // Standard output is flushed at each line otherwise.
+    while lines.peek().is_some() && !output::is_closed() {
+        let some: Result<Vec<String>, _> = lines.by_ref().take(256).map(|line| output::json(&line)).collect();
+        output::line(some?.join("\n"))?;
+    }
+    Ok(())
+}
+
+/// The last line's cursor would also do, but a filter may have selected nothing.
+fn ended(cursor: ChangeCursor, format: Format) -> Exit {
+    if format == Format::Table {
+        output::remark(format!("Continue with --from {cursor}"));
+    }
+    Exit::Done
+}

@@ -1,0 +1,56 @@
+//! `drachma audit`: checks that replicas agree and money is conserved.
+
+use std::time::Duration;
+
+use drachma_admin::audit::{self, AuditReport, Opening, SETTLE, Verdict};
+
+use crate::cli::Context;
+use crate::cli::exit::{Exit, Outcome};
+use crate::cli::output::{self, Cell, Format};
+
+/// Runs `drachma audit`. `settle` is how long the replicas may take to reach the same position; nothing for the
+/// default.
+///
+/// # Errors
+/// If standard output fails. The exit status is 1 if the cluster is inconsistent, 3 if that cannot be determined.
+pub async fn audit(context: &Context, settle: Option<Duration>) -> Outcome {
+    let Context { client, settings, verified, format, .. } = context;
+    // The opening balances are only known if the configuration is this cluster's.
+    let opening = verified.then(|| Opening { accounts: settings.accounts(), balance: settings.initial_balance() });
+    let report = audit::audit(client, opening, std::iter::empty(), settle.unwrap_or(SETTLE)).await;
+    print(&report, *format)?;
+    Ok(report.verdict.into())
+}
+
+/// The exit status of a command that has nothing worse to report.
+impl From<Verdict> for Exit {
+    fn from(verdict: Verdict) -> Exit {
+        match verdict {
+            Verdict::Clean => Exit::Done,
+            Verdict::Violated => Exit::Failed,
+            Verdict::Incomplete => Exit::Unavailable,
+        }
+    }
+}
+
+fn print(report: &AuditReport, format: Format) -> std::io::Result<()> {
+    if format == Format::Json {
+        return output::json_line(report);
+    }
+    let verdict = match report.verdict {
+        Verdict::Clean => "clean",
+        Verdict::Incomplete => "incomplete",
+        Verdict::Violated => "violated",
+    };
+    let cells = vec![
+        Cell::Text(verdict.to_owned()),
+        report.conserved.map_or_else(|| Cell::Text("unknown".to_owned()), Cell::Bool),
+        Cell::Number(report.replicas.to_string()),
+        Cell::Number(report.missing.to_string()),
+        Cell::Number(report.doubled.to_string()),
+        Cell::Number(report.in_doubt.to_string()),
+    ];
+    let headers = ["verdict", "conserved", "replicas", "missing", "doubled", "in_doubt"];
+    output::print(format, &headers, &[cells])?;
+    report.findings.iter().try_for_each(output::line)
+}

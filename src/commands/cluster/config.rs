@@ -1,0 +1,106 @@
+//! `drachma config check` and `drachma config export`.
+
+use std::collections::BTreeSet;
+
+use clap::Subcommand;
+use drachma_config::MemorySettings;
+use drachma_protocol::placement::layout::Layout;
+
+use crate::cli::exit::{Exit, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell};
+use crate::cli::survey::Survey;
+use crate::cli::{Context, configured, data_dir};
+use crate::local::{data, tls};
+
+/// `drachma config`.
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Check the configuration, and explain its effect
+    Check,
+    /// Print a configuration with the running cluster's current nodes and groups
+    Export,
+}
+
+/// Prints the configuration of a running cluster.
+///
+/// # Errors
+/// Exit status 3 if no node responds.
+pub async fn export(context: &Context) -> Outcome {
+    crate::cli::rights::require_operator(context).await?;
+    let survey = Survey::take(&context.client, context.timeout).await?;
+    let settings = survey.settings(context.verified.then(|| context.settings.clone()), &context.client)?;
+    output::value(settings.export().trim_end().as_bytes())?;
+    Ok(Exit::Done)
+}
+
+/// Checks the configuration and prints a summary.
+///
+/// # Errors
+/// Exit status 2, with the location, if it is invalid.
+pub fn check(globals: &Globals) -> Outcome {
+    let written = configured(globals)?;
+    let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
+    let directory = tls::directory(&settings, &data_dir(globals, &settings));
+    let users = crate::cli::users::last_seen(&directory);
+    let users = users
+        .iter()
+        .flat_map(|it| [crate::cli::grants::shared_names(it), crate::cli::grants::unbounded_posters(it)])
+        .flatten();
+    let memory = settings.memory();
+    let small = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
+        let (budget, least) = (budget >> 20, MemorySettings::RECOMMENDED >> 20);
+        format!("`memory` is {budget} MiB; below {least} MiB, `drachma health` reports memory_low")
+    });
+    let users = users.chain(small).chain(settings.unused_http(true));
+    // A budget that is set holds for the nodes' machines, whatever this one has.
+    let memory = if memory.budget.is_some() { memory } else { memory.on_this_machine(1) };
+    let users = users.chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
+    let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);
+    let warnings: BTreeSet<String> =
+        warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();
+    for warning in &warnings {
+        output::remark(format!("warning: {}: {warning}", settings.origin()));
+    }
+    let map = settings.shard_map();
+    let mode = if matches!(map.layout, Layout::Range(_)) { "range" } else { "hash" };
+    let http = settings.nodes().iter().filter_map(|node| settings.http_address(node.id));
+    let facts = [
+        ("configuration", Cell::text(settings.origin())),
+        ("name", Cell::text(settings.name())),
+        ("cluster", settings.known_id().map_or(Cell::None, Cell::text)),
+        ("data_dir", Cell::text(settings.data_dir().display())),
+        ("tls", Cell::text(settings.tls_mode().word())),
+        ("http", Cell::list(http)),
+        ("http_threads", settings.http_threads().map_or(Cell::None, Cell::number)),
+        ("nodes", Cell::number(settings.nodes().len())),
+        ("groups", Cell::number(settings.groups().len())),
+        ("placement", Cell::text(mode)),
+        ("placement_nodes", Cell::list(settings.cluster_map().placement_group().iter().flat_map(|it| &it.voters))),
+        ("shards", Cell::number(map.owners.len())),
+        ("accounts", Cell::number(settings.accounts())),
+        ("initial_balance", Cell::number(settings.initial_balance())),
+        ("warnings", Cell::number(warnings.len())),
+    ];
+    let (names, cells): (Vec<&str>, Vec<Cell>) = facts.into_iter().unzip();
+    match globals.output {
+        output::Format::Json => output::print(globals.output, &names, &[cells])?,
+        output::Format::Table => {
+            let rows: Vec<Vec<Cell>> =
+                names.iter().zip(cells).map(|(name, cell)| vec![Cell::text(name.replace('_', " ")), cell]).collect();
+            let rows: Vec<Vec<Cell>> = rows.into_iter().map(as_text).collect();
+            output::print(globals.output, &["setting", "value"], &rows)?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Numbers in a column with names are left-aligned.
+fn as_text(row: Vec<Cell>) -> Vec<Cell> {
+    row.into_iter()
+        .map(|cell| match cell {
+            Cell::Number(digits) | Cell::Wide(digits) => Cell::Text(digits),
+            other => other,
+        })
+        .collect()
+}

@@ -1,0 +1,263 @@
+//! `drachma placement`: the configurations and settings of the placement group, and its replacement.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use drachma_admin::placement::{self, Mark, PlacementPage, Reset, Setting};
+use drachma_admin::shard::ranges;
+use drachma_admin::{Admin, Error};
+use drachma_formats::units;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::UserRole;
+use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
+use drachma_protocol::placement::configuration::Configuration;
+use drachma_protocol::placement::policy::{Policy, Unit};
+use drachma_protocol::time::Span;
+use drachma_tls::Directory;
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::users::{self, without_header};
+use crate::cli::watch::{self, Watch};
+use crate::cli::{Context, data_dir, outlook};
+use crate::local::tls;
+
+const GROUPS: [&str; 5] = ["group", "voters", "witnesses", "read_only", "shards"];
+
+/// `drachma placement`.
+#[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct PlacementArgs {
+    /// Show the configuration with this number [default: the newest]
+    #[arg(long, value_name = "N")]
+    pub version: Option<u64>,
+    /// What to change
+    #[command(subcommand)]
+    pub command: Option<PlacementCommand>,
+}
+
+/// The commands that change the placement group.
+#[derive(Clone, Debug, Subcommand)]
+pub enum PlacementCommand {
+    /// Change settings of balancing and repair; without arguments, list them all
+    Set {
+        /// Such as `balance=on` or `dead_after=30m`
+        #[arg(value_name = "NAME=VALUE", value_parser = setting)]
+        values: Vec<(Setting, u64)>,
+    },
+    /// Replace a lost placement group with an empty one; the ledger is not affected
+    Reset {
+        /// Confirm that its events, settings, marks and configurations are lost
+        #[arg(long)]
+        yes: bool,
+        /// The new group's access list; needs the role admin [default: the list that the nodes agree on, if they have one]
+        #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
+        access: Option<PathBuf>,
+    },
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Exit status 2 if the configuration is not kept, 1 if a group that works shall be reset, 3 if the placement group is down.
+pub async fn placement(context: &Context, args: &PlacementArgs, globals: &Globals) -> Outcome {
+    match &args.command {
+        None => show(context, &placement::show(&context.admin(), args.version).await?),
+        Some(PlacementCommand::Set { values }) => set(context, values).await,
+        Some(PlacementCommand::Reset { yes, access }) => reset(context, *yes, access.as_deref(), globals).await,
+    }
+}
+
+fn show(context: &Context, page: &PlacementPage) -> Outcome {
+    let configuration = page.configuration.clone().unwrap_or_default();
+    let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
+    let (mut columns, mut rows) =
+        (GROUPS.to_vec(), Vec::from_iter(open.clone().map(|fact| group_row(fact, &configuration))));
+    // The load belongs to the present.
+    let is_newest = configuration.number == page.newest;
+    if is_newest {
+        columns.extend(outlook::COLUMNS);
+        rows.iter_mut().zip(open.clone()).for_each(|(row, fact)| row.extend(outlook::cells(&page.outlook, fact.group)));
+    }
+    let marked =
+        |wanted| Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|it| it.0.to_string()));
+    let (spares, maintenance) = (marked(Mark::Spare), marked(Mark::Maintenance));
+    if context.format == Format::Json {
+        let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
+        let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
+        let date: Option<serde_json::Value> = object(&["date"], &[Cell::moment(configuration.date)]);
+        let settings = BTreeMap::from_iter(settings().map(|name| (name.name(), value(name, &page.policy))));
+        output::json_line(&json!({
+            "configuration": configuration.number, "date": date.map(|it| it["date"].clone()),
+            "oldest": page.oldest.max(1), "newest": page.newest, "groups": groups,
+            "settings": settings, "spares": spares, "maintenance": maintenance,
+            "outlook": is_newest.then(|| outlook::object(&page.outlook)),
+        }))?;
+        return Ok(Exit::Done);
+    }
+    output::line(headline(page, configuration.number))?;
+    output::print(context.format, &columns, &rows)?;
+    // A spare keeps its mark after a repair, but cannot serve for another.
+    let spare = |(node, _): &(NodeId, Mark)| match is_newest && open.clone().any(|fact| fact.has(*node)) {
+        true => format!("{node} (in use)"),
+        false => node.to_string(),
+    };
+    let spares = Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == Mark::Spare).map(spare));
+    for (title, nodes) in [("Spares", spares), ("In maintenance", maintenance)] {
+        if !nodes.is_empty() {
+            output::line(format!("{title}: {}", output::list(nodes)))?;
+        }
+    }
+    outlook::lines(&page.outlook).into_iter().filter(|_| is_newest).try_for_each(output::line)?;
+    Ok(Exit::Done)
+}
+
+/// Names a configuration, and the modes of balancing and repair.
+fn headline(page: &PlacementPage, number: u64) -> String {
+    let newest = if number == page.newest { String::new() } else { format!(" of {}", page.newest) };
+    let [balance, repair] = [Setting::Balance, Setting::Repair].map(|name| value(name, &page.policy));
+    format!("Configuration {number}{newest}. balance: {balance}. repair: {repair}.")
+}
+
+fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
+    let shards = Vec::from_iter(configuration.owners.iter().filter(|it| it.owner == fact.group).map(|it| it.shard));
+    vec![
+        Cell::text(fact.group),
+        Cell::list(fact.voters.iter().filter(|node| !fact.witnesses.contains(node))),
+        Cell::list(&fact.witnesses),
+        Cell::list(&fact.read_only),
+        Cell::maybe((!shards.is_empty()).then(|| ranges(&shards))),
+    ]
+}
+
+/// Prints the settings that were named, or else all.
+async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
+    // The last value of a setting counts.
+    let last = |name| values.iter().rfind(|(named, _)| *named == name).copied();
+    if !values.is_empty() {
+        placement::set(&context.admin(), settings().filter_map(last).collect()).await?;
+    }
+    let policy = placement::show(&context.admin(), None).await?.policy;
+    let row = |name: Setting| {
+        let [now, default] = [&policy, &Policy::default()].map(|policy| Cell::Text(value(name, policy)));
+        vec![Cell::text(name.name()), now, default]
+    };
+    let rows = Vec::from_iter(settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row));
+    output::print(context.format, &["setting", "value", "default"], &rows)?;
+    Ok(Exit::Done)
+}
+
+async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globals: &Globals) -> Outcome {
+    let admin = &context.admin();
+    let reset = Reset::plan(admin).await?;
+    if !is_confirmed {
+        return Err(Failure::usage("a reset loses the placement group's events, settings, marks and configurations")
+            .hint("if its nodes can return, start them instead; add --yes to confirm"));
+    }
+    let directory = tls::directory(&context.settings, &data_dir(globals, &context.settings));
+    let users = for_successor(admin, &directory, file).await?;
+    let outcome = Watch::new(1).run(async |watch| {
+        reset.execute(admin, |now| now.waits().iter().for_each(|wait| watch.status(&wait.text))).await
+    });
+    if watch::conclude(outcome.await)? == Exit::Interrupted {
+        return Ok(Exit::Interrupted);
+    }
+    let GroupFact { group, voters, .. } = &reset.successor;
+    output::print(context.format, &["group", "voters"], &[vec![Cell::text(group), Cell::list(voters)]])?;
+    output::remark(format!("{group} is the placement group now. Repeat your settings, marks and unfinished changes"));
+    if let (Some(node), Some(from)) = (reset.silent.first(), voters.first()) {
+        let silent = output::list(&reset.silent);
+        output::remark(format!(
+            "hint: {silent} missed this; for each that returns, run `drachma node sync {node} --from {from}`"
+        ));
+    }
+    let Some(users) = users else { return Ok(Exit::Done) };
+    context.client.refresh_map(context.timeout).await;
+    users::seed(admin, &directory, users).await.map_err(|it| it.hint("finish with `drachma access adopt`"))
+}
+
+fn settings() -> impl Iterator<Item = Setting> {
+    Setting::ALL.iter().map(|(name, _)| *name)
+}
+
+fn value(name: Setting, policy: &Policy) -> String {
+    let value = policy.get(name);
+    match name.unit() {
+        Unit::Choice(words) => words.get(value as usize).map_or_else(|| value.to_string(), |word| (*word).to_owned()),
+        Unit::Duration(..) => units::show_span(Span(value)),
+        Unit::Percent(..) => format!("{value}%"),
+    }
+}
+
+/// Reads `NAME=VALUE`.
+fn setting(text: &str) -> Result<(Setting, u64), String> {
+    let (name, text) = text.split_once('=').ok_or("expected NAME=VALUE, such as `balance=on`")?;
+    let unknown = || format!("there is no setting `{name}`; they are {}", output::list(settings().map(Setting::name)));
+    let setting = settings().find(|setting| setting.name() == name).ok_or_else(unknown)?;
+    let (value, expected) = match setting.unit() {
+        Unit::Choice(words) => {
+            (words.iter().position(|word| *word == text).map(|at| at as u64), format!("one of {}", output::list(words)))
+        }
+        Unit::Duration(least, most) => {
+            let [least, most] = [least, most].map(|micros| units::show_span(Span(micros)));
+            (
+                units::parse(text).ok().map(|it| units::span(it).0),
+                format!("a duration with a unit, from {least} to {most}"),
+            )
+        }
+        Unit::Percent(least, most) => {
+            (text.strip_suffix('%').unwrap_or(text).parse().ok(), format!("a percentage from {least} to {most}"))
+        }
+    };
+    let value = value.filter(|value| setting.unit().allows(*value));
+    value.map(|value| (setting, value)).ok_or_else(|| format!("{name} must be {expected}"))
+}
+
+/// The list for the successor of a lost placement group; `None` if the cluster has none, or the user cannot submit it.
+///
+/// # Errors
+/// If the file is unusable; or, without one, if the nodes do not agree.
+pub(super) async fn for_successor(
+    admin: &Admin,
+    directory: &Directory,
+    file: Option<&Path>,
+) -> Result<Option<String>, Failure> {
+    let survey = users::survey(admin).await?;
+    let is_admin = admin.client().grant(admin.timeout()).await?.has(UserRole::Admin);
+    match file {
+        Some(_) if !is_admin => Err(Error::NotAdmin.into()),
+        Some(file) => Ok(Some(without_header(&directory.read_file(file)?))),
+        None if !survey.is_adopted() => Ok(None),
+        None if is_admin => Ok(Some(survey.agreed()?.text)),
+        None => {
+            output::remark("warning: no user can be added or revoked until an admin runs `drachma access adopt`");
+            Ok(None)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_is_read_as_it_is_shown() {
+        let policy = Policy::default();
+        for name in settings() {
+            assert_eq!(setting(&format!("{}={}", name.name(), value(name, &policy))), Ok((name, policy.get(name))));
+        }
+        let cases = [
+            ("balance", "NAME=VALUE"),
+            ("x=1", "dead_after"),
+            ("balance=1", "off, advise"),
+            ("up_for=0", "with a unit"),
+            ("disk_limit=101", "0 to 100"),
+        ];
+        for (text, part) in cases {
+            assert!(setting(text).unwrap_err().contains(part), "{text}");
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! `drachma rolling-restart`: restarts nodes one at a time, as local processes or with the operator's command.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use clap::Args;
+use drachma_admin::restart::{self, Step};
+use drachma_admin::upgrade::Survey;
+use drachma_admin::{Admin, Error};
+use drachma_config::address::split;
+use drachma_formats::units;
+use drachma_protocol::ids::{GroupId, NodeId};
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::progress::Progress;
+use crate::cli::version::known_level;
+use crate::cli::{Context, block_on, configured, data_dir, rights};
+use crate::local::LocalCluster;
+
+/// `drachma rolling-restart`.
+#[derive(Args, Clone, Debug)]
+#[command(
+    after_help = "A node stops only while its groups keep a caught-up majority without it, and after it has transferred \
+                        its leaderships. The run ends at the first node that does not return. See docs/guides/upgrade.md.\n\
+                        Exit status: 0 done; 1 a group needs the node, or the node was not restarted; 3 the node has not \
+                        returned."
+)]
+pub struct RollingRestartArgs {
+    /// The nodes, such as `n4 n5` [default: all]
+    #[arg(value_name = "NODE", value_delimiter = ',')]
+    pub nodes: Vec<NodeId>,
+    /// Shell command that restarts one node, such as `ssh {host} systemctl restart drachma`; `{node}` is its id [default: restart
+    /// the processes of `drachma up`]
+    #[arg(long, value_name = "COMMAND")]
+    pub command: Option<String>,
+    /// The program for the nodes of `drachma up` [default: this one]
+    #[arg(long, value_name = "PATH", conflicts_with = "command")]
+    pub binary: Option<PathBuf>,
+    /// Time limit for each wait: until a node may stop, has restarted, and has caught up
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = units::parse)]
+    pub wait: Duration,
+    /// Also restart the nodes of groups with fewer than three voters, which are unavailable meanwhile
+    #[arg(long)]
+    pub allow_downtime: bool,
+    /// Only print the plan
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// Shorter waits are normal, and not shown.
+const QUIET: Duration = Duration::from_secs(3);
+/// Interval between checks of a local process.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How nodes are restarted.
+enum Restarter {
+    Local(Box<LocalCluster>),
+    /// With a shell command for each.
+    Commands(BTreeMap<NodeId, String>),
+}
+
+/// Restarts the nodes, and lists those that are done.
+///
+/// # Errors
+/// Exit status 1 if a group needs a node, or a node was not restarted; 2 if the command or the program is unusable; 3 if a node does
+/// not return.
+pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome {
+    block_on(async {
+        let local = match args.command {
+            Some(_) => None,
+            None => Some(attach(args, globals).await?),
+        };
+        let context = Context::connect(globals).await?;
+        rights::require_operator(&context).await?;
+        let admin = context.admin();
+        if local.is_some() && args.binary.is_none() {
+            check_own_level(&admin).await?;
+        }
+        let steps = restart::plan(&admin, &args.nodes, args.allow_downtime).await?;
+        let mut restarter = match local {
+            Some(cluster) => Restarter::local(cluster, &steps)?,
+            None => {
+                let all: Vec<_> = context.client.map().nodes.into_iter().map(|it| (it.node, it.address)).collect();
+                Restarter::Commands(commands(args.command.as_deref().unwrap_or_default(), &steps, &all)?)
+            }
+        };
+        if args.dry_run {
+            print_plan(context.format, &steps, &restarter)?;
+            return Ok(Exit::Done);
+        }
+        run(&admin, &steps, &mut restarter, args.wait, context.format).await
+    })
+}
+
+/// The cluster of `drachma up`, with a program that is known to run.
+async fn attach(args: &RollingRestartArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
+    let settings = configured(globals)?;
+    let data = data_dir(globals, &settings);
+    let refusal =
+        |why: String| Failure::usage(why).hint("for other nodes, name the command that restarts one with --command");
+    let cluster = LocalCluster::attach(settings, data).map_err(|error| refusal(error.to_string()))?;
+    // The cluster that is checked must be the one that is restarted.
+    if let Some(other) = globals.endpoints.iter().find(|endpoint| !cluster.endpoints().contains(endpoint)) {
+        let origin = cluster.settings().origin();
+        return Err(refusal(format!("--endpoints or DRACHMA_ENDPOINTS names {other}, which is not in {origin}")));
+    }
+    let Some(binary) = &args.binary else { return Ok(cluster) };
+    let binary = std::path::absolute(binary)?;
+    check_program(&binary, args.wait)
+        .await
+        .map_err(|why| Failure::usage(format!("cannot use {}: {why}", binary.display())))?;
+    Ok(cluster.with_executable(binary))
+}
+
+async fn check_program(binary: &Path, wait: Duration) -> Result<(), String> {
+    let output = Command::new(binary).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let output =
+        timeout(wait, output).await.map_err(|_| format!("its --version has not ended within {}", units::show(wait)))?;
+    let output = output.map_err(|error| error.to_string())?;
+    match String::from_utf8_lossy(&output.stderr).lines().next() {
+        _ if output.stdout.starts_with(b"drachma ") => Ok(()),
+        Some(line) => Err(format!("its --version says: {}", output::visible(line))),
+        None => Err("its --version is not that of drachma".to_owned()),
+    }
+}
+
+/// Refuses to stop a node that this program could not start again. That is easy to ask for, because `--binary` is not stored.
+async fn check_own_level(admin: &Admin) -> Result<(), Failure> {
+    let survey = Survey::take(admin).await?;
+    let Some((id, group)) = survey.groups.iter().find(|(_, group)| group.level > known_level()) else { return Ok(()) };
+    let failure = Failure::usage(format!("this program is too old for {id}, which has format level {}", group.level));
+    Err(failure.hint("call the new program, or name it with --binary"))
+}
+
+/// The command of each step's node. `all` has the addresses of all nodes of the cluster.
+fn commands(template: &str, steps: &[Step], all: &[(NodeId, String)]) -> Result<BTreeMap<NodeId, String>, Failure> {
+    let mut commands: BTreeMap<NodeId, String> = BTreeMap::new();
+    for Step { node, address, .. } in steps {
+        // A node chooses its own address, and must not be able to run anything on this machine.
+        let host = split(address).0;
+        let is_plain =
+            !host.starts_with('-') && host.chars().all(|it| it.is_ascii_alphanumeric() || ".:-_".contains(it));
+        if !is_plain && template.contains("{host}") {
+            let failure = Failure::usage(format!("the host of {node}, `{host}`, is not safe in a shell command"));
+            return Err(failure.hint("use {node} instead of {host}"));
+        }
+        // It would also restart a node that is not prepared, whether or not that one is named.
+        let is_by_host = template.contains("{host}") && !template.contains("{node}");
+        let neighbour = all.iter().find(|(other, at)| other != node && split(at).0.eq_ignore_ascii_case(host));
+        if let Some((other, _)) = neighbour.filter(|_| is_by_host) {
+            let failure = Failure::usage(format!("{node} and {other} share a host, so the command may restart both"));
+            return Err(failure.hint("restart only one process, and name it with {node}"));
+        }
+        let command = template.replace("{node}", &node.to_string()).replace("{host}", host);
+        if let Some((other, _)) = commands.iter().find(|(_, known)| **known == command) {
+            let failure = Failure::usage(format!("{other} and {node} would have the same command, `{command}`"));
+            return Err(failure.hint("tell them apart with {node} or {host}"));
+        }
+        commands.insert(*node, command);
+    }
+    Ok(commands)
+}
+
+fn print_plan(format: Format, steps: &[Step], restarter: &Restarter) -> io::Result<()> {
+    let row = |step: &Step| {
+        vec![
+            Cell::text(step.node),
+            Cell::text(if step.is_up { "up" } else { "down" }),
+            Cell::list(&step.groups),
+            Cell::list(&step.leads),
+            Cell::list(&step.downtime),
+            Cell::text(restarter.describe(step.node)),
+            Cell::maybe(step.obstacle.as_ref()),
+        ]
+    };
+    let headers = ["node", "state", "groups", "leads", "downtime", "runs", "obstacle"];
+    output::print(format, &headers, &steps.iter().map(row).collect::<Vec<_>>())
+}
+
+async fn run(admin: &Admin, steps: &[Step], restarter: &mut Restarter, wait: Duration, format: Format) -> Outcome {
+    let nodes: Vec<NodeId> = steps.iter().map(|step| step.node).collect();
+    let mut report = Report { progress: Progress::without_end(), begun: Instant::now(), told: Instant::now() };
+    let (mut rows, mut outcome) = (Vec::new(), Ok(Exit::Done));
+    for (done, step) in steps.iter().enumerate() {
+        let begun = Instant::now();
+        match restart_node(admin, (step, &nodes[..done]), restarter, wait, &mut report).await {
+            Ok(transferred) => rows.push(vec![
+                Cell::text(step.node),
+                Cell::text("restarted"),
+                Cell::list(transferred),
+                Cell::number(begun.elapsed().as_millis() as u64),
+            ]),
+            Err(failure) => {
+                let advice = failure.hint.as_ref().map_or_else(String::new, |hint| format!("{hint}. "));
+                let left: Vec<String> = nodes[done..].iter().map(ToString::to_string).collect();
+                let hint = format!("{advice}To continue, repeat the command with the nodes {}", left.join(" "));
+                outcome = Err(failure.hint(hint));
+                break;
+            }
+        }
+    }
+    report.progress.end();
+    if !rows.is_empty() {
+        output::print(format, &["node", "state", "transferred", "ms"], &rows)?;
+    }
+    outcome
+}
+
+/// Returns the groups whose leadership was transferred.
+async fn restart_node(
+    admin: &Admin,
+    (step, restarted): (&Step, &[NodeId]),
+    restarter: &mut Restarter,
+    wait: Duration,
+    report: &mut Report,
+) -> Result<Vec<GroupId>, Failure> {
+    let node = step.node;
+    let on_wait = |why: &str| report.waits(&format!("{node} cannot stop yet: {why}"));
+    let transferred = restart::prepare(admin, step, restarted, wait, on_wait).await?;
+    report.tell(&format!("restarting {node} with `{}`", restarter.describe(node)));
+    if !step.downtime.is_empty() {
+        report.tell(&format!("unavailable until it is back: {}", output::list(&step.downtime)));
+    }
+    let since = Instant::now();
+    restarter.restart(node, wait).await?;
+    let on_wait = |why: &str| report.waits(&format!("{node} is not back yet: {why}"));
+    tokio::select! {
+        back = restart::await_return(admin, node, since, wait, on_wait) => back?,
+        why = restarter.exit(node) => return Err(Error::NotBack { node, why }.into()),
+    }
+    report.tell(&format!("{node} is back"));
+    Ok(transferred)
+}
+
+impl Restarter {
+    fn local(cluster: LocalCluster, steps: &[Step]) -> Result<Restarter, Failure> {
+        let here = cluster.local_nodes();
+        match steps.iter().find(|step| !here.contains(&step.node)) {
+            Some(Step { node, .. }) => {
+                let failure = Failure::usage(format!("{node} has joined on another machine, or in another directory"));
+                Err(failure.hint("name only the local nodes, and restart the others with --command"))
+            }
+            None => Ok(Restarter::Local(Box::new(cluster))),
+        }
+    }
+
+    /// The program or the command for a node.
+    fn describe(&self, node: NodeId) -> String {
+        match self {
+            Restarter::Local(cluster) => cluster.executable().display().to_string(),
+            Restarter::Commands(commands) => commands[&node].clone(),
+        }
+    }
+
+    async fn restart(&mut self, node: NodeId, wait: Duration) -> Result<(), Failure> {
+        match self {
+            Restarter::Local(cluster) => {
+                cluster.stop(&[node])?;
+                let started = cluster.start(node);
+                let ready = if started.is_ok() { cluster.wait_ready(node, wait).await } else { started };
+                ready.map_err(|error| Error::NotBack { node, why: error.to_string() }.into())
+            }
+            Restarter::Commands(commands) => execute(&commands[&node], wait).await.map_err(|why| {
+                Failure::failed(format!("the command for {node} {why}"))
+                    .hint(format!("`drachma health` shows whether {node} is down"))
+            }),
+        }
+    }
+
+    /// Waits until a local node has exited, and returns its last output. For other nodes it never returns.
+    async fn exit(&mut self, node: NodeId) -> String {
+        let Restarter::Local(cluster) = self else { return std::future::pending().await };
+        while cluster.is_running(node) {
+            sleep(PAUSE).await;
+        }
+        format!("it has exited: {}", cluster.last_words(node))
+    }
+}
+
+/// Runs a shell command. Its output goes to standard error, because standard output has the results.
+async fn execute(line: &str, wait: Duration) -> Result<(), String> {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", line]).stdin(Stdio::null()).stdout(io::stderr()).kill_on_drop(true);
+    match timeout(wait, command.status()).await {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => Err(format!("has failed ({status})")),
+        Ok(Err(error)) => Err(format!("cannot be started: {error}")),
+        // Killing the shell ends neither its children nor what they have begun on another host.
+        Err(_) => Err(format!(
+            "has not ended within {}, and may still stop the node: end it before you continue",
+            units::show(wait)
+        )),
+    }
+}
+
+/// The progress on standard error.
+struct Report {
+    progress: Progress,
+    begun: Instant,
+    // The time of the last event.
+    told: Instant,
+}
+
+impl Report {
+    fn tell(&mut self, text: &str) {
+        self.told = Instant::now();
+        self.progress.tell(self.begun.elapsed(), text);
+    }
+
+    fn waits(&mut self, why: &str) {
+        if self.told.elapsed() >= QUIET {
+            self.progress.draw(self.begun.elapsed(), |_| output::visible(why).into_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filled(template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
+        filled_for(addresses.len(), template, addresses)
+    }
+
+    /// The commands if only the first nodes are named.
+    fn filled_for(named: usize, template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
+        let step = |(node, address): (u16, &&str)| Step {
+            node: NodeId(node),
+            address: (*address).to_owned(),
+            is_up: true,
+            groups: Vec::new(),
+            leads: Vec::new(),
+            downtime: Vec::new(),
+            obstacle: None,
+        };
+        let steps: Vec<Step> = (1..).zip(addresses).map(step).collect();
+        let nodes: Vec<_> = steps.iter().map(|step| (step.node, step.address.clone())).collect();
+        commands(template, &steps[..named], &nodes)
+            .map(|all| all.into_values().collect())
+            .map_err(|failure| failure.message)
+    }
+
+    #[test]
+    fn each_node_has_its_own_command() {
+        let both = filled("ssh {host} restart {node}", &["db-1.example:7101", "[::1]:7101"]).unwrap();
+        assert_eq!(both, ["ssh db-1.example restart n1", "ssh ::1 restart n2"]);
+        assert_eq!(filled("restart", &["a:1"]).unwrap(), ["restart"]);
+        assert!(filled("restart", &["a:1", "b:1"]).unwrap_err().contains("n1 and n2 would have the same"));
+    }
+
+    #[test]
+    fn a_command_for_a_host_is_refused_if_any_other_node_runs_there() {
+        for named in [1, 2] {
+            let refusal = filled_for(named, "ssh {host} reboot", &["a:1", "a:2"]).unwrap_err();
+            assert!(refusal.contains("n1 and n2 share a host"), "{refusal}");
+        }
+        assert_eq!(filled_for(1, "ssh {host} reboot", &["a:1", "b:1", "b:2"]).unwrap(), ["ssh a reboot"]);
+        assert_eq!(filled_for(1, "ssh {host} restart {node}", &["a:1", "a:2"]).unwrap(), ["ssh a restart n1"]);
+        assert_eq!(filled_for(1, "restart", &["a:1", "a:2"]).unwrap(), ["restart"]);
+    }
+
+    #[test]
+    fn an_address_cannot_inject_commands_or_options() {
+        for address in ["a;reboot:1", "$(reboot):1", "a b:1", "-oProxyCommand:1"] {
+            assert!(filled("ssh {host}", &[address]).unwrap_err().contains("not safe"), "{address}");
+            assert_eq!(filled("restart {node}", &[address]).unwrap(), ["restart n1"]);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! `drachma upgrade`: shows versions and format levels, and finishes an upgrade.
+
+use clap::Subcommand;
+use drachma_admin::upgrade::{self, Survey};
+
+use crate::cli::Context;
+use crate::cli::advice::unfinished;
+use crate::cli::exit::{Exit, Outcome};
+use crate::cli::output::{self, Cell};
+use crate::cli::version::known_level;
+
+/// `drachma upgrade`.
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// Show each node's version, and each group's format level
+    Status,
+    /// Switch all groups to the new version's formats; this cannot be undone
+    #[command(
+        after_help = "Run it when every node has the new version. Until then, each can go back to the old one. Exit status 1 \
+                      if a node is in the way; it is safe to run again."
+    )]
+    Finish,
+}
+
+const HEADERS: [&str; 5] = ["node", "group", "version", "level", "remark"];
+
+/// Runs the command.
+///
+/// # Errors
+/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable, or a restore
+/// is unfinished.
+pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
+    let admin = &context.admin();
+    match command {
+        UpgradeCommand::Status => {
+            let survey = Survey::take(admin).await?;
+            output::print(context.format, &HEADERS, &rows(&survey))?;
+            let target = survey.target();
+            if let Err(error) = survey.check_nodes().and_then(|()| survey.check_limits()) {
+                output::remark(format!("hint: {error}"));
+            } else if survey.groups.values().any(|group| group.level < target) {
+                output::remark(unfinished(target));
+            }
+        }
+        UpgradeCommand::Finish => {
+            // A restore needs the level with which the cluster was created.
+            context.require_restored().await?;
+            let report = |group, level| output::remark(format!("Raised {group} to format level {level}"));
+            let level = upgrade::finish(admin, report).await?;
+            output::remark(format!("All groups are at format level {level}"));
+            if level < known_level() {
+                output::remark("hint: the nodes are older than this program; `drachma rolling-restart` comes first");
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// A row for each node, with the highest level that it knows; then one for each group, with its level.
+fn rows(survey: &Survey) -> Vec<Vec<Cell>> {
+    let nodes = survey.nodes.iter().map(|(node, status)| match status {
+        Some(it) => {
+            vec![Cell::text(node), Cell::None, Cell::text(&it.version), Cell::number(it.known_level), Cell::None]
+        }
+        None => vec![Cell::text(node), Cell::None, Cell::None, Cell::None, Cell::text("down")],
+    });
+    let groups = survey.groups.iter().map(|(id, group)| {
+        let remark = match group.behind.is_empty() {
+            true => Cell::None,
+            false => Cell::text(format!("no snapshot of this level reported by {}", output::list(&group.behind))),
+        };
+        vec![Cell::None, Cell::text(id), Cell::None, Cell::number(group.level), remark]
+    });
+    nodes.chain(groups).collect()
+}

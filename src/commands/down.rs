@@ -1,0 +1,43 @@
+//! `drachma down`: stops the nodes that `up` has started.
+
+use std::path::{Path, PathBuf};
+
+use drachma_config::Settings;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell};
+use crate::cli::settings;
+use crate::local::{DirectoryLock, LocalCluster};
+
+/// Stops every node started by `up`, whatever the current configuration is.
+///
+/// # Errors
+/// Exit status 3 if there is none.
+pub fn down(globals: &Globals) -> Outcome {
+    let data = started_in(globals)?;
+    let _lock = DirectoryLock::wait(&data)?;
+    let mut cluster = LocalCluster::started_in(data)?;
+    let running = cluster.running();
+    cluster.stop_all()?;
+    let rows: Vec<Vec<Cell>> = running.iter().map(|node| vec![Cell::text(node), Cell::text("stopped")]).collect();
+    output::print(globals.output, &["node", "state"], &rows)?;
+    Ok(Exit::Done)
+}
+
+/// The data directory, even if the rest of the configuration is invalid.
+pub(crate) fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
+    if let Some(data) = &globals.data {
+        return Ok(data.clone());
+    }
+    let error = match Settings::load(globals.config.as_deref()) {
+        Ok(settings) => return Ok(settings.data_dir().to_owned()),
+        Err(error) => error,
+    };
+    let text = drachma_formats::text_file::read(Path::new(&error.origin)).unwrap_or_default();
+    let named = text.parse::<toml::Table>().ok().and_then(|table| {
+        let directory = table.get("cluster")?.get("data_dir")?.as_str()?;
+        Some(PathBuf::from(directory))
+    });
+    named.ok_or_else(|| Failure::from(error).hint("`drachma down --data DIR` needs no configuration"))
+}

@@ -1,0 +1,116 @@
+//! `drachma member replace-disk`.
+
+use std::time::Duration;
+
+use clap::Args;
+use drachma_admin::member::disk;
+use drachma_protocol::ids::{NodeId, ReplicaId};
+use drachma_protocol::message::operator::ReplaceDiskEnd;
+use tokio::time::Instant;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell};
+use crate::cli::{Context, advice, configured, data_dir};
+use crate::local::{DirectoryLock, LocalCluster, data};
+
+/// `drachma member replace-disk`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct ReplaceDiskArgs {
+    /// The node
+    pub node: NodeId,
+    /// Move the damaged contents of its data directory aside first; never use them again
+    #[arg(long)]
+    pub discard: bool,
+}
+
+/// The longest start of a node.
+const READY: Duration = Duration::from_secs(60);
+/// The longest replacement if no timeout is given: a large state has to be sent.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Admits a node's new directory to each of its groups, one after the other.
+///
+/// If `up` has started the node and its directory is missing or empty, it is formatted and started. Any other node must
+/// be running.
+///
+/// # Errors
+/// Exit status 2 if the node does not exist or its directory is not empty; 3 if a group does not admit it in time.
+/// Groups that have admitted it keep it, and the same command continues with the rest.
+pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globals: &Globals) -> Outcome {
+    let admin = &context.admin();
+    let (mut groups, placement) = (disk::groups(admin, args.node).await?, disk::placement_group(admin, args.node));
+    prepare(args, globals).await?;
+    if let Some(group) = placement {
+        match admin.elected(group).await {
+            Some(_) => groups.push(group),
+            None => output::remark(format!(
+                "warning: the placement group {group} has no leader. Repeat this command once it has one; if it is lost for good, \
+                 run `drachma placement reset`"
+            )),
+        }
+    }
+    if groups.is_empty() {
+        output::remark(format!(
+            "{} votes in no group, so it needs no admission; it copies its replicas by itself",
+            args.node
+        ));
+        return Ok(Exit::Done);
+    }
+    let end = Instant::now() + globals.timeout.unwrap_or(ADMISSION_TIMEOUT);
+    let mut rows = Vec::new();
+    for group in groups {
+        let begun = Instant::now();
+        let done = disk::admit(admin, group, args.node, end).await.map_err(advice::of_repeated_order)?;
+        let state = if done.end == ReplaceDiskEnd::Already { "already a member" } else { "admitted" };
+        rows.push(vec![
+            Cell::text(group),
+            Cell::text(args.node),
+            Cell::text(state),
+            Cell::text(done.replica.unwrap_or(ReplicaId(0))),
+            Cell::number(begun.elapsed().as_millis() as u64),
+        ]);
+    }
+    output::print(context.format, &["group", "node", "state", "replica", "ms"], &rows)?;
+    Ok(Exit::Done)
+}
+
+/// Ensures that the node runs, if `up` has started its cluster here.
+async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
+    let settings = configured(globals)?;
+    let (node, root) = (args.node, data_dir(globals, &settings));
+    let attached =
+        DirectoryLock::wait(&root).and_then(|lock| Ok((lock, LocalCluster::attach(settings, root.clone())?)));
+    let (lock, mut cluster) = match attached {
+        Ok(attached) => attached,
+        Err(error) if args.discard => return Err(error.into()),
+        Err(_) => return Ok(()), // It runs elsewhere and gets the request.
+    };
+    if data::is_elsewhere(cluster.settings(), &root, node) {
+        let failure =
+            Failure::usage(format!("{node} has joined on another machine, so --discard cannot move its data"));
+        return if args.discard { Err(failure) } else { Ok(()) };
+    }
+    if cluster.is_running(node) || data::is_in_use(&root, node) {
+        if args.discard {
+            return Err(Failure::usage(format!("{node} is running; stop it before you discard its data directory")));
+        }
+        return Ok(());
+    }
+    if args.discard
+        && let Some(place) = data::set_aside(&root, node)?
+    {
+        output::remark(format!("moved the old data of {node} to {}; never start a node from it", place.display()));
+    }
+    if data::is_empty(&data::directory(&root, node))? {
+        data::format(cluster.settings(), &root, node)?;
+    }
+    cluster.start(node)?;
+    drop(lock);
+    cluster.wait_ready(node, READY).await.map_err(|error| {
+        Failure::usage(format!(
+            "{error}\nif its data is lost for good, `drachma member replace-disk {node} --discard` starts it from an \
+             empty directory"
+        ))
+    })
+}

@@ -1,0 +1,357 @@
+//! Adds up the rows of a report.
+//!
+//! If clocks differ, an effect can have an earlier date than its cause. As of a date, an account may then break its rule, have a
+//! posting before its creation, or a hold may end before it begins. So nothing here checks the ledger's rules.
+
+use std::collections::{BTreeMap, HashMap};
+
+use drachma_client::books::{self, Ledger, Report, ReportRequest};
+use drachma_formats::date;
+use drachma_formats::literals::LedgerWord;
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
+use drachma_protocol::model::{
+    Account, AccountName, Change, ChangeFilter, Changed, Chart, Fence, Flags, Label, LedgerDefinition, LineKey,
+    LineSums, PendingState, PendingTransfer, Posting, Transfer, Transition, Turnover, TxnName, Updated, UserName,
+};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::stream::Replay;
+use drachma_protocol::time::{Date, Dated, Timestamp};
+
+use super::source::{End, PlaceArgs, Source, SourceArgs};
+use crate::cli::Context;
+use crate::cli::exit::Failure;
+use crate::named::{not_in_backup, request};
+
+/// What identifies a transaction to people.
+#[derive(Clone)]
+pub(super) struct Naming {
+    pub(super) txn: TxnId,
+    pub(super) name: Option<TxnName>,
+    pub(super) reference: Option<String>,
+    pub(super) author: Option<UserName>,
+}
+
+/// A row that no later change alters.
+pub(super) enum Event<'a> {
+    Posted(&'a Transfer, Date, &'a Naming),
+    /// A hold, with the transaction that began it.
+    Hold(&'a PendingTransfer, &'a Naming),
+    /// An update of an account, a forced debit, or the closing of a period.
+    Updated(&'a Updated, Date, &'a Naming),
+}
+
+/// An account with the sums of the report's rows.
+pub(super) struct Entry {
+    pub(super) account: Account,
+    pub(super) name: Option<AccountName>,
+    pub(super) created_at: Date,
+    pub(super) is_reserved: bool,
+    /// Whether a row of the report mentions it.
+    exists: bool,
+}
+
+/// The accounts and open holds at the moment of a report.
+pub(super) struct Tally {
+    layout: Layout,
+    end: End,
+    accounts: HashMap<AccountId, Entry>,
+    /// Here and in `holds`, the flag says whether the report has the row.
+    definitions: BTreeMap<u32, (LedgerDefinition, bool)>,
+    holds: BTreeMap<TxnId, (PendingTransfer, Naming, bool)>,
+    /// The last closing of each ledger, unless a posting has joined its period since (hazard R13). It follows the transfers of its
+    /// period, so it counts whatever its own date is.
+    closings: BTreeMap<u32, Date>,
+}
+
+impl Tally {
+    pub(super) fn new(layout: Layout, end: End) -> Tally {
+        // The stream creates the reserved accounts only if there are opening ones, but every cluster has them.
+        let empty = Replay::new(&StreamOrigin {
+            layout: layout.clone(),
+            accounts: 0,
+            initial_balance: 0,
+            ancestors: Vec::new(),
+        });
+        let reserved = |account| Entry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
+        let accounts = empty.accounts().map(|it| (it.id, reserved(*it))).collect();
+        Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new(), closings: BTreeMap::new() }
+    }
+
+    /// Adds a transaction, and passes its postings, updates and ended holds to `each` if the report has it.
+    pub(super) fn add(
+        &mut self,
+        rows: &[Change],
+        each: &mut impl FnMut(&Tally, Event<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let Some(first) = rows.first() else { return Ok(()) };
+        let record = rows.iter().find_map(|row| if let Changed::Outcome(it) = &row.what { it.decoded() } else { None });
+        let name = record.as_ref().map(|it| it.name.clone());
+        let naming =
+            Naming { txn: first.txn, name, reference: record.and_then(books::reference), author: first.by.clone() };
+        for row in rows {
+            let counts = self.end.has(row);
+            self.follow_closings(row);
+            match &row.what {
+                Changed::Posted(posting) if counts => {
+                    let it = &posting.transfer;
+                    self.book(it.debit, it.amount, |account| &mut account.debits_posted)?;
+                    self.book(it.credit, it.amount, |account| &mut account.credits_posted)?;
+                    each(self, Event::Posted(it, row.at.date, &naming))?;
+                }
+                Changed::Transition(transition) => match &**transition {
+                    Transition::Created((_, Some(Label::Ledger(definition)))) => {
+                        self.definitions.insert(definition.number, (definition.clone(), counts));
+                    }
+                    Transition::Created((new, _)) if new.id.is_definition() => {}
+                    Transition::Created((new, label)) => {
+                        let name =
+                            if let Some(Label::Account { name, .. }) = label { Some(name.clone()) } else { None };
+                        let (is_reserved, created_at) = (self.layout.is_reserved(new.id), row.at.date);
+                        let entry = Entry { account: (*new).into(), name, created_at, is_reserved, exists: counts };
+                        self.accounts.insert(new.id, entry);
+                    }
+                    Transition::Switched(switch) if counts => {
+                        let flags = &mut self.mention(switch.account)?.flags;
+                        *flags =
+                            if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
+                    }
+                    Transition::Hold(hold) if hold.state == PendingState::Open => {
+                        self.holds.insert(TxnId::from(&hold.transfer), (*hold, naming.clone(), counts));
+                    }
+                    Transition::Hold(hold) if counts => {
+                        let begun = self.holds.remove(&TxnId::from(&hold.transfer));
+                        self.mention(hold.transfer.debit)?;
+                        self.mention(hold.transfer.credit)?;
+                        each(self, Event::Hold(hold, begun.as_ref().map_or(&naming, |(_, naming, _)| naming)))?;
+                    }
+                    Transition::Updated(updated) if counts => {
+                        // A manager gets the author of this row, but not that of the transaction's others.
+                        let naming = Naming { author: row.by.clone(), ..naming.clone() };
+                        each(self, Event::Updated(updated, row.at.date, &naming))?;
+                    }
+                    Transition::Switched(_) | Transition::Hold(_) | Transition::Updated(_) => {}
+                },
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn follow_closings(&mut self, row: &Change) {
+        self.closings.extend(row.what.updated().and_then(Fence::of).map(|it| (it.ledger, it.before)));
+        if let Changed::Posted(Posting { transfer, .. }) = &row.what
+            && self.closings.get(&transfer.ledger).is_some_and(|closed| transfer.effective_date(row.at.date) < *closed)
+        {
+            self.closings.remove(&transfer.ledger);
+        }
+    }
+
+    /// Adds the holds that are still open to their accounts.
+    pub(super) fn finish(mut self) -> Result<Tally, Failure> {
+        for it in Vec::from_iter(self.open_holds().map(|(hold, _)| hold.transfer)) {
+            self.book(it.debit, it.amount, |account| &mut account.debits_pending)?;
+            self.book(it.credit, it.amount, |account| &mut account.credits_pending)?;
+        }
+        Ok(self)
+    }
+
+    fn mention(&mut self, id: AccountId) -> Result<&mut Account, Failure> {
+        let unknown = || Failure::failed(format!("the changes use account {id}, but do not create it"));
+        let entry = self.accounts.get_mut(&id).ok_or_else(unknown)?;
+        entry.exists = true;
+        Ok(&mut entry.account)
+    }
+
+    fn book(&mut self, id: AccountId, amount: u128, side: fn(&mut Account) -> &mut u128) -> Result<(), Failure> {
+        let sum = side(self.mention(id)?);
+        *sum = sum
+            .checked_add(amount)
+            .ok_or_else(|| Failure::failed(format!("a sum of account {id} exceeds 128 bits")))?;
+        Ok(())
+    }
+
+    pub(super) fn name(&self, account: AccountId) -> Option<&AccountName> {
+        self.accounts.get(&account)?.name.as_ref()
+    }
+
+    pub(super) fn open_holds(&self) -> impl Iterator<Item = (&PendingTransfer, &Naming)> {
+        self.holds.values().filter(|(_, _, counts)| *counts).map(|(hold, naming, _)| (hold, naming))
+    }
+
+    /// The accounts by ledger, name and number. Reserved ones are included only if the sums need them.
+    pub(super) fn accounts(&self) -> Vec<&Entry> {
+        let is_used = |it: &Account| it.debits_posted | it.credits_posted | it.debits_pending | it.credits_pending != 0;
+        let mut all =
+            Vec::from_iter(self.accounts.values().filter(|it| it.exists && (!it.is_reserved || is_used(&it.account))));
+        all.sort_unstable_by_key(|it| (it.account.ledger, it.name.clone(), it.account.id));
+        all
+    }
+
+    /// The ledgers that have a definition or an account, by number.
+    pub(super) fn ledgers(&self) -> impl Iterator<Item = Ledger> {
+        let defined = self.definitions.iter().filter(|(_, (_, counts))| *counts);
+        let mut has_name = BTreeMap::from_iter(defined.map(|(number, _)| (*number, true)));
+        for entry in self.accounts() {
+            *has_name.entry(entry.account.ledger).or_default() |=
+                entry.name.is_some() || matches!(self.end, End::Effective(..));
+        }
+        has_name.into_iter().map(|(number, has_name)| match self.definitions.get(&number) {
+            Some((definition, _)) if has_name => definition.clone().into(),
+            _ => Ledger { name: None, number, scale: 0 },
+        })
+    }
+
+    fn trial_balance(&self, ledger: u32) -> TrialBalance {
+        let entries = self.accounts.values().filter(|it| it.exists && it.account.ledger == ledger);
+        let parts = entries.map(|Entry { account, is_reserved, .. }| {
+            let (debits, credits) = (account.debits_posted.into(), account.credits_posted.into());
+            let totals = CodeTotals { code: account.code, accounts: u64::from(!is_reserved), debits, credits };
+            TrialBalance { cut: Timestamp(0), codes: vec![totals], overflowed: false }
+        });
+        TrialBalance::of_groups(Timestamp(0), parts)
+    }
+}
+
+/// Reads the rows of a ledger, and passes each posting and ended hold to `each`. From a backup, it gets those of all ledgers.
+async fn read_ledger(
+    context: Option<&Context>,
+    source: &Source<'_>,
+    ledger: &LedgerWord,
+    each: &mut dyn FnMut(Event<'_>),
+) -> Result<(Ledger, Tally), Failure> {
+    let known = match context {
+        Some(context) => Some(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?),
+        None => None,
+    };
+    let filter = ChangeFilter { ledger: known.as_ref().map(|it| it.number), ..ChangeFilter::LEDGER };
+    let each = |_: &Tally, event: Event<'_>| {
+        each(event);
+        Ok(())
+    };
+    let tally = source.read(filter, each).await?;
+    let ledger = match (known, ledger) {
+        (Some(known), _) => known,
+        (None, LedgerWord::Number(number)) => Ledger { name: None, number: *number, scale: 0 },
+        (None, LedgerWord::Name(name)) => {
+            // By effective dates, a ledger has transfers before it was defined.
+            let defined = || tally.definitions.values().map(|(definition, _)| definition);
+            let unknown = || Failure::usage(not_in_backup(name, defined().map(|it| it.name.clone())));
+            defined().find(|it| it.name == *name).ok_or_else(unknown)?.clone().into()
+        }
+    };
+    Ok((ledger, tally))
+}
+
+/// The sums of a ledger, from the rows that an export with the same arguments has.
+///
+/// # Errors
+/// See [`export`](super::export). Exit status 2 if no ledger has that name.
+pub(crate) async fn trial_balance(
+    context: Option<&Context>,
+    args: &SourceArgs,
+    ledger: &LedgerWord,
+) -> Result<books::TrialBalance, Failure> {
+    let source = Source::open(context, args).await?;
+    let (ledger, tally) =
+        read_ledger(context.filter(|_| args.place.backup.is_none()), &source, ledger, &mut |_| ()).await?;
+    let sums = tally.trial_balance(ledger.number);
+    Ok(books::TrialBalance::of(ledger, &sums)?)
+}
+
+/// A report with any number of lines, from the rows of an export. Without `chart`, it has the latest one of the ledger.
+///
+/// # Errors
+/// As [`trial_balance`]. Exit status 2 if the request is invalid.
+pub(crate) async fn report(
+    context: Option<&Context>,
+    place: &PlaceArgs,
+    ledger: &LedgerWord,
+    asked: &ReportRequest,
+    chart: Option<Chart>,
+) -> Result<Report, Failure> {
+    let ended = asked.until.filter(|until| until.0 <= date::now());
+    let source = Source::open(context, &SourceArgs::of(place.clone(), ended, asked.dates)).await?;
+    let mut accounts = HashMap::<AccountId, LineSums>::new();
+    let mut each = |event: Event<'_>| {
+        let Event::Posted(it, posted, _) = event else { return };
+        let date = if asked.dates == Dated::Effective { it.effective_date(posted) } else { posted };
+        if asked.until.is_some_and(|until| date >= until) {
+            return;
+        }
+        for (account, debits, credits) in [(it.debit, it.amount, 0), (it.credit, 0, it.amount)] {
+            let LineSums { before, during } = accounts.entry(account).or_default();
+            let sums = if asked.since.is_some_and(|since| date < since) { before } else { during };
+            *sums += Turnover { debits: debits.into(), credits: credits.into() };
+        }
+    };
+    let (ledger, tally) = read_ledger(context.filter(|_| place.backup.is_none()), &source, ledger, &mut each).await?;
+    let chart = match chart {
+        None if asked.needs_chart() => source.chart(ledger.number).await?,
+        given => given,
+    };
+    let (grouping, mut lines) = (asked.grouping(chart.as_ref())?, BTreeMap::<LineKey, LineSums>::new());
+    for Entry { account, name, .. } in tally.accounts.values().filter(|it| it.account.ledger == ledger.number) {
+        let line = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code);
+        if let Some((line, sums)) = line.zip(accounts.get(&account.id)) {
+            *lines.entry(line.owned()).or_default() += *sums;
+        }
+    }
+    let is_complete =
+        ended.is_some_and(|end| asked.dates == Dated::Posted || Some(&end) <= tally.closings.get(&ledger.number));
+    Ok(Report::of(ledger, asked, chart.as_ref(), lines, is_complete))
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::TransferId;
+    use drachma_protocol::model::{NewAccount, PostingKind, Sides, Terms, Update};
+    use drachma_protocol::time::Moment;
+
+    use super::*;
+
+    #[test]
+    fn b3_dates_decide_what_counts_even_if_an_effect_is_dated_before_its_cause() {
+        let created =
+            |id| Changed::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(id), 1), None))));
+        let paid = |debit, credit, amount| {
+            let (debit, credit) = (AccountId(debit), AccountId(credit));
+            let transfer = Transfer { debit, credit, amount, ledger: 1, ..Transfer::default() };
+            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+        };
+        let rows = [(1, created(1)), (10, created(2)), (10, created(3)), (10, paid(1, 2, 7)), (9, paid(2, 1, 5))];
+        let mut tally = Tally::new(Layout::hash(1), End::Date(Date(10)));
+        for (timestamp, (date, what)) in (1..).zip(rows) {
+            let at = Moment { date: Date(date), timestamp: Timestamp(timestamp) };
+            let row = Change { at, txn: TxnId { id: TransferId(1), first: AccountId(1) }, by: None, what };
+            tally.add(&[row], &mut |_, _| Ok(())).unwrap();
+        }
+        assert_eq!(Vec::from_iter(tally.accounts().iter().map(|it| it.account.balance().to_string())), ["5", "-5"]);
+        assert_eq!(
+            tally.trial_balance(1).total(),
+            CodeTotals { code: 0, accounts: 2, debits: 5.into(), credits: 5.into() }
+        );
+    }
+
+    #[test]
+    fn r13_a_closing_that_a_posting_has_passed_makes_nothing_final_until_the_next_one() {
+        let closed = |before| {
+            let update = Update { closed_before: Some(Date(before)), ..Update::of(AccountId::of_ledger(1), 1) };
+            Changed::Transition(Box::new(Transition::Updated(update.applied_to(Terms::default()))))
+        };
+        let paid = |ledger, date| {
+            let transfer = Transfer { ledger, effective_at: Date(date), ..Transfer::default() };
+            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+        };
+        // No row is before this date, so the postings need no accounts.
+        let mut tally = Tally::new(Layout::hash(1), End::Date(Date(1)));
+        let closings = [closed(50), paid(1, 50), paid(1, 0), paid(2, 49), paid(1, 49), closed(60)].map(|what| {
+            let at = Moment { date: Date(100), timestamp: Timestamp(1) };
+            let row = Change { at, txn: TxnId { id: TransferId(1), first: AccountId(1) }, by: None, what };
+            tally.add(&[row], &mut |_, _| Ok(())).unwrap();
+            tally.closings.get(&1).map(|date| date.0)
+        });
+        assert_eq!(closings, [Some(50), Some(50), Some(50), Some(50), None, Some(60)]);
+    }
+}

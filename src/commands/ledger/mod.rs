@@ -1,0 +1,115 @@
+//! `drachma ledger`: defines ledgers, closes their periods, and reports on them.
+
+mod export;
+mod report;
+mod trial_balance;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use drachma_client::books::{LedgerDefinition, LedgerName};
+use drachma_formats::json::{Optional, named};
+use drachma_formats::literals::read;
+use drachma_protocol::model::SCALE_LIMIT;
+
+use self::trial_balance::{TrialBalanceArgs, trial_balance};
+use crate::cli::action::{Action, Needs};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::{Context, block_on, output, paging};
+use crate::named::rows;
+
+/// `drachma ledger`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LedgerCommand {
+    /// Give a ledger its name and scale, which can never change; repeating it is harmless
+    Define {
+        /// The name, such as EUR
+        name: LedgerName,
+        /// The ledger's number in raw requests and in access.toml, such as 978 (the ISO 4217 code of the euro)
+        #[arg(long, value_parser = read::<u32>)]
+        number: u32,
+        /// Digits after the decimal point, such as 2 for cents
+        #[arg(long, value_name = "DIGITS", value_parser = clap::value_parser!(u8).range(..=i64::from(SCALE_LIMIT)))]
+        scale: u8,
+    },
+    /// List the ledgers that have a name
+    List,
+    /// Show a ledger's chart of accounts, or replace it
+    #[command(after_help = report::CHART_HELP)]
+    Chart {
+        /// The ledger, such as EUR
+        name: LedgerName,
+        /// Replace the chart with the one in this JSON file
+        #[arg(long, value_name = "FILE")]
+        set: Option<PathBuf>,
+    },
+    /// Close a ledger before a date, for good: earlier effective dates are rejected, and reports become final; repeating it is harmless
+    ClosePeriod(report::ClosePeriodArgs),
+    /// Show the date before which a ledger is closed
+    Closing {
+        /// The ledger, such as EUR
+        name: LedgerName,
+    },
+    /// Add up a ledger by its chart of accounts, by name or by code
+    #[command(after_help = report::HELP)]
+    Report(Box<report::ReportArgs>),
+    /// Add up a ledger's debits and credits by account code
+    #[command(
+        after_help = "The sums are those of one moment, also while payments continue. Exit status 1 if they differ."
+    )]
+    TrialBalance(Box<TrialBalanceArgs>),
+    /// Write the books as of a date to CSV or JSON files
+    Export(Box<export::ExportArgs>),
+}
+
+impl LedgerCommand {
+    pub(crate) fn action(self) -> Result<Action, Failure> {
+        match &self {
+            LedgerCommand::TrialBalance(args) => args.source.check().map_err(Failure::usage)?,
+            LedgerCommand::Export(args) => args.source.check().map_err(Failure::usage)?,
+            _ => {}
+        }
+        Ok(match self {
+            LedgerCommand::Report(args) if args.place.backup.is_some() => {
+                Action::standalone(move |globals| block_on(report::report(None, &args, globals)))
+            }
+            LedgerCommand::TrialBalance(args) if args.source.place.backup.is_some() => {
+                Action::standalone(move |globals| block_on(trial_balance(None, &args, globals.output)))
+            }
+            LedgerCommand::Export(args) if args.source.place.backup.is_some() => {
+                Action::standalone(move |globals| block_on(export::export(None, &args, globals.output)))
+            }
+            command => {
+                Action::connected(Needs::Data, async move |context, globals| ledger(context, &command, globals).await)
+            }
+        })
+    }
+}
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// Exit status 1 if the name or the number has another definition, 3 if a group does not respond in time.
+pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: &Globals) -> Outcome {
+    let (books, timeout) = (&context.books, Some(context.timeout));
+    match command {
+        LedgerCommand::Define { name, number, scale } => {
+            let made =
+                books.define(&LedgerDefinition { name: name.clone(), number: *number, scale: *scale }, timeout).await?;
+            let result = Optional(Some(if made.is_new { "created" } else { "exists" }));
+            output::outcome(context.format, [named::Ledger { result, ..rows::ledger(&made.value) }])?;
+        }
+        LedgerCommand::List => {
+            let ledgers = paging::all(async |page| books.ledgers(page, timeout).await).await?;
+            output::print_rows(context.format, ledgers.iter().map(rows::ledger))?;
+        }
+        LedgerCommand::Chart { name, set } => report::chart(context, name, set.as_deref()).await?,
+        LedgerCommand::ClosePeriod(args) => report::close_period(context, args, globals).await?,
+        LedgerCommand::Closing { name } => report::closing(context, name).await?,
+        LedgerCommand::Report(args) => return report::report(Some(context), args, globals).await,
+        LedgerCommand::TrialBalance(args) => return trial_balance(Some(context), args, context.format).await,
+        LedgerCommand::Export(args) => return export::export(Some(context), args, context.format).await,
+    }
+    Ok(Exit::Done)
+}

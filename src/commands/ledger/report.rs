@@ -1,0 +1,304 @@
+//! `drachma report`, and the commands of `drachma ledger` for charts and closed periods.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use drachma_client::books::{
+    AccountType, By, Chart, Code, Date, Dated, Error, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest,
+    Sum,
+};
+use drachma_formats::escape::defuse;
+use drachma_formats::json::Table;
+use drachma_formats::literals::{LedgerWord, read};
+use drachma_formats::{date, text_file};
+use drachma_protocol::model::Total;
+
+use super::export::{self, FileFormat, PlaceArgs};
+use crate::cli::advice::IMPORTED_LATER;
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::{Context, confirm};
+use crate::named::request;
+
+/// How long a cluster may compute a report, unless `--timeout` is given.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The hint for a chart that leaves accounts out: its balance sheet need not balance.
+const UNASSIGNED_ACCOUNTS: &str = "hint: some accounts match no line of the chart, so neither the balance sheet nor the income \
+    statement has them; --by name --line unassigned lists them";
+
+pub(crate) const HELP: &str = "By chart, the closing amounts are the balance sheet, and the changes are the income statement. \
+    Assets and expenses are debits less credits; all other amounts are credits less debits. Without --timeout, it waits up to 15 \
+    minutes.";
+
+pub(crate) const CHART_HELP: &str = r#"The file has up to 200 lines. An account belongs to the first that matches its name, its code, or both:
+  {"lines": [{"label": "Deposits", "type": "liability", "match": "customer:*"},
+             {"label": "Fees", "type": "income", "code": 2}]}
+The types are asset, liability, equity, income and expense."#;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Lines {
+    /// The lines of the ledger's chart of accounts
+    Chart,
+    /// The names of accounts
+    Name,
+    /// The codes of accounts
+    Code,
+}
+
+/// `drachma report`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ReportArgs {
+    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units
+    #[arg(long, value_parser = read::<LedgerWord>)]
+    ledger: LedgerWord,
+    /// What the lines are [default: chart; with --depth, name]
+    #[arg(long, value_enum)]
+    by: Option<Lines>,
+    /// Cut names after this many segments: with 1, customer:alice counts as customer
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    depth: Option<u8>,
+    /// Only accounts with such a name, in which one `*` stands for any text: 'customer:*'
+    #[arg(long = "match", value_name = "PATTERN")]
+    pattern: Option<Pattern>,
+    /// Only the accounts of this line of the chart, or `unassigned`, with its sign
+    #[arg(long, value_name = "LABEL")]
+    line: Option<String>,
+    /// The start of the period, inclusive: 2026-10-01, today, 2h (ago)
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    since: Option<u64>,
+    /// The end of the period, exclusive
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    until: Option<u64>,
+    /// Select the period by effective dates
+    #[arg(long)]
+    effective: bool,
+    /// Leave out opening and closing amounts; a cluster then reads only the period's transfers
+    #[arg(long)]
+    no_balances: bool,
+    /// Add up the transfers even if the totals of a closed period are kept
+    #[arg(long)]
+    recompute: bool,
+    /// Print the lines in the format of an export, without totals
+    #[arg(long = "as", value_name = "FORMAT", value_enum)]
+    format: Option<FileFormat>,
+    #[command(flatten)]
+    pub(crate) place: PlaceArgs,
+    /// Use the chart in this JSON file instead of the backup's
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    chart: Option<PathBuf>,
+}
+
+/// `drachma ledger close-period`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ClosePeriodArgs {
+    /// The ledger, such as EUR
+    name: LedgerName,
+    /// The first moment that stays open: 2026-11-01T00:00:00+01:00 closes October in Berlin
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    before: u64,
+    /// Do not compute and keep the totals of the ledger's chart, which make reports of the period fast
+    #[arg(long)]
+    no_totals: bool,
+    /// Confirm that the period can never be opened again
+    #[arg(long)]
+    yes: bool,
+}
+
+impl ReportArgs {
+    fn request(&self) -> Result<ReportRequest, Failure> {
+        let by = match (self.by, self.depth) {
+            (None | Some(Lines::Chart), None) => By::Chart,
+            (Some(Lines::Code), None) => By::Code,
+            (None | Some(Lines::Name), depth) => By::Name(depth.unwrap_or(u8::MAX)),
+            (Some(_), Some(_)) => return Err(Failure::usage("--depth needs --by name")),
+        };
+        Ok(ReportRequest {
+            by,
+            pattern: self.pattern.clone(),
+            line: self.line.clone(),
+            since: self.since.map(Date),
+            until: self.until.map(Date),
+            dates: if self.effective { Dated::Effective } else { Dated::Posted },
+            balances: !self.no_balances,
+            recompute: self.recompute,
+        })
+    }
+}
+
+/// Shows a report. With `--backup` it needs no `context`.
+///
+/// # Errors
+/// Exit status 2 if the options are invalid or the chart is missing; 1 if a right is missing or the backup is damaged; 3 if a group
+/// does not respond in time.
+pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals: &Globals) -> Outcome {
+    let (asked, chart) = (args.request()?, args.chart.as_deref().map(read_chart).transpose()?);
+    let live = match context.filter(|_| args.place.backup.is_none()) {
+        Some(context) => of_cluster(context, &request::ledger(&args.ledger), &asked, globals.timeout).await?,
+        None => None,
+    };
+    let found = match live {
+        Some(found) => found,
+        None => export::report(context, &args.place, &args.ledger, &asked, chart).await?,
+    };
+    if asked.by == By::Chart && asked.line.is_none() && found.lines.iter().any(|it| it.kind.is_none()) {
+        output::remark(UNASSIGNED_ACCOUNTS);
+    }
+    let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
+    let table = |first: &[&'static str], rows: Vec<(Vec<Cell>, &Figures)>| {
+        let amounts = ["opening", "debits", "credits", "change", "closing"];
+        let cells = |(mut cells, it): (Vec<Cell>, &Figures)| {
+            let sums = [it.opening, Some(it.debits), Some(it.credits), Some(it.change), it.closing];
+            cells.extend(sums.into_iter().flatten().map(|sum| Cell::wide(Sum { scale, ..sum })));
+            cells
+        };
+        let headers = [first, if asked.balances { &amounts[..] } else { &amounts[1..4] }].concat();
+        Table { headers, rows: rows.into_iter().map(cells).collect() }
+    };
+    // Unlike an export, this file is for a spreadsheet.
+    let is_csv = args.format == Some(FileFormat::Csv);
+    let label = |text: &str| if is_csv { Cell::Text(defuse(text)) } else { Cell::text(text) };
+    let lines =
+        found.lines.iter().map(|it| (vec![label(&it.label), Cell::maybe(it.kind.map(AccountType::name))], &it.figures));
+    let lines = table(&["label", "type"], lines.collect());
+    // Only the totals in JSON have a column for it.
+    let say_final = || {
+        if asked.dates == Dated::Effective {
+            output::remark(if found.complete {
+                "The period is closed, so these figures are final"
+            } else {
+                "These figures are not final; `drachma ledger closing LEDGER` shows how far the ledger is closed"
+            });
+        }
+    };
+    if let Some(format) = args.format {
+        format.print(lines)?;
+        say_final();
+        return Ok(Exit::Done);
+    }
+    let format = context.map_or(globals.output, |context| context.format);
+    output::page(format, lines, None)?;
+    let totals = found.types.iter().map(|(kind, figures)| (kind.name(), figures));
+    let totals = totals.chain(found.earnings.as_ref().map(|it| ("earnings", it))).chain([("all", &found.all)]);
+    let mut totals = table(&["total"], totals.map(|(name, it)| (vec![Cell::text(name)], it)).collect());
+    if format == Format::Table {
+        output::line("")?;
+    } else {
+        totals.headers.push("complete");
+        totals.rows.iter_mut().for_each(|row| row.push(Cell::Bool(found.complete)));
+    }
+    output::page(format, totals, None)?;
+    if format == Format::Table {
+        say_final();
+    }
+    Ok(Exit::Done)
+}
+
+/// The report that the cluster computes; `None` if it has too many lines for that.
+async fn of_cluster(
+    context: &Context,
+    ledger: &LedgerRef,
+    asked: &ReportRequest,
+    timeout: Option<Duration>,
+) -> Result<Option<Report>, Failure> {
+    // A group that is down should not take the whole wait to show.
+    context.client.cut(None, Some(context.timeout)).await.map_err(Error::from)?;
+    let found = match context.books.report(ledger, asked, timeout.or(Some(REPORT_TIMEOUT))).await {
+        Err(error) if error.code() == Some(Code::TooManyLines) => {
+            output::remark("The report has more than 10,000 lines, so it is computed from the whole change stream");
+            return Ok(None);
+        }
+        Err(Error::Unknown(_)) => {
+            return Err(Failure::unavailable("the report has not finished in time").hint(
+                "`drachma status` shows whether a group is down. Every move of a shard or an account restarts a report, so wait \
+                 until the moves have ended, or use --backup",
+            ));
+        }
+        found => found?,
+    };
+    let is_empty = |it: &Report| it.all.debits.units == Total::ZERO && it.all.credits.units == Total::ZERO;
+    if is_empty(&found) && asked.until.is_some() && asked.dates == Dated::Posted {
+        let other = ReportRequest { by: By::Code, dates: Dated::Effective, balances: false, ..asked.clone() };
+        // If it takes long, it has many transfers to read, but perhaps none of these accounts.
+        match context.books.report(ledger, &other, Some(context.timeout)).await {
+            Ok(other) if is_empty(&other) => {}
+            Ok(_) => output::remark(IMPORTED_LATER),
+            Err(_) => {
+                output::remark("hint: nothing was posted then; if the history was imported later, add --effective")
+            }
+        }
+    }
+    Ok(Some(found))
+}
+
+fn read_chart(path: &Path) -> Result<Chart, Failure> {
+    let chart = drachma_http::chart_of_json(text_file::read(path)?.as_bytes());
+    chart.map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))
+}
+
+/// Shows a ledger's chart, after replacing it with the one in a file.
+///
+/// # Errors
+/// Exit status 2 if the file is invalid, or the ledger has no chart; 1 if a right is missing; 3 if a group does not respond in time.
+pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Path>) -> Result<(), Failure> {
+    let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
+    let chart = match file.map(read_chart).transpose()? {
+        Some(chart) => context.books.set_chart(&ledger, &chart, timeout).await.map(|()| Some(chart))?,
+        None => context.books.chart(&ledger, timeout).await?,
+    };
+    let chart = chart
+        .ok_or_else(|| Failure::usage(format!("{name} has no chart of accounts")).hint("--set FILE gives it one"))?;
+    let rows = chart.lines().iter().map(|it| {
+        let (pattern, code) = (it.selector.pattern.as_ref(), it.selector.code);
+        vec![
+            Cell::text(&it.label),
+            Cell::text(it.kind.name()),
+            Cell::maybe(pattern),
+            code.map_or(Cell::None, Cell::number),
+        ]
+    });
+    Ok(output::print(context.format, &["label", "type", "match", "code"], &Vec::from_iter(rows))?)
+}
+
+/// Closes a ledger's periods before a date, and keeps their totals.
+///
+/// # Errors
+/// Exit status 2 if the date is in the future, or the user does not confirm; 1 if a later date is closed, or a right is missing; 3 if
+/// a group does not respond in time.
+pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, globals: &Globals) -> Result<(), Failure> {
+    let ClosePeriodArgs { name, before, no_totals, yes } = args;
+    let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
+    if !yes && Some(Date(*before)) > context.books.closed_before(&ledger, timeout).await? {
+        confirm::confirm(&format!("this closes {name} before {} for good", date::show(*before)))?;
+    }
+    let made = context.books.close_period(&ledger, Date(*before), timeout).await.map_err(|error| match error {
+        Error::Unknown(_) => Failure::unavailable("the closing has not finished in time").hint(
+            "repeat it; until then, some groups may reject late transfers, and reports may not be final. It needs every group, and \
+             waits for transactions in doubt: see `drachma status`",
+        ),
+        error => error.into(),
+    })?;
+    let kept = match no_totals {
+        true => Ok(false),
+        false => context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await,
+    };
+    let result = Cell::text(if made.is_new { "closed" } else { "already closed" });
+    let row = vec![Cell::text(name), Cell::moment(made.value), Cell::Bool(kept == Ok(true)), result];
+    output::print(context.format, &["ledger", "closed_before", "totals_kept", "result"], &[row])?;
+    kept.map(drop).map_err(|error| {
+        Failure::from(error)
+            .hint("the period is closed, but its totals are not kept; repeating the command computes them")
+    })
+}
+
+/// Shows how far a ledger is closed.
+///
+/// # Errors
+/// Exit status 2 if the ledger is not defined; 1 if a right is missing; 3 if a group does not respond in time.
+pub(super) async fn closing(context: &Context, name: &LedgerName) -> Result<(), Failure> {
+    let closed = context.books.closed_before(&LedgerRef::Name(name.clone()), Some(context.timeout)).await?;
+    let row = vec![Cell::text(name), closed.map_or(Cell::None, Cell::moment)];
+    Ok(output::print(context.format, &["ledger", "closed_before"], &[row])?)
+}

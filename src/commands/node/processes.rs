@@ -1,0 +1,142 @@
+//! `drachma stop`, `drachma fail` and `drachma start`: individual nodes of a cluster on this machine.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use drachma_protocol::ids::NodeId;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell};
+use crate::cli::{block_on, data_dir, present, settings, target};
+use crate::local::{DirectoryLock, LocalCluster, LocalError, data};
+
+/// A command with a target.
+#[derive(Args, Clone, Debug)]
+pub struct TargetArgs {
+    /// A node (n1), a group (g1), a list (n1,n2) or `all`
+    pub target: String,
+}
+
+/// The longest time for a node to recover its log and serve requests.
+const READY: Duration = Duration::from_secs(60);
+/// The longest time for its replicas to catch up.
+const CAUGHT_UP: Duration = Duration::from_secs(5);
+
+const HEADERS: [&str; 2] = ["node", "state"];
+
+fn attach(args: &TargetArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
+    let settings = settings(globals)?;
+    let data = data_dir(globals, &settings);
+    // A wrong target is reported even if no cluster runs.
+    target::nodes(&args.target, &present(globals, &settings)).map_err(Failure::usage)?;
+    Ok(LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone()))
+}
+
+fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Failure> {
+    let nodes = match args.target.as_str() {
+        "all" => cluster.local_nodes(),
+        target => target::nodes(target, cluster.settings()).map_err(Failure::usage)?,
+    };
+    if let Some(node) = nodes.iter().find(|node| data::is_elsewhere(cluster.settings(), cluster.data(), **node)) {
+        let failure = Failure::usage(format!("{node} has joined on another machine, or in another directory"));
+        return Err(failure.hint("start and stop it there"));
+    }
+    Ok(nodes)
+}
+
+/// Shuts nodes down gracefully, which transfers their leaderships, and waits for the end of their processes. Nodes that
+/// do not stop are killed.
+///
+/// # Errors
+/// Exit status 3 if the cluster was not started by `up`.
+pub fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
+    stop_in(&mut attach(args, globals)?, args, globals)
+}
+
+/// Like [`stop`], in this cluster.
+pub(crate) fn stop_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
+    end(cluster, args, globals, "stopped", LocalCluster::stop)
+}
+
+/// Kills nodes to simulate a crash, and waits for the end of their processes.
+///
+/// # Errors
+/// Exit status 3 if the cluster was not started by `up`.
+pub fn fail(args: &TargetArgs, globals: &Globals) -> Outcome {
+    fail_in(&mut attach(args, globals)?, args, globals)
+}
+
+/// Like [`fail`], in this cluster.
+pub(crate) fn fail_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
+    end(cluster, args, globals, "killed", LocalCluster::kill_all)
+}
+
+fn end(
+    cluster: &mut LocalCluster,
+    args: &TargetArgs,
+    globals: &Globals,
+    word: &str,
+    how: impl FnOnce(&mut LocalCluster, &[NodeId]) -> Result<(), LocalError>,
+) -> Outcome {
+    let nodes = select(cluster, args)?;
+    let running: Vec<bool> = nodes.iter().map(|node| cluster.is_running(*node)).collect();
+    how(cluster, &nodes)?;
+    let row = |(node, running): (&NodeId, bool)| {
+        vec![Cell::text(node), Cell::text(if running { word } else { "was not running" })]
+    };
+    let rows: Vec<Vec<Cell>> = nodes.iter().zip(running).map(row).collect();
+    output::print(globals.output, &HEADERS, &rows)?;
+    Ok(Exit::Done)
+}
+
+/// Starts nodes and waits until they serve requests and, if their groups have leaders, have caught up.
+///
+/// # Errors
+/// Exit status 3 if the cluster was not started by `up`, 2 if a node does not start.
+pub fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
+    let lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
+    let mut cluster = attach(args, globals)?;
+    let nodes = launch(&mut cluster, args)?;
+    drop(lock);
+    block_on(catch_up(&mut cluster, &nodes, globals))
+}
+
+/// Like [`start`], in this cluster.
+pub(crate) async fn start_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
+    let nodes = launch(cluster, args)?;
+    catch_up(cluster, &nodes, globals).await
+}
+
+fn launch(cluster: &mut LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Failure> {
+    let nodes = select(cluster, args)?;
+    for node in &nodes {
+        cluster.start(*node)?;
+    }
+    Ok(nodes)
+}
+
+async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Globals) -> Outcome {
+    for node in nodes {
+        cluster.wait_ready(*node, READY).await?;
+    }
+    let end = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
+    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    for node in nodes {
+        let left = end.saturating_duration_since(Instant::now());
+        let state = if cluster.wait_caught_up(*node, left).await {
+            "caught up"
+        } else {
+            exit = Exit::Unavailable;
+            "started, not caught up"
+        };
+        // So that `drachma health` passes next. No request needs this group, so it does not count for the result.
+        cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
+        rows.push(vec![Cell::text(node), Cell::text(state)]);
+    }
+    output::print(globals.output, &HEADERS, &rows)?;
+    if exit == Exit::Unavailable {
+        output::remark("a node has not caught up; `drachma status` shows why, such as a group without a leader");
+    }
+    Ok(exit)
+}

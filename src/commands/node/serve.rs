@@ -1,0 +1,226 @@
+//! `drachma node`: runs one node in the foreground.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use drachma_actors::logging;
+use drachma_actors::node::{self, Api, NodeError};
+use drachma_actors::signals::Stop;
+use drachma_actors::storage::{self, StorageError};
+use drachma_client::{Identity, Options};
+use drachma_config::address::{address, bindable, listen, on_this_machine};
+use drachma_config::{NodeConfig, OwnAddresses, Settings, StorageConfig};
+use drachma_http::{Access, Front};
+use drachma_protocol::ids::NodeId;
+use drachma_tls::Certificate;
+use drachma_tls::files::{self, Protection};
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+
+use super::join::{Applicant, cannot_listen, missing, wait_for_name};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::logging::start_logging;
+use crate::cli::{block_on, configured, data_dir, output};
+use crate::local::data;
+
+/// The end of the help text, which `drachma node` also prints if it has no arguments.
+pub(crate) const FIRST_START: &str = "\
+`drachma up` starts all nodes of ./cluster.toml. To start a new cluster by hand instead, run:
+  drachma cert create
+  drachma node --id n1 --format
+  drachma node --id n1
+Repeat the last two commands for every other node, each in its own terminal.";
+
+/// `drachma node`.
+#[derive(Args, Clone, Debug)]
+pub struct NodeArgs {
+    /// The node's id, such as n1
+    #[arg(long)]
+    pub id: NodeId,
+    /// Only format its data directory; do this once per node when you create a cluster. After replacing its disk, add --join
+    #[arg(long)]
+    pub format: bool,
+    /// Seed nodes, comma-separated: used to join a running cluster on the first start, and later to find nodes that
+    /// have moved [default: those in its identity file or configuration]
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_delimiter = ',', value_parser = address)]
+    pub join: Option<Vec<String>>,
+    /// Address to advertise to nodes and clients; may change between starts [default: the previous one, initially the
+    /// configured one]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub address: Option<String>,
+    /// The address to listen on, such as 0.0.0.0 in a container [default: `listen` in the configuration, else its address]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = listen)]
+    pub listen: Option<(IpAddr, Option<u16>)>,
+    /// The node's failure domain, such as a rack [default: from the configuration or its join file, else the previous one]
+    #[arg(long, value_name = "NAME", value_parser = drachma_config::zone, conflicts_with = "format")]
+    pub zone: Option<String>,
+    /// The address for metrics and health checks [default: from the configuration]
+    #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
+    pub metrics: Option<String>,
+    /// The address for the HTTP API and the console [default: from the configuration]
+    #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
+    pub http: Option<String>,
+    /// Process id of the parent; the node ends with it
+    #[arg(long, hide = true, value_name = "PROCESS")]
+    pub die_with_parent: Option<u32>,
+}
+
+/// Runs a node until it is asked to stop (SIGTERM, Ctrl-C), or formats its directory.
+///
+/// # Errors
+/// Exit status 2 if it cannot start or is removed from its cluster, 3 if the cluster that it joins does not respond.
+pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
+    if cfg!(feature = "planted") {
+        return Err(Failure::usage(
+            "this build contains planted bugs for tests and runs no nodes; build it without the feature `planted`",
+        ));
+    }
+    let stop = Stop::on_signals(if args.format { Exit::Interrupted } else { Exit::Done }.status().into())?;
+    logging::start()?;
+    if let Some(parent) = args.die_with_parent {
+        die_with(parent)?;
+    }
+    let (id, seeds) = (args.id, args.join.as_deref());
+    let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
+    let globals = &Globals { identity: identity(globals), ..globals.clone() };
+    let written = configured(globals)?.with_node_identity(globals.identity.clone());
+    let root = data_dir(globals, &written);
+    let applicant = Applicant { node: id, settings: &written, root: &root, seeds, own: &own, globals };
+    if args.format {
+        written.warnings().iter().for_each(|it| output::remark(format!("warning: {}: {it}", written.origin())));
+        block_on(applicant.format())?;
+        return Ok(Exit::Done);
+    }
+    if seeds.is_some() {
+        block_on(applicant.join())?;
+    }
+    let settings = settings_of(id, written.clone(), &root, globals)?.with_node_identity(globals.identity.clone());
+    let (settings, directory) = (settings.of_node(id, &own)?, data::directory(&root, id));
+    let Some(config) = settings.node_config(id, directory.clone()) else {
+        return Err(match settings.cluster_map().node(id) {
+            Some(_) => Failure::usage(NodeError::Removed(id)),
+            None => Failure::usage(StorageError::NotJoined { path: directory, node: id }),
+        });
+    };
+    let zone = args.zone.or(config.zone.clone()).or(applicant.zone_in_file()?);
+    let storage = StorageConfig { known_level: crate::cli::version::known_level(), ..config.storage };
+    let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
+    let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
+    let config = NodeConfig { seeds: applicant.given_seeds(), zone, storage, memory, ..config };
+    start_logging(settings.log())?;
+    if crate::cli::version::is_debug_build() {
+        tracing::info!("this is a debug build; for production, use a package or `cargo build --release`");
+    }
+    let unused = settings.unused_http(config.http.is_some());
+    for warning in written.warnings().iter().chain(settings.warnings()).chain(&unused).collect::<BTreeSet<_>>() {
+        tracing::warn!("{}: {warning}", settings.origin());
+    }
+    wait_for_name(&config.listen, globals.timeout)?;
+    // On its own thread, because standard output may be as stuck as standard error.
+    let ready = move |address| {
+        std::thread::spawn(move || {
+            logging::flush();
+            if let Err(error) = output::line(format!("ready {id} {address}")) {
+                tracing::warn!(%error, "standard output is closed: cannot report that this node is ready");
+            }
+        });
+    };
+    node::run(&config, &stop, api(&config), ready).map_err(|error| failure(&error))?;
+    Ok(Exit::Done)
+}
+
+/// The HTTP API, which enters the cluster through its own node.
+fn api(config: &NodeConfig) -> Api {
+    let options = Options {
+        cluster: Some(config.cluster),
+        identity: config.tls.as_ref().map_or(Identity::None, |tls| Identity::File(tls.identity.clone())),
+        ..Options::from(on_this_machine(&config.listen))
+    };
+    let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
+    let memory = usize::try_from(config.memory.buffers()).unwrap_or(usize::MAX);
+    Box::new(move |tokens, is_cut_off, stopping| {
+        drachma_http::service(Front {
+            options,
+            access: Access::Tokens(tokens),
+            is_loopback,
+            is_cut_off,
+            stopping,
+            memory,
+        })
+    })
+}
+
+/// The identity file that the node was given. A user's file in `DRACHMA_IDENTITY` is meant for the other commands of that shell.
+fn identity(globals: &Globals) -> Option<PathBuf> {
+    let is_inherited = |file: &Path| std::env::var_os("DRACHMA_IDENTITY").is_some_and(|variable| variable == file);
+    let is_of_user = |file: &Path| {
+        let all = files::read(file, Protection::None).ok().and_then(|text| Certificate::all_in(&text).ok());
+        all.is_some_and(|all| !all[0].names.iter().any(|name| name.starts_with("node.")))
+    };
+    globals.identity.clone().filter(|file| !(is_inherited(file) && is_of_user(file)))
+}
+
+/// The settings of a node that has a data directory.
+fn settings_of(node: NodeId, mut settings: Settings, root: &Path, globals: &Globals) -> Result<Settings, Failure> {
+    let directory = data::directory(root, node);
+    let adopted = storage::settings_file(&directory);
+    if settings.is_sample() && adopted.exists() {
+        settings = Settings::load(Some(&adopted))?.without_addresses();
+    } else if data::is_empty(&directory)? {
+        return Err(match settings.node_address(node) {
+            Some(_) => not_formatted(node, &settings, root, globals),
+            None => missing(node, settings.origin()),
+        });
+    }
+    Ok(data::joined(&settings, root, node)?)
+}
+
+/// Lists every step to a running node. The node takes none of them itself: only the user knows whether it is new, or
+/// has lost its disk and with it its promises (hazard S25).
+fn not_formatted(node: NodeId, settings: &Settings, root: &Path, globals: &Globals) -> Failure {
+    let location = globals.location();
+    // The built-in sample formats no single node.
+    let options = if settings.is_sample() { format!(" --config FILE{location}") } else { location.clone() };
+    let mut lines = vec![format!(
+        "for a new cluster, `drachma up{location}` formats and starts all nodes. To start them by hand instead, run:"
+    )];
+    if settings.tls_config(node, root).is_some_and(|tls| !tls.identity.exists()) {
+        lines.push(format!("  drachma cert create{options}"));
+    }
+    lines.extend([
+        format!("  drachma node --id {node} --format{options}"),
+        format!("  drachma node --id {node}{options}"),
+        "Repeat the last two commands for every other node. For several machines, see docs/guides/deploy.md."
+            .to_owned(),
+        format!(
+            "If {node} has run before, its disk is lost: run `drachma member replace-disk {node}{location}` instead."
+        ),
+        "To add a node to a running cluster, use --join.".to_owned(),
+    ]);
+    Failure::usage(format!("{} is missing or empty", data::directory(root, node).display())).hint(lines.join("\n"))
+}
+
+fn failure(error: &NodeError) -> Failure {
+    match error {
+        NodeError::Listen { address, error } => cannot_listen(address, error),
+        NodeError::Serve { what, error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
+            format!("{error}: another program uses that port; choose another with `[{what}] address` or --{what}"),
+        ),
+        NodeError::Tls(error) => Failure::from(error.clone())
+            .hint("a node needs its own identity file and access.toml; `drachma cert create` creates them"),
+        _ => Failure::usage(error),
+    }
+}
+
+/// Makes the system end this process with its parent, in whatever way the parent ends.
+fn die_with(parent: u32) -> Result<(), Failure> {
+    set_parent_process_death_signal(Some(Signal::KILL)).map_err(std::io::Error::from)?;
+    // The parent may have ended before the call.
+    let expected = i32::try_from(parent).ok().and_then(Pid::from_raw);
+    if getppid() != expected {
+        return Err(Failure::unavailable("the process that started this node has ended"));
+    }
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! Parses a shell line: a command line without the program name.
+
+use std::path::Path;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Subcommand};
+
+use super::help::GroupedHelp;
+use super::{Cli, Command};
+use crate::cli::globals::Globals;
+
+/// The meaning of a shell line.
+#[derive(Debug)]
+pub(crate) enum Parsed {
+    /// A word that only this shell has.
+    Own(String),
+    /// A command, with the global options for this line.
+    Command(Box<(Globals, Command)>),
+}
+
+/// The end of a shell's help, which stays on the screen after the long list of commands.
+const FIRST_COMMANDS: &str = "Start with these, which need no arguments: db, status, leader, log, performance, bench, \
+                              reshard.\n`help COMMAND` explains a command.";
+const BENCH_HELP: &str = "Without arguments, it briefly measures reads, and on a temporary cluster also transfers. With \
+                          arguments, it runs the load generator; `bench --help` lists them.";
+
+/// The grammar for the lines of a shell that also has its `own` words.
+pub(crate) fn grammar(own: &[clap::Command]) -> clap::Command {
+    let mut grammar = Cli::command()
+        .mut_subcommand("shell", |shell| shell.hide(true))
+        .mut_subcommand("bench", |bench| bench.after_help(BENCH_HELP))
+        .after_help(FIRST_COMMANDS)
+        .no_binary_name(true)
+        .override_usage("COMMAND [ARGUMENT]... [OPTION]...")
+        .subcommands(own)
+        .grouped_help()
+        // Without a file, `txn` opens a block.
+        .mut_subcommand("txn", |txn| txn.mut_arg("file", |file| file.required(false)));
+    // Adds the global options to every command, for completion.
+    grammar.build();
+    grammar
+}
+
+/// Reads a line. Global options that it does not set keep their usual values.
+///
+/// # Errors
+/// The text to print, which may also be help.
+pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], usual: &Globals) -> Result<Parsed, clap::Error> {
+    let matches = grammar.clone().try_get_matches_from(words)?;
+    let name = matches.subcommand_name().ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))?;
+    if !Command::has_subcommand(name) {
+        return Ok(Parsed::Own(name.to_owned()));
+    }
+    let Cli { globals: line, command } = Cli::from_arg_matches(&matches)?;
+    let is_given = |option: &str| matches.value_source(option) == Some(ValueSource::CommandLine);
+    let mut globals = usual.clone();
+    if is_given("config") {
+        globals.config = line.config;
+    }
+    if is_given("endpoints") {
+        globals.endpoints = line.endpoints;
+    }
+    if is_given("identity") {
+        globals.identity = line.identity;
+    }
+    if is_given("data") {
+        globals.data = line.data;
+    }
+    if is_given("timeout") {
+        globals.timeout = line.timeout;
+    }
+    if is_given("output") {
+        globals.output = line.output;
+    }
+    Ok(Parsed::Command(Box::new((globals, command))))
+}
+
+impl Globals {
+    /// Whether both refer to the same cluster, as the same user.
+    pub(crate) fn same_cluster(&self, other: &Globals) -> bool {
+        let place = |globals: &Globals| (globals.config.as_deref().map(Path::to_owned), globals.endpoints.clone());
+        place(self) == place(other) && self.identity == other.identity
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::output::Format;
+    use std::time::Duration;
+
+    fn own() -> Vec<clap::Command> {
+        vec![clap::Command::new("exit")]
+    }
+
+    fn parse(line: &str, usual: &Globals) -> Result<Parsed, clap::Error> {
+        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        parse_line(&grammar(&own()), &words, usual)
+    }
+
+    fn globals_of(line: &str, usual: &Globals) -> Globals {
+        match parse(line, usual).unwrap() {
+            Parsed::Command(parsed) => parsed.0,
+            Parsed::Own(_) => panic!("a word of the shell's own"),
+        }
+    }
+
+    #[test]
+    fn global_options_of_the_session_hold_and_a_line_overrides_them() {
+        let usual = Globals {
+            endpoints: vec!["a:1".into(), "b:2".into()],
+            output: Format::Json,
+            timeout: Some(Duration::from_secs(5)),
+            ..Globals::default()
+        };
+        let kept = globals_of("balance 1", &usual);
+        assert_eq!((kept.output, kept.timeout), (Format::Json, usual.timeout));
+        assert!(kept.same_cluster(&usual));
+        for line in ["balance 1 --output table --timeout 1s", "--output table --timeout 1s balance 1"] {
+            let other = globals_of(line, &usual);
+            assert_eq!((other.output, other.timeout), (Format::Table, Some(Duration::from_secs(1))), "{line}");
+            assert!(other.same_cluster(&usual));
+        }
+        assert!(!globals_of("balance 1 --endpoints c:3", &usual).same_cluster(&usual));
+        assert!(!globals_of("balance 1 --config x.toml", &usual).same_cluster(&usual));
+    }
+
+    #[test]
+    fn every_command_is_known_and_some_words_more() {
+        let usual = Globals::default();
+        assert!(matches!(parse("exit", &usual), Ok(Parsed::Own(_))));
+        assert!(matches!(parse("version", &usual), Ok(Parsed::Command(_))));
+        assert!(matches!(parse("txn", &usual), Ok(Parsed::Command(_))), "it opens a block");
+        assert_eq!(parse("frobnicate", &usual).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
+        assert_eq!(parse("help transfer", &usual).unwrap_err().kind(), ErrorKind::DisplayHelp);
+        assert_eq!(parse("drachma version", &usual).unwrap_err().exit_code(), 2);
+    }
+
+    #[test]
+    fn a_name_may_begin_with_a_hyphen_unless_it_looks_like_an_option() {
+        for line in [
+            "transfer a b 1.00 --ledger EUR --name KEY",
+            "transfer capture KEY 1.00 --name KEY",
+            "transfer release KEY --name a",
+            "transfer reverse --name a KEY",
+            "lookup KEY --cancel",
+            "lookup --name KEY",
+            "log all --txn KEY",
+            "restore backup --before KEY",
+            "run payments.csv --run-id KEY",
+        ] {
+            let is_read = |key| parse(&line.replace("KEY", key), &Globals::default()).is_ok();
+            assert!(["-Zq3_w", "-hZq3", "--Zq3", "_Zq3", "-7Zq3"].into_iter().all(is_read), "{line}");
+            assert!(!["--pending", "--dry-run", "--expires=5s", "-h"].into_iter().any(is_read), "{line}");
+        }
+    }
+
+    #[test]
+    fn help_lists_the_first_commands_and_they_need_no_arguments() {
+        let help = grammar(&own()).render_long_help().to_string();
+        for name in ["db", "status", "leader", "log", "performance", "bench", "reshard"] {
+            assert!(help.contains(&format!("\n  {name} ")) && FIRST_COMMANDS.contains(name), "{name}: {help}");
+            assert!(parse(name, &Globals::default()).is_ok(), "{name}");
+        }
+        assert!(help.contains("  exit") && !help.contains("  shell ") && !help.contains("drachma up"), "{help}");
+    }
+}
