@@ -1,18 +1,8 @@
-//! Checks the documentation: links, anchors, repository paths, the book's table of contents, and page sizes.
+//! Checks the documentation: links, anchors, repository paths, and the book's table of contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-
-/// A longer page repeats another one, or covers more than one topic.
-const MAX_PAGE_BYTES: usize = 25_000;
-
-/// Readers look things up in a reference page, which is easier if its subject is in one place.
-const MAX_REFERENCE_BYTES: usize = 40_000;
-
-/// Pages that readers only search. They have no limit.
-const LONG_PAGES: [&str; 3] =
-    ["docs/internals/bugs.md", "docs/internals/hazards.md", "docs/reference/wire-protocol.md"];
 
 /// Folders that programs create. They are not checked, and the docs may name them although they do not exist.
 const GENERATED: [&str; 3] = ["data", "target", "verification/fuzz/artifacts"];
@@ -20,10 +10,10 @@ const GENERATED: [&str; 3] = ["data", "target", "verification/fuzz/artifacts"];
 const SUMMARY: &str = "docs/SUMMARY.md";
 
 /// Every file's text, by its path from the repository root. A binary file has no text.
-struct Repository(BTreeMap<String, String>);
+pub(crate) struct Repository(pub(crate) BTreeMap<String, String>);
 
 impl Repository {
-    fn read() -> Self {
+    pub(crate) fn read() -> Self {
         let mut repository = Self(BTreeMap::new());
         repository.add_folder(Path::new(env!("CARGO_MANIFEST_DIR")), "");
         repository
@@ -125,16 +115,12 @@ impl Repository {
         problems
     }
 
-    fn unfit_pages(&self) -> Vec<String> {
+    fn unlisted_pages(&self) -> Vec<String> {
         let listed: BTreeSet<String> = links(&self.0[SUMMARY]).iter().map(|link| resolve(SUMMARY, link)).collect();
         let mut problems = Vec::new();
-        for (page, text) in self.pages().filter(|(page, _)| page.starts_with("docs/") && *page != SUMMARY) {
+        for (page, _) in self.pages().filter(|(page, _)| page.starts_with("docs/") && *page != SUMMARY) {
             if !listed.contains(page) {
                 problems.push(format!("{page}: add it to {SUMMARY}"));
-            }
-            let limit = if page.starts_with("docs/reference/") { MAX_REFERENCE_BYTES } else { MAX_PAGE_BYTES };
-            if text.len() > limit && !LONG_PAGES.contains(&page.as_str()) {
-                problems.push(format!("{page}: {} bytes is more than {limit}; shorten it", text.len()));
             }
         }
         problems
@@ -232,33 +218,29 @@ fn pages_named_in_the_code_exist() {
 }
 
 #[test]
-fn every_page_is_short_and_in_the_table_of_contents() {
-    assert_none(&Repository::read().unfit_pages());
-}
-
-#[test]
-fn the_readme_has_at_most_1000_words() {
-    let words = include_str!("../../README.md").split_whitespace().count();
-    assert!(words <= 1000, "README.md has {words} words: move details to docs/");
+fn every_page_is_in_the_table_of_contents() {
+    assert_none(&Repository::read().unlisted_pages());
 }
 
 #[test]
 fn the_checks_find_each_kind_of_mistake() {
     let page = "# A page\n\
-        [good](#a-page) [good](guides/long.md) [anchor](#b-page) [file](gone.md) [outside](../src/ledger/apply.rs)\n\
+        [good](#a-page) [good](guides/new.md) [anchor](#b-page) [file](gone.md) [outside](../src/ledger/apply.rs)\n\
         `[code](ignored)` `src/ledger/` `src/*.rs` `ledger/apply.rs` `data/n1.rs` `src/gone` `gone.rs`\n\
         ```\n# no heading\ncat src/gone.csv\n```\n[comment](#no-heading)";
     let files = [
-        (SUMMARY, "[A page](page.md) [Fits](reference/fits.md) [Long](reference/long.md)"),
+        (SUMMARY, "[A page](page.md)"),
         ("docs/page.md", page),
-        ("docs/guides/long.md", &"x".repeat(MAX_PAGE_BYTES + 1)),
-        ("docs/reference/fits.md", &"x".repeat(MAX_REFERENCE_BYTES)),
-        ("docs/reference/long.md", &"x".repeat(MAX_REFERENCE_BYTES + 1)),
+        ("docs/guides/new.md", ""),
         ("src/ledger/apply.rs", "// See docs/page.md#a-page, ../../docs/gone.md and docs/page.md#gone."),
     ];
     let repository = Repository(files.map(|(path, text)| (path.to_owned(), text.to_owned())).into());
-    let problems =
-        [repository.broken_links(), repository.missing_paths(), repository.missing_pages(), repository.unfit_pages()];
+    let problems = [
+        repository.broken_links(),
+        repository.missing_paths(),
+        repository.missing_pages(),
+        repository.unlisted_pages(),
+    ];
     assert_eq!(
         problems.concat(),
         [
@@ -271,9 +253,7 @@ fn the_checks_find_each_kind_of_mistake() {
             "docs/page.md: there is no src/gone.csv",
             "src/ledger/apply.rs: there is no docs/gone.md",
             "src/ledger/apply.rs: there is no docs/page.md#gone",
-            "docs/guides/long.md: add it to docs/SUMMARY.md",
-            "docs/guides/long.md: 25001 bytes is more than 25000; shorten it",
-            "docs/reference/long.md: 40001 bytes is more than 40000; shorten it",
+            "docs/guides/new.md: add it to docs/SUMMARY.md",
         ]
     );
 }

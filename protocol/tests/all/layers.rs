@@ -49,7 +49,7 @@ const LEDGER: &[&[&str]] = &[
 const TESTS: &[&str] = &["golden.rs", "paxos/testing.rs", "paxos/hangs.rs", "paxos/limits.rs", "wal/properties.rs"];
 
 /// Removes comments, string contents and unit tests.
-pub(super) fn code(text: &str) -> String {
+fn code(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let line = |line: &str| match line.find("//") {
         Some(start) if !line[..start].contains('"') => line[..start].to_owned(),
@@ -86,7 +86,7 @@ fn names_after(code: &str, prefix: &str) -> BTreeSet<String> {
     names
 }
 
-pub(super) fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
+fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && path.file_name().is_none_or(|name| name != "tests") {

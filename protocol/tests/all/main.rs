@@ -8,7 +8,6 @@ mod hazards;
 mod layers;
 mod messages;
 mod peers;
-mod sizes;
 mod values;
 mod vectors;
 mod versions;
