@@ -82,11 +82,11 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
             status.contains(&named) && status.contains("drachma group resume g1")
         });
         if id == 7 {
-            let (stop, page) = (format!("the entry at slot {slot} panics"), rig.scratch.0.join("page.html"));
+            let stop = format!("the entry at slot {slot} panics");
             let (status, said) = says(&rig, "log all");
             assert!(status == Some(1) && said.contains(&stop) && said.contains("Update, 900"), "{said}");
             assert!(said.contains("Update, 1900"), "the other group is shown: {said}");
-            for line in [format!("log g1 --from {slot}"), format!("log all --txn 7 --html {}", page.display())] {
+            for line in [format!("log g1 --from {slot}"), "log all --txn 7".to_owned()] {
                 let (status, said) = says(&rig, &line);
                 assert!(matches!(status, Some(1 | 3)) && said.contains(&stop), "{line}: {status:?}: {said}");
             }

@@ -1,7 +1,7 @@
 //! The trace viewer: cluster events as readable rows, and a web page that shows them.
 //!
-//! The simulator converts its runs to [`Row`]s, and the command line the log records of a transaction in real groups.
-//! [`Page`] writes them to a self-contained file for a browser. [`words`] describes messages, records and commands.
+//! The simulator converts its runs to [`Row`]s, and [`Page`] writes them to a self-contained file for a browser.
+//! [`words`] describes messages, records and commands.
 
 mod moves;
 mod page;

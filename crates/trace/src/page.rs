@@ -26,11 +26,9 @@ pub struct Page {
     /// Further information: names and values.
     pub facts: Vec<(&'static str, String)>,
     /// The result in one word and in full, and whether it is bad.
-    pub verdict: Option<(String, String, bool)>,
+    pub verdict: (String, String, bool),
     /// A remark on missing data, if any.
     pub note: Option<String>,
-    /// Subtracted from the rows' times for display, in microseconds.
-    pub since: u64,
     /// The rows, converted by [`Row::to_line`](crate::Row::to_line).
     pub rows: Vec<String>,
 }
@@ -41,8 +39,8 @@ impl Page {
     /// # Errors
     /// If it cannot be written.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        let Page { title, facts, verdict, note, since, rows } = self;
-        let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note, "since": since });
+        let Page { title, facts, verdict, note, rows } = self;
+        let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
         // In a script, `</script>` ends it, and `<!--<script>` hides its end. Without `<` neither can occur.
         let head = head.to_string().replace('<', "\\u003c");
         let rows = base64(&compress_to_vec_zlib(rows.join("\n").as_bytes(), LEVEL));
@@ -96,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_page_has_everything_and_needs_nothing_else() {
-        let verdict = Some(("limits".to_owned(), "</script> is no end, <!--<script> no beginning".to_owned(), true));
+        let verdict = ("limits".to_owned(), "</script> is no end, <!--<script> no beginning".to_owned(), true);
         let page = Page { title: "a < b".to_owned(), verdict, rows: vec!["[1]".to_owned()], ..Page::default() };
         let mut text = Vec::new();
         page.write(&mut text).expect("memory can be written");

@@ -1,15 +1,17 @@
-//! `drachma committed`: the transfers that replicas have applied.
+//! `drachma log committed`: the transfers that replicas have applied.
 
-use drachma_formats::json::AppliedTransfer;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall};
+use drachma_protocol::model::{Posted, Sides, UserName};
 
 use crate::cli::context::unexpected;
 use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::lists::with_users;
-use crate::cli::{Context, output, target};
+use crate::cli::output::{self, Cell};
+use crate::cli::{Context, target};
 
 /// Transfers per request.
 const PAGE: u32 = 1000;
+const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", "sides", "posted_at", "by"];
 
 /// Shows the transfers that each replica of a target has applied, in order. Those of a shard that has moved are shown
 /// at its new group.
@@ -32,15 +34,34 @@ pub async fn committed(context: &Context, target: &str) -> Outcome {
                     break;
                 }
             };
-            rows.extend(
-                with_users(&page.rows, &page.by).map(|(posted, by)| AppliedTransfer::new(node, group, posted, by)),
-            );
+            for (index, posted) in page.rows.iter().enumerate() {
+                rows.push(row(node, group, posted, page.by.get(index).and_then(Option::as_ref)));
+            }
             if page.next <= from || page.next >= page.total {
                 break;
             }
             from = page.next;
         }
     }
-    output::print_rows(context.format, rows)?;
+    output::print(context.format, &HEADERS, &rows)?;
     Ok(exit)
+}
+
+fn row(node: NodeId, group: GroupId, posted: &Posted, by: Option<&UserName>) -> Vec<Cell> {
+    let sides = match posted.sides {
+        Sides::Debit => "debit",
+        Sides::Credit => "credit",
+        Sides::Both => "both",
+    };
+    vec![
+        Cell::text(node),
+        Cell::text(group),
+        Cell::text(posted.transfer.id),
+        Cell::number(posted.transfer.debit),
+        Cell::number(posted.transfer.credit),
+        Cell::number(posted.transfer.amount),
+        Cell::text(sides),
+        Cell::moment(posted.posted_at),
+        Cell::maybe(by),
+    ]
 }

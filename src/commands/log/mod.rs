@@ -1,13 +1,12 @@
 //! `drachma log`: the replicated log as transaction records.
 
 mod committed;
-pub(crate) mod offline;
-mod page;
+mod offline;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use drachma_admin::replay::{Event, Item, LogRecord, Reader};
 use drachma_formats::json::Data;
 use drachma_formats::literals::{Expected, name_argument};
@@ -21,7 +20,10 @@ use crate::cli::{Context, target, text};
 
 /// `drachma log`.
 #[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct LogArgs {
+    #[command(subcommand)]
+    command: Option<LogCommand>,
     /// A node (n1), a group (g1), a list (n1,n2) or `all`
     #[arg(default_value = "all")]
     pub target: String,
@@ -37,12 +39,29 @@ pub struct LogArgs {
     /// Only this transaction: its id, or a name that does not look like an id
     #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
     pub txn: Option<TransferId>,
-    /// Write the transaction's path through the logs of its groups to this file, as a web page
-    #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"], value_parser = crate::cli::files::local())]
-    pub html: Option<PathBuf>,
     /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies nothing
     #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]
     pub offline: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum LogCommand {
+    /// Show the transfers that replicas have applied
+    Committed(target::TargetArgs),
+}
+
+impl LogArgs {
+    pub(crate) fn action(self) -> Action {
+        if let Some(LogCommand::Committed(args)) = self.command {
+            return Action::connected(Needs::OperatorAndData, async move |context, _| {
+                committed::committed(context, &args.target).await
+            });
+        }
+        match self.offline.clone() {
+            Some(directory) => Action::standalone(move |globals| offline::log(&directory, &self, globals.output)),
+            None => Action::connected(Needs::Operator, async move |context, _| log(context, &self).await),
+        }
+    }
 }
 
 const HEADERS: [&str; 13] =
@@ -57,9 +76,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Exit status 2 if the target does not exist, or the configuration is not that of the cluster. The exit status is 3 if
 /// a node does not respond, and 1 if a replica is quarantined.
 pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
-    if let Some(directory) = &args.offline {
-        return offline::log(directory, args, context.format);
-    }
     if !context.verified {
         let message =
             "`drachma log` replays the log from the opening balances: pass the cluster's configuration with --config";
@@ -69,9 +85,6 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
     let several = replicas.len() > 1;
     let reader = |(group, node): (GroupId, NodeId)| Reader::new(node, context.settings.genesis(group), known_level());
     let mut readers: Vec<Reader> = replicas.into_iter().map(reader).collect();
-    if let (Some(path), Some(txn)) = (&args.html, args.txn) {
-        return page::write(context, txn, path, readers).await;
-    }
     let (mut exit, mut counts) = (Exit::Done, vec![0; readers.len()]);
     // With `--follow`, a replica's failure is reported once for as long as it lasts.
     let mut failures = vec![None; readers.len()];
@@ -118,38 +131,25 @@ async fn print_on(
     several: bool,
 ) -> Result<(), Failure> {
     let mut heading = several && context.format == Format::Table;
-    read_on(context, reader, |reader, _, records| {
-        for record in records.iter().filter(|record| wanted(args, record)) {
-            if args.limit.is_some_and(|limit| *printed >= limit) {
-                return Ok(false);
-            }
-            if std::mem::take(&mut heading) {
-                output::line(format!("# {} on {}", reader.group(), reader.node()))?;
-            }
-            *printed += 1;
-            print(context.format, reader, record)?;
-        }
-        Ok(true)
-    })
-    .await
-}
-
-/// Passes on the further entries that a replica has applied, with their records, while more are wanted.
-async fn read_on(
-    context: &Context,
-    reader: &mut Reader,
-    mut take: impl FnMut(&Reader, &[u8], Vec<LogRecord>) -> Result<bool, Failure>,
-) -> Result<(), Failure> {
-    let (admin, node, group) = (context.admin(), reader.node(), reader.group());
+    let admin = context.admin();
+    let node = reader.node();
+    let group = reader.group();
     while let Some(item) = reader.next(&admin).await? {
         match item {
             Item::Gap(start) => output::remark(format!(
                 "{node} has the log of {group} only from slot {start}; older entries are in a snapshot, so balances and \
-                 values are not shown. `drachma committed {node}` lists all transfers"
+                 values are not shown. `drachma log committed {node}` lists all transfers"
             )),
-            Item::Entry(entry, records) => {
-                if !take(reader, &entry, records)? {
-                    break;
+            Item::Entry(records) => {
+                for record in records.iter().filter(|record| wanted(args, record)) {
+                    if args.limit.is_some_and(|limit| *printed >= limit) {
+                        return Ok(());
+                    }
+                    if std::mem::take(&mut heading) {
+                        output::line(format!("# {group} on {node}"))?;
+                    }
+                    *printed += 1;
+                    print(context.format, reader, record)?;
                 }
             }
         }

@@ -107,9 +107,8 @@ impl Outcome {
                 ("events", self.events.to_string()),
                 ("simulated", format!("{:.3} s", self.length as f64 / 1e6)),
             ],
-            verdict: Some(verdict),
+            verdict,
             note: (self.left_out > 0).then_some(note),
-            since: 0,
             rows: std::mem::take(&mut self.lines),
         }
     }

@@ -10,7 +10,7 @@ const TXN_MESSAGES = new Set(['Prepare', 'Vote', 'Resolve', 'Resolved', 'Inquire
 const ROUTINE = new Set([
   'Heartbeat', 'HeartbeatAck', 'Commit', 'timer', 'Applied', 'HeartbeatSeen', 'ReadIndex', 'ReadIndexReply', 'persisted', 'Members',
 ]);
-const ROLES = ['node', 'leader', 'replica', 'coordinator', 'participant', 'mover', 'log'];
+const ROLES = ['node', 'leader', 'replica', 'coordinator', 'participant', 'mover'];
 
 async function inflate(text) {
   const bytes = Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
@@ -109,7 +109,6 @@ class Trace {
       const sending = sort === 'arrived' || sort === 'lost' ? this.rows[this.other[index]] ?? row : row;
       let family = 'local';
       if (['fault', 'down', 'up', 'violated'].includes(sort)) family = 'fault';
-      else if (where.endsWith('/log')) family = 'txn';
       else if (ROUTINE.has(name) || name.includes('/')) family = 'routine';
       else if (where.startsWith('client') || sending[2].startsWith('client') || sending[4]?.startsWith('client')) family = 'client';
       else if (sort === 'sent' || sort === 'arrived' || sort === 'lost') family = groupMessages(sending);

@@ -444,16 +444,11 @@ class Diagram {
         continue;
       }
       pen.fillRect(x, AXIS - 4, 1, 4);
-      pen.fillText(this.time(trace.at[order[index]]), x + 3, 14);
+      pen.fillText(shortTime(trace.at[order[index]]), x + 3, 14);
       free = x + 100;
     }
     pen.fillStyle = this.colour.line;
     pen.fillRect(0, AXIS - 1, width, 1);
-  }
-
-  // A clock's time where rows have one, else since the beginning.
-  time(us) {
-    return shortTime(us - (this.trace.head.since ?? 0));
   }
 
   drawOverview() {

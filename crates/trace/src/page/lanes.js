@@ -59,7 +59,7 @@ class Lanes {
   // The place whose state stands for a line's: a replica's, if there is one.
   foremost(lane) {
     const withState = lane.ids.filter((id) => this.trace.states.has(id));
-    return withState.find((id) => ['replica', 'log'].includes(this.trace.places[id].role)) ?? withState[0] ?? -1;
+    return withState.find((id) => this.trace.places[id].role === 'replica') ?? withState[0] ?? -1;
   }
 
   // What a replica's node is to its group after a row, in a word.

@@ -31,16 +31,13 @@ class Viewer {
   showHead() {
     const { head, violated } = this.trace;
     byId('title').textContent = head.title;
-    const since = head.since ? [['began', new Date(head.since / 1000).toISOString()]] : [];
-    byId('facts').append(...[...head.facts, ...since].map(([name, value]) => element('span', {}, element('span', { class: 'faint' }, `${name} `), element('code', {}, value))));
-    if (head.verdict) {
-      const [name, text, isBad] = head.verdict;
-      byId('verdict').hidden = false;
-      byId('verdict').classList.toggle('bad', isBad);
-      byId('verdict-name').textContent = name;
-      byId('verdict-text').textContent = shortened(text);
-      byId('to-verdict').hidden = violated < 0;
-    }
+    byId('facts').append(...head.facts.map(([name, value]) => element('span', {}, element('span', { class: 'faint' }, `${name} `), element('code', {}, value))));
+    const [name, text, isBad] = head.verdict;
+    byId('verdict').hidden = false;
+    byId('verdict').classList.toggle('bad', isBad);
+    byId('verdict-name').textContent = name;
+    byId('verdict-text').textContent = shortened(text);
+    byId('to-verdict').hidden = violated < 0;
     byId('left-out').hidden = !head.note;
     byId('left-out').textContent = head.note;
   }
@@ -311,7 +308,7 @@ class Viewer {
     const { diagram, trace } = this;
     const row = x < LABELS ? -1 : diagram.rowAt(x, y);
     diagram.canvas.style.cursor = row >= 0 || x < LABELS ? 'pointer' : 'grab';
-    diagram.canvas.title = row < 0 ? '' : `${trace.name(row)} ${shortened(trace.about(row).text)}\n${trace.rows[row][2]}, ${diagram.time(trace.at[row])} s`;
+    diagram.canvas.title = row < 0 ? '' : `${trace.name(row)} ${shortened(trace.about(row).text)}\n${trace.rows[row][2]}, ${shortTime(trace.at[row])} s`;
   }
 }
 

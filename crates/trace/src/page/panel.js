@@ -115,7 +115,7 @@ class Panel {
     box.replaceChildren(element('h2', {}, element('i', { class: `dot ${sort === 'violated' || sort === 'lost' ? 'bad' : trace.family[row]}` }), name, ' ', element('small', {}, WORDS[sort])));
     const facts = element('dl', { class: 'facts' });
     const fact = (key, ...value) => facts.append(element('dt', {}, key), element('dd', {}, ...value));
-    fact('time', `${this.diagram.time(at)} s`);
+    fact('time', `${shortTime(at)} s`);
     if (where) fact(to ? 'from' : 'at', where);
     if (to) fact('to', to);
     this.tellOtherEnd(row, fact);

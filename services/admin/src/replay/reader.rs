@@ -35,8 +35,8 @@ pub struct Reader {
 /// The next part of a log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Item {
-    /// An encoded entry, and its records.
-    Entry(Bytes, Vec<LogRecord>),
+    /// The records of an entry.
+    Entry(Vec<LogRecord>),
     /// The entries before this slot are only in a snapshot. From here on, records have no balances and values.
     Gap(Slot),
 }
@@ -67,7 +67,7 @@ impl Reader {
     }
 
     /// The slot of the next entry.
-    pub fn position(&self) -> Slot {
+    fn position(&self) -> Slot {
         self.rest.as_ref().map_or_else(|| self.replay.next(), Rest::next)
     }
 
@@ -113,7 +113,7 @@ impl Reader {
             }
         };
         self.entries.pop_front();
-        Ok(Some(Item::Entry(entry, records)))
+        Ok(Some(Item::Entry(records)))
     }
 
     /// Whether the replica has applied the next entry. One that panics there would do so in this process, too.
