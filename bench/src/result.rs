@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use drachma::exit::Exit;
-use drachma::output::{self, Cell};
+use drachma::cli::exit::Exit;
+use drachma::cli::output::{self, Cell};
 use drachma_admin::audit::{AuditReport, Verdict};
+use drachma_admin::count;
 use drachma_bench::play::Kind;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -185,7 +186,7 @@ impl Measured {
         RunResult {
             name: self.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            build: drachma::commands::version::BUILD.to_owned(),
+            build: drachma::cli::version::BUILD.to_owned(),
             seed: self.seed,
             configuration: serde_json::to_value(&self.options).unwrap_or_default(),
             batch: self.options.batch(),
@@ -236,12 +237,12 @@ impl Measured {
     pub(crate) fn text(&self) -> String {
         let (result, options, counts) = (self.result(), &self.options, &self.stats.counts);
         let mut text = format!(
-            "{}: {} accounts, {} ids stored before, {} clients on {} connections with {} in flight, batches of {}, seed {}\n",
+            "{}: {} accounts, {} stored before, {} on {} with {} in flight, batches of {}, seed {}\n",
             self.name,
             options.accounts,
-            self.stored.ids,
-            options.clients,
-            options.connections(),
+            count(self.stored.ids, "id"),
+            count(options.clients, "client"),
+            count(options.connections(), "connection"),
             options.in_flight,
             options.batch(),
             self.seed
@@ -249,13 +250,13 @@ impl Measured {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "{:.1} committed/s, {:.1} reads/s in {:.1} s ({} committed, {} rejected, {} id conflicts, {} read, {} unknown, {} sent again)",
+            "{:.1} committed/s, {:.1} reads/s in {:.1} s ({} committed, {} rejected, {}, {} read, {} unknown, {} sent again)",
             result.committed_per_s,
             result.read_per_s,
             self.stats.wall().as_secs_f64(),
             counts.committed,
             counts.rejected,
-            counts.conflicts,
+            count(counts.conflicts, "id conflict"),
             counts.read,
             counts.unknown,
             counts.again
@@ -269,20 +270,22 @@ impl Measured {
         for kind in self.kinds() {
             let latencies = &result.latency_us[kind.word()];
             rows.push(row(kind.word().to_owned(), latencies));
-            rows.extend(latencies.by_groups.iter().map(|(groups, of)| row(format!("  {groups} groups"), of)));
+            rows.extend(
+                latencies.by_groups.iter().map(|(groups, of)| row(format!("  {}", count(groups, "group")), of)),
+            );
         }
         let _ = writeln!(text, "{}", output::table(&headers, &rows).trim_end());
         if let Some(cost) = &self.cost {
             let _ = writeln!(
                 text,
-                "an operation: {:.1} us of CPU ({:.1} user, {:.1} system), {:.3} context switches, {} system calls, {:.4} syncs; {} slots a sync",
+                "an operation: {:.1} us of CPU ({:.1} user, {:.1} system), {:.3} context switches, {} system calls, {:.4} syncs; {} a sync",
                 cost.cpu_us,
                 cost.user_us,
                 cost.system_us,
                 cost.context_switches,
                 cost.system_calls.map_or("uncounted".to_owned(), |calls| format!("{calls:.3}")),
                 cost.syncs,
-                cost.slots_per_sync
+                count(cost.slots_per_sync, "slot")
             );
         }
         let gap = self.stats.longest_gap.as_secs_f64() * 1e3;
@@ -294,7 +297,11 @@ impl Measured {
         let AuditReport { verdict, acknowledged, replicas, findings, .. } = &self.audit;
         let mut text = match verdict {
             Verdict::Clean => {
-                format!("clean, {acknowledged} acknowledged transfers checked on {replicas} replicas")
+                format!(
+                    "clean, {} checked on {}",
+                    count(acknowledged, "acknowledged transfer"),
+                    count(replicas, "replica")
+                )
             }
             Verdict::Incomplete => "incomplete".to_owned(),
             Verdict::Violated => "VIOLATED".to_owned(),
@@ -303,7 +310,7 @@ impl Measured {
             let _ = write!(text, "\nthe workload's invariants are violated: {flaw}");
         }
         if self.silent > 0 {
-            let _ = write!(text, "\n{} clients had no response at the end", self.silent);
+            let _ = write!(text, "\n{} had no response at the end", count(self.silent, "client"));
         }
         findings.iter().for_each(|finding| {
             let _ = write!(text, "\n{finding}");

@@ -1,9 +1,10 @@
-//! `drachma verify`: checks a recorded history for linearizability.
+//! `drachma sim verify`: checks a recorded history for linearizability.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use drachma_admin::count;
 use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_sim::verify::clients::{self, Recorded};
@@ -11,9 +12,9 @@ use drachma_sim::verify::jepsen::{self, Registers, SourceOperation};
 use drachma_sim::verify::{IsOver, Verdict, judge};
 use serde_json::json;
 
-use drachma::exit::{Exit, Failure, Outcome};
-use drachma::globals::Globals;
-use drachma::output::{self, Format};
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::globals::Globals;
+use drachma::cli::output::{self, Format};
 
 /// The default timeout of a check.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -21,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Explains [`Verdict::NothingRead`].
 pub(crate) const NOTHING_READ: &str = "no read has returned a value, so any order explains the history";
 
-/// `drachma verify`.
+/// `drachma sim verify`.
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "FILE is a history recorded by `run --history` or the client library, or one of Jepsen, Knossos, Elle \
@@ -107,8 +108,8 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
         Format::Json => output::line(as_json(&verdict, size, &history))?,
         Format::Table => {
             let (operations, keys, accounts) = size;
-            let accounts = if accounts > 0 { format!(", {accounts} accounts") } else { String::new() };
-            output::line(format!("{operations} operations on {keys} keys{accounts}"))?;
+            let accounts = if accounts > 0 { format!(", {}", count(accounts, "account")) } else { String::new() };
+            output::line(format!("{} on {}{accounts}", count(operations, "operation"), count(keys, "key")))?;
             history.left_out().try_for_each(|(what, count)| output::line(format!("not checked: {count} {what}")))?;
             as_text(&verdict, patience).into_iter().try_for_each(output::line)?;
         }

@@ -1,4 +1,4 @@
-//! `drachma chaos` and `drachma verify` from a user's point of view.
+//! `drachma chaos` and `drachma sim verify` from a user's point of view.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -70,10 +70,10 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     }
     let judge = |text: &str, arguments: &str| {
         std::fs::write(scratch.path().join("history.edn"), text).unwrap();
-        let output = drachma(&format!("verify history.edn {arguments}"));
+        let output = drachma(&format!("sim verify history.edn {arguments}"));
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    assert_eq!(judge(&good, ""), (Some(0), "2000 operations on 1 keys\nlinearizable\n".to_owned()));
+    assert_eq!(judge(&good, ""), (Some(0), "2000 operations on 1 key\nlinearizable\n".to_owned()));
     let windows = format!("\u{feff}{}", good.replace('\n', "\r\n"));
     assert_eq!(judge(&windows, "").0, Some(0));
     let stale = good.clone() + &event(1, "invoke", "read", "nil") + &event(1, "ok", "read", "7");
@@ -100,12 +100,12 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     assert_eq!(judge(&event(0, "invoke", "read", "nil"), "").0, Some(3), "no operation has returned");
     let zero = event(0, "invoke", "write", "3") + &read("0") + &event(0, "ok", "write", "3");
     assert_eq!((judge(&zero, "--initial 0").0, judge(&zero, "--initial nil").0), (Some(0), Some(1)));
-    refused("verify history.edn", "history.edn: bad if the register held `nil` before the first operation");
+    refused("sim verify history.edn", "history.edn: bad if the register held `nil` before the first operation");
     let nemesis = read("nil") + "{:process :nemesis, :type :info, :f :kill, :value nil}";
     assert!(judge(&nemesis, "").1.contains("not checked: 1 events of the nemesis\n"));
     std::fs::write(scratch.path().join("history.edn"), event(0, "ok", "read", "7")).unwrap();
-    refused("verify history.edn", "history.edn:1: process 0 returns from what it has not called");
-    refused("verify missing.edn", "missing.edn: No such file");
+    refused("sim verify history.edn", "history.edn:1: process 0 returns from what it has not called");
+    refused("sim verify missing.edn", "missing.edn: No such file");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_model_passes_only_if_its_search_has_seen_enough() {
         ("commit --invariant ends-are-known", 2, "add `--bundles`"),
         ("commit --states 0", 2, "--states"),
     ] {
-        let output = bash(Path::new("."), &format!("drachma check {arguments} 2>&1"));
+        let output = bash(Path::new("."), &format!("drachma sim check {arguments} 2>&1"));
         let report = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.code() == Some(status) && report.contains(part), "{arguments}: {report}");
     }

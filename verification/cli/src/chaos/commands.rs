@@ -1,10 +1,11 @@
-//! The checks that use the operator's commands: a continuous backup, and `disk check`.
+//! The checks that use the operator's commands: a continuous backup, and `node disk check`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
 use drachma::local::{LocalCluster, data};
+use drachma_admin::count;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::nodes::Nodes;
@@ -84,7 +85,10 @@ pub(super) fn judge_disks(nodes: &mut Nodes) -> Result<Verdict, Failure> {
     let all = nodes.running();
     nodes.local.stop(&all)?;
     let local = &nodes.local;
-    let check = |node| run(command(local, &["disk", "check"]).arg(data::directory(local.data(), node)));
+    let check = |node| run(command(local, &["node", "disk", "check"]).arg(data::directory(local.data(), node)));
     let checked = all.into_iter().try_for_each(check).and_then(|()| nodes.rot.flips());
-    Ok(Verdict::of("disks", checked.map(|count| format!("after {count} flipped bits, `disk check` finds no damage"))))
+    Ok(Verdict::of(
+        "disks",
+        checked.map(|flips| format!("after {}, `node disk check` finds no damage", count(flips, "flipped bit"))),
+    ))
 }

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
+use drachma_admin::count;
 use drachma_bench::http::{Site, amount};
 use drachma_formats::date;
 use drachma_protocol::rng::Rng;
@@ -142,8 +143,13 @@ impl Office {
         let frozen = seen.debits.iter().filter(|(_, outcome)| outcome != COMMITTED).count();
         let late = seen.bookings.iter().filter(|booking| booking.outcome != COMMITTED).count();
         let (freezes, periods) = (seen.freezes.len(), seen.periods.len());
-        let text =
-            format!("{freezes} freezes stopped {frozen} debits; {periods} closings stopped {late} late bookings");
+        let text = format!(
+            "{} stopped {}; {} stopped {}",
+            count(freezes, "freeze"),
+            count(frozen, "debit"),
+            count(periods, "closing"),
+            count(late, "late booking")
+        );
         let mut verdict = Verdict::of("controls", ended.and_then(|()| seen.judge()).map(|()| text));
         if frozen == 0 || late == 0 {
             verdict.state = verdict.state.max(State::Undecided);

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use drachma_admin::count;
 use drachma_sim::script::{Moment, Script, Step, Verb};
 
 use super::report::{State, Verdict};
@@ -91,7 +92,7 @@ pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen
     } else if is_every_attempt_certain {
         (State::Good, format!("all faults were injected, {attempts} in total"))
     } else {
-        (State::Good, format!("each kind of step took effect at least once, in {attempts} attempts"))
+        (State::Good, format!("each kind of step took effect at least once, in {}", count(attempts, "attempt")))
     };
     Verdict { checker: "script", state, text }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use drachma_admin::count;
 use drachma_sim::verify;
 use drachma_sim::verify::clients::Recorded;
 
@@ -15,11 +16,14 @@ pub(super) fn judge(recorded: &Recorded) -> Verdict {
     let (begun, (operations, keys, accounts)) = (Instant::now(), recorded.size());
     let (state, text) = match recorded.judge(&|| begun.elapsed() > PATIENCE) {
         verify::Verdict::Good => {
-            (State::Good, format!("{operations} operations on {keys} keys and {accounts} accounts are linearizable"))
+            let verb = if operations == 1 { "is" } else { "are" };
+            let subjects = format!("{} and {}", count(keys, "key"), count(accounts, "account"));
+            (State::Good, format!("{} on {subjects} {verb} linearizable", count(operations, "operation")))
         }
-        verify::Verdict::Undecided { keys } => {
-            (State::Undecided, format!("{} keys could not be checked within {} s", keys.len(), PATIENCE.as_secs()))
-        }
+        verify::Verdict::Undecided { keys } => (
+            State::Undecided,
+            format!("{} could not be checked within {} s", count(keys.len(), "key"), PATIENCE.as_secs()),
+        ),
         verify::Verdict::Unclear(what) => (State::Undecided, what),
         verify::Verdict::NothingRead => (State::Undecided, crate::verify::NOTHING_READ.to_owned()),
         verify::Verdict::Bad { about, part, .. } => {

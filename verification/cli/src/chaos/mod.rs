@@ -33,9 +33,9 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_sim::script::{FOR_EVER, Script, Verb};
 use drachma_workload::play::Play;
 
-use drachma::exit::{Failure, Outcome};
-use drachma::globals::Globals;
-use drachma::output::{self, Format};
+use drachma::cli::exit::{Failure, Outcome};
+use drachma::cli::globals::Globals;
+use drachma::cli::output::{self, Format};
 use report::Report;
 
 /// The default cluster of a script: three groups of three replicas, where every account exists.
@@ -73,7 +73,7 @@ pub(crate) struct ChaosArgs {
     /// Write the report to this file, as a web page
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Record all requests and responses in this file, for `drachma verify`
+    /// Record all requests and responses in this file, for `drachma sim verify`
     #[arg(long, value_name = "FILE", conflicts_with = "sim")]
     pub history: Option<PathBuf>,
     /// Switch TLS on, and add clients that race payments, holds, refunds, cancels, freezes and closings over HTTP

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use drachma_admin::count;
 use drachma_trace::escaped;
 
 use super::report::{Event, Report, shown};
@@ -38,8 +39,9 @@ pub(super) fn page(report: &Report) -> String {
     // Writing to a string cannot fail.
     let _ = write!(
         text,
-        "<p>{}, {place}, workload {workload}, {clients} clients, seed {seed}<br>{}<br><code>{}</code></p>",
+        "<p>{}, {place}, workload {workload}, {}, seed {seed}<br>{}<br><code>{}</code></p>",
         escaped(&report.script),
+        count(clients, "client"),
         escaped(&report.summary()),
         escaped(&report.again())
     );

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use drachma_admin::count;
 use drachma_bench::http::Site;
 use drachma_client::{Client, Recorder};
 use drachma_config::TlsMode;
@@ -22,9 +23,9 @@ use super::report::{Event, Report, State, Verdict};
 use super::sequels::Sequels;
 use super::shop::Shop;
 use super::{Plan, judgement};
-use drachma::exit::{Exit, Failure};
+use drachma::cli::exit::{Exit, Failure};
+use drachma::cli::progress::Progress;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
-use drachma::progress::Progress;
 use drachma_admin::audit::{self, Opening};
 
 /// Polling interval for the processes.
@@ -199,7 +200,7 @@ impl Stage<'_> {
         let left = self.load.stop(ENDS).await;
         let ended = match left {
             0 => Ok(format!("every client had its last response {:.1} s later", begun.elapsed().as_secs_f64())),
-            left => Err(format!("{left} clients are still without a response {} s later", ENDS.as_secs())),
+            left => Err(format!("{} still had no response {} s later", count(left, "client"), ENDS.as_secs())),
         };
         self.progress.end();
         Ok(vec![Verdict::of("recovery", well), Verdict::of("liveness", ended)])
@@ -238,8 +239,11 @@ impl Stage<'_> {
         };
         let text = match report.findings.is_empty() {
             true => format!(
-                "{} replicas agree, money is conserved, {} committed transfers are there",
-                report.replicas, report.acknowledged
+                "{} {}, money is conserved, {} {} there",
+                count(report.replicas, "replica"),
+                if report.replicas == 1 { "is consistent" } else { "agree" },
+                count(report.acknowledged, "committed transfer"),
+                if report.acknowledged == 1 { "is" } else { "are" }
             ),
             false => report.findings.join("; "),
         };

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use drachma_admin::count;
 use drachma_sim::script::Script;
 use serde_json::{Value, json};
 
 use super::effects::{self, Effect};
-use drachma::exit::Exit;
+use drachma::cli::exit::Exit;
 
 /// The end of an operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -228,8 +229,8 @@ impl Report {
     pub(super) fn summary(&self) -> String {
         let (gap, since) = self.longest_gap();
         format!(
-            "{} operations: {} committed, {} rejected, {} read, {} unknown; latency p50 {:.1} ms, p99 {:.1} ms; longest gap {} at {}",
-            self.samples.len(),
+            "{}: {} committed, {} rejected, {} read, {} unknown; latency p50 {:.1} ms, p99 {:.1} ms; longest gap {} at {}",
+            count(self.samples.len(), "operation"),
             self.count(End::Committed),
             self.count(End::Rejected),
             self.count(End::Read),
@@ -260,8 +261,8 @@ impl fmt::Display for Report {
             let median = dips[dips.len() / 2];
             writeln!(
                 f,
-                "{} faults; time without a response after one: p50 {}, max {}",
-                dips.len(),
+                "{}; time without a response after one: p50 {}, max {}",
+                count(dips.len(), "fault"),
                 shown(median),
                 shown(longest)
             )?;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
 use drachma::local::{LocalCluster, LocalOptions, data};
+use drachma_admin::count;
 use drachma_bench::http::Site;
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
@@ -43,7 +44,10 @@ impl Sequels {
         let backup = local.data().join("last-backup");
         run(command(local, &["backup"]).arg(&backup))?;
         self.restore(local, &backup, "a restore").await?;
-        Ok(format!("the reports of {} closed periods are the same after moves and a restore", self.closed.count()))
+        Ok(format!(
+            "the reports of {} are the same after moves and a restore",
+            count(self.closed.count(), "closed period")
+        ))
     }
 
     /// Recovers from the loss of all but one disk of the last group. The nodes have stopped, and never start again.
@@ -53,12 +57,13 @@ impl Sequels {
         survivors.retain(|node| self.groups.last().is_none_or(|last| !last.voters.contains(node)));
         survivors
             .extend(self.groups.iter().filter_map(|fact| fact.voters.iter().copied().find(|it| has_state(fact, it))));
-        let (salvage, mut collect) = (local.data().join("salvage"), command(local, &["recover", "collect", "--yes"]));
+        let (salvage, mut collect) =
+            (local.data().join("salvage"), command(local, &["backup", "recover", "collect", "--yes"]));
         for node in survivors {
             collect.arg("--data").arg(data::directory(local.data(), node));
         }
         run(collect.arg(&salvage))?;
-        run(command(local, &["recover", "merge", "--yes"]).arg(&salvage))?;
+        run(command(local, &["backup", "recover", "merge", "--yes"]).arg(&salvage))?;
         self.restore(local, &salvage.join("backup"), "a recovery").await?;
         Ok("they are the same after the loss of a majority".to_owned())
     }
@@ -66,9 +71,9 @@ impl Sequels {
     async fn restore(&mut self, old: &LocalCluster, backup: &Path, after: &str) -> Result<(), String> {
         let [shape, config, directory] = ["shape.toml", "toml", "data"].map(|it| backup.with_extension(it));
         std::fs::write(&shape, SHAPE).map_err(|error| format!("{}: {error}", shape.display()))?;
-        run(command_with(old, &shape, &["restore"]).arg(backup).arg("--prepare").arg(&config))?;
+        run(command_with(old, &shape, &["backup", "restore"]).arg(backup).arg("--prepare").arg(&config))?;
         let new = start(&config, &directory).await.map_err(|failure| format!("no cluster for {after}: {failure}"))?;
-        run(command(&new, &["restore"]).arg(backup))?;
+        run(command(&new, &["backup", "restore"]).arg(backup))?;
         self.compare(&new, after).await
     }
 

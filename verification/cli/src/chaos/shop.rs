@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
+use drachma_admin::count;
 use drachma_bench::http::{LEDGER, LEDGER_NUMBER, Response, Site, account, amount};
 use drachma_client::{Recorder, Recording, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
@@ -184,7 +185,7 @@ impl Shop {
             }
         });
         if ended.await.is_err() {
-            return Verdict::of("http", Err(format!("{} clients still have no final answer", self.clients.len())));
+            return Verdict::of("http", Err(format!("{} got no final answer", count(self.clients.len(), "client"))));
         }
         let books = self.reader.books();
         match books.judge() {
@@ -192,11 +193,13 @@ impl Shop {
                 checker: "http",
                 state: if races > 0 && capped > 0 { State::Good } else { State::Undecided },
                 text: format!(
-                    "{} keys have one outcome each, with {races} races of bodies and {} cancels; {capped} races of refunds were \
-                     capped; {} holds ended once",
+                    "{} keys have one outcome each, with {} of bodies and {}; {} of refunds \
+                     capped; {} ended once",
                     books.answers.len(),
-                    books.cancels.len(),
-                    books.holds.len()
+                    count(races, "race"),
+                    count(books.cancels.len(), "cancel"),
+                    count(capped, "race"),
+                    count(books.holds.len(), "hold")
                 ),
             },
             Err(flaw) => Verdict::of("http", Err(flaw)),

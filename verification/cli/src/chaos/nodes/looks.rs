@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use super::rules::What;
 use super::{Effect, Later, Nodes, disks, rules};
-use drachma::exit::{Exit, Failure};
+use drachma::cli::exit::{Exit, Failure};
 
 impl Nodes {
     /// Carries out what is due, and checks the nodes.

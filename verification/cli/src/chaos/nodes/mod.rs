@@ -33,9 +33,9 @@ use rules::{Rule, What};
 use super::effects::Effect;
 use super::growth::Growth;
 use super::leaders::Leaders;
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
+use drachma::cli::output::list;
 use drachma::local::{LocalCluster, data};
-use drachma::output::list;
 
 /// Timeout of a leadership transfer, and of an order to move a shard.
 const MOVES: Duration = Duration::from_secs(2);
