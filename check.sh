@@ -45,7 +45,7 @@ case ${1:-gate} in
   gate) gate ;;
   full)
     gate
-    run_steps timed slow-tests generated scenarios disks rot release upgrade containers packages kubernetes compare life
+    run_steps timed slow-tests generated scenarios disks rot release upgrade containers packages kubernetes life
     run_steps cost flood memory fuzzers many-seeds large-models random-tests planted
     ;;
   *) run_steps "$@" ;;

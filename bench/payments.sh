@@ -71,7 +71,7 @@ start_cluster() {
     printf '[[node]]\nid = "n%d"\n' 1 2 3
     printf '[[group]]\nid = "g%d"\nnodes = ["n1", "n2", "n3"]\n' $(seq "$GROUP_COUNT")
   } >cluster.toml
-  if [ -n "${HTTP_THREADS:-}" ] && [[ $("$drachma" version) != *0.2.0* ]]; then
+  if [ -n "${HTTP_THREADS:-}" ] && [[ $("$drachma" --version) != *0.2.0* ]]; then
     printf '[http]\nthreads = %d\n' "$HTTP_THREADS" >>cluster.toml
   fi
   "$drachma" up --detach >/dev/null
@@ -107,7 +107,7 @@ time_payments() { # WHO
   record "$1" nodes-cpu-us "$(awk '{ sum += $1 } END { printf "%.1f", sum }' spent)"
   record "$1" busiest-thread-us "$(awk 'END { printf "%.1f", $1 }' spent)"
   [ "$mode" != batches ] || record "$1" history-bytes $(($(du -sb data/n1/history | cut -f 1) / paid))
-  "$drachma" audit >audit.log || { cat audit.log >&2; exit 1; }
+  "$drachma" cluster audit >audit.log || { cat audit.log >&2; exit 1; }
 }
 
 count_instructions() { # WHO

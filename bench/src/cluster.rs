@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use drachma::commands;
-use drachma::exit::Failure;
-use drachma::globals::Globals;
+use drachma::cli;
+use drachma::cli::exit::Failure;
+use drachma::cli::globals::Globals;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::Opening;
 use drachma_bench::http::Site;
@@ -33,7 +33,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node may take to report its state.
 const ANSWER: Duration = Duration::from_secs(20);
 /// The initial balance of an account in a new cluster: more than any run spends.
-pub(crate) const BALANCE: u64 = 1_000_000_000_000_000;
+const BALANCE: u64 = 1_000_000_000_000_000;
 
 /// The environment variable that names another build for the nodes, with the same formats.
 const OTHER_NODE: &str = "DRACHMA_BENCH_NODE";
@@ -72,11 +72,11 @@ impl Cluster {
         }
         let globals =
             Globals { config: options.config.clone(), identity: options.identity.clone(), ..Globals::default() };
-        let settings = commands::present(&globals, &commands::settings(&globals)?);
+        let settings = cli::present(&globals, &cli::settings(&globals)?);
         Ok(Cluster {
             local: None,
             endpoints: if options.endpoints.is_empty() { settings.seeds(None) } else { options.endpoints.clone() },
-            identity: commands::identity(&globals, &settings),
+            identity: cli::identity(&globals, &settings),
             deadline: options.deadline,
             _detached: None,
             _directory: None,
@@ -209,17 +209,6 @@ impl Cluster {
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 
-    /// Starts further nodes, which join without any group.
-    ///
-    /// # Errors
-    /// If they do not start.
-    pub(crate) async fn add_nodes(&mut self, nodes: impl Iterator<Item = NodeId>) -> Result<(), Failure> {
-        let local = self.local()?;
-        local.add_nodes(&nodes.collect::<Vec<_>>(), START).await?;
-        self.endpoints = local.endpoints();
-        Ok(())
-    }
-
     /// Kills a node.
     ///
     /// # Errors
@@ -236,29 +225,17 @@ impl Cluster {
         Ok(self.local()?.start(node)?)
     }
 
-    /// Waits until nodes have applied what their leaders have chosen, as `drachma start` does.
+    /// Waits until a node has applied what its leaders have chosen.
     ///
     /// # Errors
-    /// If one does not start, or takes too long.
-    pub(crate) async fn wait_caught_up(&mut self, nodes: &[NodeId]) -> Result<(), Failure> {
+    /// If it does not start, or takes too long.
+    pub(crate) async fn wait_caught_up(&mut self, node: NodeId) -> Result<(), Failure> {
         let local = self.local()?;
-        for node in nodes {
-            local.wait_ready(*node, CATCH_UP).await?;
-        }
-        for node in nodes {
-            if !local.wait_caught_up(*node, CATCH_UP).await {
-                return Err(Failure::unavailable(format!("{node} has not caught up")));
-            }
+        local.wait_ready(node, CATCH_UP).await?;
+        if !local.wait_caught_up(node, CATCH_UP).await {
+            return Err(Failure::unavailable(format!("{node} has not caught up")));
         }
         Ok(())
-    }
-
-    /// Runs an operator's command, such as `member replace n3 n4`, and returns its remarks and its output.
-    ///
-    /// # Errors
-    /// If it fails.
-    pub(crate) async fn command(&mut self, words: &str) -> Result<String, Failure> {
-        output(words, self.spawn(words, &[])?).await
     }
 
     /// Starts an operator's command, with paths after its words. Dropping the process kills it.
@@ -331,7 +308,7 @@ pub(crate) fn configuration(groups: u64, replicas: u64, accounts: u64, placement
 
 /// Whether the path is on a file system in memory, where a sync costs nothing, so that the results mean nothing for a
 /// real cluster.
-pub(crate) fn lies_in_memory(path: &Path) -> bool {
+fn lies_in_memory(path: &Path) -> bool {
     const TMPFS: u64 = 0x0102_1994;
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type as u64 == TMPFS)
 }

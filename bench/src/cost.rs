@@ -57,11 +57,6 @@ impl Cost {
     pub(crate) fn of_nodes(&self, nodes: impl Iterator<Item = NodeId>) -> f64 {
         nodes.filter_map(|node| self.processes.get(&node.to_string())).map(|cost| cost.user_us + cost.system_us).sum()
     }
-
-    /// The CPU time without that of the load generator, in microseconds.
-    pub(crate) fn of_all_nodes(&self) -> f64 {
-        self.cpu_us - self.processes.get(CLIENT).map_or(0.0, |cost| cost.user_us + cost.system_us)
-    }
 }
 
 /// The part of a process in [`Cost`].
@@ -117,12 +112,6 @@ impl Spent {
     /// The processes of the nodes on this machine.
     pub(crate) fn node_processes(&self) -> impl Iterator<Item = u32> {
         self.nodes.values().filter_map(|node| node.process)
-    }
-
-    /// The present resident memory of the nodes on this machine, in bytes.
-    pub(crate) fn resident(&self) -> u64 {
-        let status = |process| std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-        self.node_processes().map(|process| line(&status(process), "VmRSS:") * 1024).sum()
     }
 
     /// The highest peak resident memory among the nodes on this machine, in bytes.

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
 use drachma::local::LocalCluster;
 use drachma_tls::Token;
 use serde_json::{Value, json};
@@ -152,14 +152,12 @@ impl Connection {
     /// # Errors
     /// Unless it commits.
     pub async fn pay(&mut self, key: &str, from: u64, to: u64, cents: u64) -> io::Result<()> {
-        self.succeed("POST", "/v1/transactions", Some(key), &format!("{{{}}}", transfers(from, to, cents)))
-            .await
-            .map(drop)
+        let body = format!(
+            r#"{{"transfers":[{{"ledger":"{LEDGER}","from":"{}","to":"{}","amount":"{}"}}]}}"#,
+            account(from),
+            account(to),
+            amount(cents)
+        );
+        self.succeed("POST", "/v1/transactions", Some(key), &body).await.map(drop)
     }
-}
-
-/// The member `transfers` of a payment from one [account] to another.
-pub fn transfers(from: u64, to: u64, cents: u64) -> String {
-    let (from, to, amount) = (account(from), account(to), amount(cents));
-    format!(r#""transfers":[{{"ledger":"{LEDGER}","from":"{from}","to":"{to}","amount":"{amount}"}}]"#)
 }

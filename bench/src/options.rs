@@ -37,49 +37,16 @@ pub(crate) enum Command {
     Run(Box<Options>),
     /// Compare results on a web page
     Page(PageOptions),
-    /// Measure throughput and latency of many kinds of raw transfers, and print them as tables
-    Figures(experiments::figures::FiguresOptions),
     /// Cap each node at a share of a core, and measure capacity against groups
     Scale(experiments::scale::ScaleOptions),
-    /// Measure named payments over HTTP beside raw transfers
-    Http(experiments::payments::HttpOptions),
-    /// Measure a node's memory while named payments and ended holds accumulate
-    Memory(experiments::payments::MemoryOptions),
-    /// Measure a node's memory per account while it writes snapshots under load
+    /// Measure a node's memory per account while it writes snapshots under load, and the time of its restart
     Large(experiments::large::LargeOptions),
-    /// Measure how long a node with a long log takes to restart
-    Restart(experiments::large::RestartOptions),
-    /// Move large shards under load, and measure the impact on clients
-    Move(experiments::moves::MoveOptions),
-    /// Move half of a group's shards away and back, and measure the disk space
-    Reclaim(experiments::reclaim::ReclaimOptions),
-    /// Damage one page of a leader's history, and measure the pause and the bytes of its repair
-    Repair(experiments::repair::RepairOptions),
     /// Send the costliest requests that the limits allow as one user, and time the transfers of another
     Costly(experiments::costly::CostlyOptions),
-    /// Replace nodes under load, and measure the impact on clients
-    Replace(experiments::growth::GrowthOptions),
-    /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts
-    Grow(experiments::growth::GrowthOptions),
     /// Upgrade nine nodes to another build under load, go back, upgrade again and finish
     Upgrade(experiments::upgrade::UpgradeOptions),
-    /// Skew the load, and measure how automatic balancing spreads it
-    Balance(experiments::balance::BalanceOptions),
-    /// Plan account moves for generated workloads, without a cluster, and show the gain and the time
-    Plan(experiments::reshard::PlanOptions),
-    /// Plan and apply account moves under load, and measure the gain and the impact on clients
-    Reshard(experiments::reshard::ReshardOptions),
     /// Measure the change stream, and the backup, verification and restore of a large cluster
     Stream(experiments::stream::StreamOptions),
-    /// Measure reports on a large ledger, and their impact on payments
-    Report(experiments::books::ReportOptions),
-    /// Measure searches, lists and events among many named payments
-    Search(experiments::books::SearchOptions),
-    /// Measure freezes of a busy account and closings of periods, and their impact on payments
-    Controls(experiments::controls::ControlsOptions),
-    /// Compare Drachma with etcd and PostgreSQL, if they are installed
-    #[cfg(feature = "compare")]
-    Compare(experiments::compare::CompareOptions),
 }
 
 /// `drachma-bench page`.
@@ -230,7 +197,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(crate) html: Option<PathBuf>,
-    /// Record all requests and responses in this file, for `drachma verify`
+    /// Record all requests and responses in this file, for `drachma sim verify`
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(crate) history: Option<PathBuf>,
@@ -423,7 +390,6 @@ fn seconds<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
-    use drachma::cli::reference;
 
     use super::*;
 
@@ -433,14 +399,6 @@ mod tests {
             Command::Run(options) => options.each(),
             _ => Err("another command".to_owned()),
         }
-    }
-
-    #[test]
-    fn the_command_reference_is_current() {
-        let note = "\nThese commands run `drachma-bench`, which `cargo build --release --workspace` builds.\n";
-        // Only a build with its feature has `compare`.
-        let sections = reference::sections(Cli::command().bin_name("drachma bench"), |name| name != "compare");
-        reference::check("commands/bench.md", "Commands: Benchmarks", &(note.to_owned() + &sections));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::Range;
 
-use drachma::exit::{Exit, Failure, Outcome};
+use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma_admin::audit::Verdict;
 use drachma_trace::escaped;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};

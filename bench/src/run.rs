@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use drachma::exit::{Exit, Failure, Outcome};
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::progress::Progress;
 use drachma::id;
-use drachma::progress::Progress;
 use drachma_admin::audit::{self, SETTLE};
 use drachma_bench::play::Stage;
 use drachma_client::{Client, Recorder};
@@ -83,9 +83,9 @@ async fn all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<Meas
         let seed = seed + number as u64;
         let measuring = Measuring { cluster: &cluster, client: &client, history: history.as_ref(), seed };
         let measured = measuring.run(name, options).await?;
-        drachma::output::line(measured.text())?;
+        drachma::cli::output::line(measured.text())?;
         if measured.stats.counts.unknown > 0 {
-            drachma::output::remark(
+            drachma::cli::output::remark(
                 "hint: some requests timed out. If the cluster is overloaded, lower --batch or --clients, or raise --deadline",
             );
         }

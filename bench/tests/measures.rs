@@ -179,21 +179,6 @@ fn a_cluster_that_goes_away_leaves_a_report_with_the_gap_in_it() {
     assert_eq!(result["audit"]["verdict"], "incomplete");
 }
 
-#[test]
-fn the_planner_the_application_of_its_plan_and_backups_are_measured() {
-    for (line, part) in [
-        ("plan communities", "communities"),
-        ("reshard --communities 6 --replicas 1 --clients 4 --duration 1s", "applying"),
-        (
-            "stream --groups 2 --replicas 1 --shards 256 --accounts 100 --transfers 5000 --clients 4 --rate 200 --duration 300ms",
-            "restored",
-        ),
-    ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(line.split(' ')).output().unwrap();
-        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");
-    }
-}
-
 /// Runs `scale` briefly. Returns its output, or `None` if this user cannot create cgroups.
 fn scale(line: &str) -> Option<String> {
     let brief = "--groups 2 --rounds 1 --quota 50 --clients 2 --accounts 200 --warmup 100ms --duration 400ms";
@@ -242,31 +227,31 @@ fn capped_groups_are_measured_in_parts_and_drawn() {
     let draw = ["scale", "--rounds", "0", "--results", &results, "--svg", &svg];
     assert!(Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(draw).output().unwrap().status.success());
     assert!(std::fs::read_to_string(svg).unwrap().contains("Local partners"));
-    assert!(scale("singles --partners random --overload").unwrap().contains("of 1 overloaded runs collapsed"));
+    assert!(scale("singles --partners random --overload").unwrap().contains("of 1 overloaded run collapsed"));
 }
 
-#[test]
-#[ignore = "slow: ./check.sh slow-tests"]
-fn reports_searches_and_controls_are_measured() {
-    for (line, part) in [
-        ("report --groups 2 --accounts 100 --transfers 2000 --clients 1 --duration 50ms", "on read-only members"),
-        ("search --payments 1000", "279 events"),
-        ("controls --groups 2 --replicas 1 --clients 2 --duration 300ms", "payments during closings"),
-    ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(line.split(' ')).output().unwrap();
-        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");
-    }
-}
-
-#[test]
-fn the_memory_during_a_snapshot_and_restarts_are_measured() {
+/// Runs an experiment, which must succeed, and returns its output.
+fn experiment(line: &str) -> String {
     let binary = env!("CARGO_BIN_EXE_drachma-bench");
-    for (line, part) in [
-        ("large --accounts 1000 --transfers 40000 --snapshot-every 1 --replicas 1", "peak with snapshots"),
-        ("restart --accounts 100 --transfers 20000 --rounds 1", "median"),
-        ("restart --accounts 100 --transfers 20000 --rounds 1 --all", "median"),
-    ] {
-        let output = Command::new(binary).args(line.split(' ')).env("DRACHMA_BENCH_NODE", binary).output().unwrap();
-        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");
+    let output = Command::new(binary).args(line.split(' ')).env("DRACHMA_BENCH_NODE", binary).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn backups_and_a_restore_are_measured() {
+    let output = experiment(
+        "stream --groups 2 --replicas 1 --shards 256 --accounts 100 --transfers 5000 --clients 4 --rate 200 \
+         --duration 300ms",
+    );
+    assert!(output.contains("restored"), "{output}");
+}
+
+#[test]
+fn the_memory_during_a_snapshot_and_a_restart_are_measured() {
+    for replicas in [1, 3] {
+        let output =
+            experiment(&format!("large --accounts 1000 --transfers 40000 --snapshot-every 1 --replicas {replicas}"));
+        assert!(output.contains("peak with snapshots") && output.contains("restart after a kill"), "{output}");
     }
 }

@@ -42,7 +42,7 @@ impl Rig {
 
     /// The members of g1.
     fn roles(&self) -> String {
-        let all = self.columns("member list", &["group", "node", "role"]);
+        let all = self.columns("group member list", &["group", "node", "role"]);
         all.split(", ").filter_map(|row| row.strip_prefix("g1 ")).collect::<Vec<_>>().join(", ")
     }
 
@@ -81,15 +81,15 @@ fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
     let load = patient(&mut rig);
     load.wait_committed(300);
     rig.await_leadership(NodeId(1));
-    rig.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
+    rig.expect(0, "group member replace n1 n4 --dry-run", "nothing has changed");
     assert!(!rig.roles().contains("n4"));
-    assert_eq!(rig.columns("member replace n1 n4", &["group", "result"]), "g0 changed, g1 changed, g2 changed");
-    rig.expect(0, "member replace n1 n4", "Nothing to do");
+    assert_eq!(rig.columns("group member replace n1 n4", &["group", "result"]), "g0 changed, g1 changed, g2 changed");
+    rig.expect(0, "group member replace n1 n4", "Nothing to do");
     rig.says(0, "node remove n1");
 
     load.wait_committed(100);
     rig.cluster.kill(NodeId(2)).unwrap();
-    rig.await_words("status", "`drachma member replace n2 n5`");
+    rig.await_words("status", "`drachma group member replace n2 n5`");
     assert_eq!(rig.columns("node drain n2", &["group", "add", "remove"]), "g0 [n5] [n2], g1 [n5] [n2], g2 [n5] [n2]");
     assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 3, g2 3");
     assert_eq!(rig.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
@@ -108,7 +108,7 @@ fn g39_a_replaced_node_that_comes_back_has_no_say() {
     let load = patient(&mut rig);
     load.wait_committed(100);
     rig.cluster.kill(NodeId(3)).unwrap();
-    rig.says(0, "member replace n3 n4");
+    rig.says(0, "group member replace n3 n4");
     rig.cluster.start(NodeId(3)).unwrap();
     rig.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
     let end = Instant::now() + PATIENCE;
@@ -117,7 +117,7 @@ fn g39_a_replaced_node_that_comes_back_has_no_say() {
     }
     assert_eq!(rig.roles(), "n1 voter, n2 voter, n4 voter");
     // Under its old name, it is a new replica (hazard G35).
-    rig.says(0, "member replace n1 n3");
+    rig.says(0, "group member replace n1 n3");
     rig.finish(load, 3);
 }
 
@@ -149,7 +149,7 @@ fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
     rig.cluster.start(n3).unwrap();
     rig.runtime.block_on(rig.cluster.wait_ready(n3, PATIENCE)).unwrap();
     // A leader that heard the copy before it was refused has dismissed n3 as an old disk. Otherwise this changes nothing.
-    rig.until("n3 votes", || rig.cli(&["member", "replace-disk", "n3", "--timeout", "30s"]).status.success());
+    rig.until("n3 votes", || rig.cli(&["group", "member", "replace-disk", "n3", "--timeout", "30s"]).status.success());
     rig.cluster.kill(NodeId(1)).unwrap();
     load.wait_committed(100);
     rig.cluster.start(NodeId(1)).unwrap();
@@ -175,11 +175,11 @@ fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
         let path = rig.cluster.data().join("n4.log");
         let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
         let before = count();
-        rig.says(0, &format!("member replace {order} --detach"));
+        rig.says(0, &format!("group member replace {order} --detach"));
         rig.until(step, || count() > before);
         rig.cluster.kill(NodeId(4)).unwrap();
         rig.start_all();
-        rig.says(0, &format!("member replace {order}"));
+        rig.says(0, &format!("group member replace {order}"));
     }
     assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
     rig.finish(load, 3);
@@ -204,14 +204,17 @@ fn a_group_is_relocated_under_load_and_survives_a_restart() {
 fn a_read_only_member_serves_reads_and_can_become_a_voter() {
     let mut rig = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
     rig.says(0, "transfer 1 2 7");
-    rig.says(0, "member add g1 n2 --read-only");
+    let report = || rig.says(0, "ledger report --ledger 1 --by code");
+    let from_voter = report();
+    rig.says(0, "group member add g1 n2 --read-only");
+    assert_eq!(report(), from_voter, "the read-only member now computes the same report");
     assert_eq!(rig.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
     rig.expect(2, "leader move g1 n2", "never leads");
-    assert_eq!(rig.columns("audit", &["verdict", "replicas"]), "clean 2");
+    assert_eq!(rig.columns("cluster audit", &["verdict", "replicas"]), "clean 2");
 
     rig.cluster.kill(NodeId(1)).unwrap();
     rig.expect(0, "balance 2 --level any", "1007");
-    rig.expect(3, "member list", "g1 has no leader");
+    rig.expect(3, "group member list", "g1 has no leader");
     rig.cluster.start(NodeId(1)).unwrap();
     rig.await_leader(G1, None);
 
@@ -264,10 +267,20 @@ fn groups_are_added_and_removed_under_load() {
     rig.expect(1, "group add g1 n1", "never used again");
     rig.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
     rig.finish(load, 3);
-    assert_eq!(rig.says(0, "account list --output json").matches('{').count(), 9000);
-    ["status", "leader", "ping", "in-doubt", "performance", "db", "log g3 --limit 5", "committed g3", "shard list"]
-        .into_iter()
-        .for_each(|line| drop(rig.says(0, line)));
+    assert_eq!(rig.says(0, "account list --ledger 1 --output json").matches('{').count(), 9000);
+    [
+        "status",
+        "leader",
+        "node ping",
+        "txn in-doubt",
+        "performance",
+        "db",
+        "log g3 --limit 5",
+        "log committed g3",
+        "shard list",
+    ]
+    .into_iter()
+    .for_each(|line| drop(rig.says(0, line)));
 }
 
 #[test]
@@ -278,16 +291,16 @@ fn bad_orders_are_refused_and_change_nothing() {
     let shape = |rig: &Rig| rig.roles() + &rig.columns("node list", &["node", "state", "groups"]);
     let before = shape(&rig);
     for (status, line, part) in [
-        (2, "member add g9 n4", "there is no group g9"),
-        (2, "member add g1 n77", "there is no node n77"),
-        (2, "member replace n1 n1", "n1 is named twice"),
-        (1, "member add g1 n4", "even number of voters"),
-        (1, "member add g1 n2 --read-only", "n2 already has the role voter"),
-        (1, "member remove g1 n1 n2", "too few of its remaining voters are up"),
-        (1, "member remove g1 n1 n2 n3", "too few full replicas"),
-        (1, "member remove g1 n3 n4", "n4 is not a member of g1"),
-        (1, "member replace n3 n2", "n2 already has a replica of g1"),
-        (3, "member replace n3 n5", "n5 does not respond"),
+        (2, "group member add g9 n4", "there is no group g9"),
+        (2, "group member add g1 n77", "there is no node n77"),
+        (2, "group member replace n1 n1", "n1 is named twice"),
+        (1, "group member add g1 n4", "even number of voters"),
+        (1, "group member add g1 n2 --read-only", "n2 already has the role voter"),
+        (1, "group member remove g1 n1 n2", "too few of its remaining voters are up"),
+        (1, "group member remove g1 n1 n2 n3", "too few full replicas"),
+        (1, "group member remove g1 n3 n4", "n4 is not a member of g1"),
+        (1, "group member replace n3 n2", "n2 already has a replica of g1"),
+        (3, "group member replace n3 n5", "n5 does not respond"),
         (1, "node drain n2 n3", "g1 would be left short"),
         (1, "node drain n3 --to n5", "g1 would be left short"),
         (1, "node remove n4 n3", "n3 has a replica of g1"),
@@ -320,10 +333,10 @@ fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
     rig.await_words("status", "adding n4, removing n3");
     assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
     rig.expect(3, "performance", "g1: n4 is a learner");
-    assert_eq!(rig.columns("audit", &["verdict", "replicas"]), "clean 3");
-    rig.expect(1, "member replace n3 n5", "g1 is already adding n4, removing n3");
-    rig.expect(0, "member cancel g1", "cancelled");
+    assert_eq!(rig.columns("cluster audit", &["verdict", "replicas"]), "clean 3");
+    rig.expect(1, "group member replace n3 n5", "g1 is already adding n4, removing n3");
+    rig.expect(0, "group member cancel g1", "cancelled");
     assert_eq!(order(&rig), MembersResult::Outdated);
     assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
-    rig.expect(0, "member cancel g1", "Nothing to do");
+    rig.expect(0, "group member cancel g1", "Nothing to do");
 }

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use drachma::exit::{Failure, Outcome};
-use drachma::output::line;
+use drachma::cli::exit::{Failure, Outcome};
+use drachma::cli::output::line;
 use drachma_client::{Client, Options as Reach, Status};
 use drachma_config::TlsMode;
 use drachma_formats::units;

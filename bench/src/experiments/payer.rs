@@ -1,19 +1,16 @@
 //! A client that sends one kind of payment, raw or named, in the binary protocol or over HTTP.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use drachma::exit::Failure;
-use drachma_bench::http::{Connection, LEDGER, LEDGER_NUMBER, Site, account, transfers};
-use drachma_client::books::{AccountName, Action, Amounts, Books, Hold, Leg, Payment, TxnName};
+use drachma::cli::exit::Failure;
+use drachma_bench::http::{Connection, LEDGER, LEDGER_NUMBER, Site, account};
+use drachma_client::books::{AccountName, Books, Leg, Payment, TxnName};
 use drachma_client::{Answer, Status, Transfer};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::Pend;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 
-/// The payments in a batch of named ones.
-pub(crate) const NAMED_BATCH: u64 = 1_000;
 /// The transfers in a batch of raw ones.
 const RAW_BATCH: u64 = 2_000;
 /// The timeout of a raw hold: longer than a measurement, so that none expires during it.
@@ -32,14 +29,8 @@ pub(crate) enum Work {
     RawHold,
     /// One named payment, in the binary protocol.
     Named(Home),
-    /// A batch of them.
-    NamedBatch,
-    /// A batch of named holds, and one that captures them by name.
-    NamedHolds,
     /// `POST /transactions`, on a connection of its own.
     Http(Home),
-    /// `POST /batch`, likewise.
-    HttpBatch,
 }
 
 /// Where the outcome of a name is recorded.
@@ -96,7 +87,7 @@ impl Payer {
         books: &Books,
         (site, turn): (Option<&Site>, u64),
     ) -> Result<Payer, Failure> {
-        let http = match site.filter(|_| matches!(work, Work::Http(_) | Work::HttpBatch)) {
+        let http = match site.filter(|_| matches!(work, Work::Http(_))) {
             Some(site) => Some(site.connect(turn).await?),
             None => None,
         };
@@ -138,13 +129,11 @@ impl Payer {
                 self.again += u64::from(receipt.replayed);
                 Ok(1)
             }
-            Work::NamedBatch | Work::NamedHolds => Box::pin(self.named_batch()).await.map(|()| NAMED_BATCH),
             Work::Http(home) => {
                 let [from, to] = (self.draw)(&mut self.rng);
                 let name = self.name(home, from)?;
                 Box::pin(self.connection().pay(name.as_str(), from, to, 1)).await.map_err(Failure::failed).map(|()| 1)
             }
-            Work::HttpBatch => Box::pin(self.http_batch()).await.map(|()| NAMED_BATCH),
         }
     }
 
@@ -183,45 +172,7 @@ impl Payer {
     fn payment(&mut self, home: Home) -> Result<(TxnName, Payment), Failure> {
         let [from, to] = (self.draw)(&mut self.rng);
         let leg = Leg::parse(LEDGER, &account(from), &account(to), "0.01").map_err(Failure::failed)?;
-        let hold = (self.work == Work::NamedHolds).then_some(Hold::Forever);
-        Ok((self.name(home, from)?, Payment { hold, ..Payment::of([leg]) }))
-    }
-
-    async fn named_batch(&mut self) -> Result<(), Failure> {
-        let payments = (0..NAMED_BATCH).map(|_| self.payment(Home::Hash)).collect::<Result<Vec<_>, _>>()?;
-        self.pay_all(&payments).await?;
-        if self.work == Work::NamedHolds {
-            let mut captures = Vec::with_capacity(payments.len());
-            for (of, _) in payments {
-                captures
-                    .push((self.name(Home::Hash, 0)?, Payment::from(Action::Capture { of, amounts: Amounts::Full })));
-            }
-            self.pay_all(&captures).await?;
-        }
-        Ok(())
-    }
-
-    async fn pay_all(&self, payments: &[(TxnName, Payment)]) -> Result<(), Failure> {
-        match self.books.pay_all(payments, Some(Duration::from_secs(60))).await.into_iter().find_map(Result::err) {
-            Some(error) => Err(Failure::failed(format!("a payment has not committed: {error:?}"))),
-            None => Ok(()),
-        }
-    }
-
-    async fn http_batch(&mut self) -> Result<(), Failure> {
-        let item = |_| {
-            let [from, to] = (self.draw)(&mut self.rng);
-            format!(r#"{{"id":"{:032x}",{}}}"#, self.rng.next_u128(), transfers(from, to, 1))
-        };
-        let items: Vec<String> = (0..NAMED_BATCH).map(item).collect();
-        let body = format!(r#"{{"transactions":[{}]}}"#, items.join(","));
-        for _ in 0..5 {
-            let done = self.connection().succeed("POST", "/v1/batch", None, &body).await.map_err(Failure::failed)?;
-            if done.contains(&format!(r#""committed":{NAMED_BATCH},"#)) {
-                return Ok(());
-            }
-        }
-        Err(Failure::failed("not all payments of a batch have committed"))
+        Ok((self.name(home, from)?, Payment::of([leg])))
     }
 
     fn connection(&mut self) -> &mut Connection {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, Parser};
-use drachma::exit::{Exit, Failure, Outcome};
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::output::line;
 use drachma::local::temporary_directory;
-use drachma::output::line;
 use drachma_admin::audit::{self, SETTLE, Verdict};
 use drachma_backup::Backup;
 use drachma_bench::play::{Kind, Stage};
@@ -22,7 +22,7 @@ use hdrhistogram::Histogram;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::figures::spread;
+use super::spread::spread;
 use super::transfers::{HEADER, row};
 use crate::clients::{Clients, play};
 use crate::cluster::{Cluster, configuration, output};
@@ -38,7 +38,7 @@ const LOOK_AT_BACKUP: Duration = Duration::from_millis(250);
 const ANSWER: Duration = Duration::from_secs(60);
 
 /// The steps that two builds are compared by, as their lines begin.
-const COMPARED: [&str; 5] = ["catching up", "backup", "backup verify", "restore --prepare", "restore"];
+const COMPARED: [&str; 5] = ["catching up", "backup", "backup verify", "backup restore --prepare", "backup restore"];
 
 /// The options of `drachma-bench stream`.
 #[derive(Args, Clone, Debug)]
@@ -170,7 +170,7 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let changes = bench.catch_up("catching up").await?;
     bench.command("backup", &[&full]).await?;
     bench.command("backup verify", &[&full]).await?;
-    bench.command("restore --prepare", &[&config, &full]).await?;
+    bench.command("backup restore --prepare", &[&config, &full]).await?;
 
     let mut rate = None;
     for name in ["clients at full capacity", "clients at half of it"] {
@@ -194,7 +194,7 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let mut cluster = Cluster::of(&std::fs::read_to_string(config)?, data("restored"), TlsMode::Off).await?;
     let client = cluster.connect().await?;
     let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
-    bench.command("restore", &[&full]).await?;
+    bench.command("backup restore", &[&full]).await?;
     let is_whole = bench.catch_up("catching up, restored").await? == changes;
     let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE).await;
     audit.findings.iter().try_for_each(line)?;
@@ -323,7 +323,7 @@ async fn finish(name: &str, mut clients: Clients) -> Result<u64, Failure> {
     let stats = clients.into_stats().await;
     match stats.counts.all() - stats.counts.committed {
         0 => latencies(name, &stats.of_kind(Kind::Transfer), stats.wall()),
-        failed => Err(Failure::failed(format!("{name}: {failed} transfers failed"))),
+        failed => Err(Failure::failed(format!("{name}: {} failed", drachma_admin::count(failed, "transfer")))),
     }
 }
 
@@ -341,21 +341,22 @@ mod tests {
     fn output_with(restore: &str) -> String {
         format!(
             "catching up: 9 changes in 3.0 s, 3/s; CPU of the nodes 1.0 s, of this process 1.0 s\nbackup: 4.0 s, 1 MiB\n\
-             backup verify: 1.0 s, 1 MiB\nrestore --prepare: 2.0 s, 1 MiB\nbackup --follow: at most 6.4 s behind\n{restore}\n\
+             backup verify: 1.0 s, 1 MiB\nbackup restore --prepare: 2.0 s, 1 MiB\nbackup --follow: at most 6.4 s behind\n{restore}\n\
              catching up, restored: 9 changes in 7.0 s, 1/s"
         )
     }
 
     #[test]
     fn builds_are_compared_by_the_times_that_they_print() {
-        let outputs = |other| ["restore: 4.00 s, 1 MiB", other].map(|it| vec![output_with(it)]);
-        let table = comparison(&outputs("restore: 6.0 s, 1 MiB")).unwrap();
+        let outputs = |other| ["backup restore: 4.00 s, 1 MiB", other].map(|it| vec![output_with(it)]);
+        let table = comparison(&outputs("backup restore: 6.0 s, 1 MiB")).unwrap();
         let row = |step, figures: [f64; 3]| format!("| {step} | {} |", figures.map(|it| spread(vec![it])).join(" | "));
         assert!(
-            table.contains(&row("catching up", [3.0, 3.0, 1.0])) && table.ends_with(&row("restore", [4.0, 6.0, 1.5])),
+            table.contains(&row("catching up", [3.0, 3.0, 1.0]))
+                && table.ends_with(&row("backup restore", [4.0, 6.0, 1.5])),
             "{table}"
         );
-        assert!(comparison(&outputs("")).unwrap_err().contains("`restore`"));
+        assert!(comparison(&outputs("")).unwrap_err().contains("`backup restore`"));
     }
 
     #[test]

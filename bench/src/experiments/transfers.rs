@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use drachma::exit::{Exit, Outcome};
-use drachma::output::{line, remark};
+use drachma::cli::exit::{Exit, Outcome};
+use drachma::cli::output::{line, remark};
 use drachma_admin::audit::{self, SETTLE, Verdict};
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
@@ -15,7 +15,7 @@ use drachma_protocol::rng::Rng;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
-use super::payer::Payer;
+use super::payer::{Payer, pair};
 use crate::cluster::Cluster;
 use crate::stats::histogram;
 
@@ -28,35 +28,26 @@ const ANSWER: Duration = Duration::from_secs(20);
 
 /// Makes transfers with unique ids.
 struct Transfers {
-    /// Draws the debit and the credit account.
-    partners: Box<dyn FnMut() -> [AccountId; 2]>,
+    accounts: RangeInclusive<u64>,
+    rng: Rng,
     /// The number of transfers so far.
     last: u128,
     /// The difference between successive ids. It is odd, so they never repeat.
     stride: u128,
-    ledger: u32,
-}
-
-/// Draws two different accounts of a range.
-fn uniform(accounts: RangeInclusive<u64>) -> impl FnMut() -> [AccountId; 2] {
-    let (mut rng, count) = (Rng::new(*accounts.start()), accounts.end() - accounts.start() + 1);
-    move || {
-        let debit = rng.below(count);
-        let credit = (debit + 1 + rng.below(count - 1)) % count;
-        [debit, credit].map(|at| AccountId(u128::from(accounts.start() + at)))
-    }
 }
 
 impl Transfers {
     fn next(&mut self) -> Transfer {
-        let [debit, credit] = (self.partners)();
+        let first = *self.accounts.start();
+        let indexes = pair(&mut self.rng, self.accounts.end() - first + 1);
+        let [debit, credit] = indexes.map(|index| AccountId(u128::from(first + index)));
         self.last += 1;
         Transfer {
             id: TransferId(self.last.wrapping_mul(self.stride)),
             debit,
             credit,
             amount: 1,
-            ledger: self.ledger,
+            ledger: 1,
             code: 1,
             ..Transfer::default()
         }
@@ -72,7 +63,7 @@ pub(crate) struct Load {
     /// A sample of the acknowledged transfers, for the audit.
     acknowledged: Vec<Transfer>,
     /// Whether the clients shall stop.
-    pub(crate) is_over: bool,
+    is_over: bool,
 }
 
 pub(crate) type Shared = Rc<RefCell<Load>>;
@@ -80,13 +71,12 @@ pub(crate) type Shared = Rc<RefCell<Load>>;
 impl Load {
     /// A load with a set of clients for each range of accounts.
     pub(crate) fn new(ranges: impl IntoIterator<Item = RangeInclusive<u64>>) -> Load {
-        Load::of(ranges.into_iter().map(uniform))
-    }
-
-    /// A load with a set of clients for each way to draw the debit and the credit account.
-    pub(crate) fn of(sets: impl IntoIterator<Item = impl FnMut() -> [AccountId; 2] + 'static>) -> Load {
-        let transfers =
-            sets.into_iter().map(|partners| Transfers { partners: Box::new(partners), last: 0, stride: 1, ledger: 1 });
+        let transfers = ranges.into_iter().map(|accounts| Transfers {
+            rng: Rng::new(*accounts.start()),
+            accounts,
+            last: 0,
+            stride: 1,
+        });
         Load {
             transfers: transfers.collect(),
             latencies: Vec::new(),
@@ -102,12 +92,6 @@ impl Load {
         self
     }
 
-    /// Sets the ledger of all transfers. Otherwise it is 1.
-    pub(crate) fn in_ledger(mut self, ledger: u32) -> Load {
-        self.transfers.iter_mut().for_each(|set| set.ledger = ledger);
-        self
-    }
-
     /// Whether any transfer has failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed > 0
@@ -118,31 +102,14 @@ impl Load {
         self.is_over = true;
     }
 
-    /// The number of a set's answered transfers that began in a period.
-    pub(crate) fn count(&self, period: usize, set: usize) -> u64 {
-        self.latencies[period][set].len()
-    }
-
     /// The longest latency of all periods and sets.
     pub(crate) fn longest(&self) -> Duration {
         Duration::from_micros(self.latencies.iter().flatten().map(Histogram::max).max().unwrap_or(0))
     }
 
-    /// Their rate and latencies, in the columns of [`HEADER`].
+    /// The rate and latencies of a set in a period, in the columns of [`HEADER`].
     pub(crate) fn row(&self, period: usize, set: usize, length: Duration) -> String {
         row(&self.latencies[period][set], length)
-    }
-
-    /// The same for several periods together, each with its length.
-    pub(crate) fn row_of_all(&self, periods: &[(usize, Duration)], set: usize) -> String {
-        let mut all = histogram();
-        periods.iter().for_each(|(period, _)| all += &self.latencies[*period][set]);
-        row(&all, periods.iter().map(|(_, length)| *length).sum())
-    }
-
-    /// The number of the present period.
-    pub(crate) fn period(&self) -> usize {
-        self.latencies.len() - 1
     }
 
     /// Begins the next period; the first one has the number 0.
@@ -175,7 +142,7 @@ pub(crate) async fn singles(client: Client, set: usize, load: Shared) {
 }
 
 /// Sends one transfer of a set.
-pub(crate) async fn single(client: &Client, set: usize, load: &Shared) {
+async fn single(client: &Client, set: usize, load: &Shared) {
     let transfer = load.borrow_mut().transfers[set].next();
     let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
     let status = client.transfer(transfer, None).await.status;
@@ -205,7 +172,7 @@ pub(crate) async fn payments(mut payer: Payer, set: usize, load: Shared) {
 }
 
 /// Sends batches of a set until it has sent `until` transfers, or the load is over.
-pub(crate) async fn batches(client: Client, set: usize, until: u128, load: Shared) {
+async fn batches(client: Client, set: usize, until: u128, load: Shared) {
     while !load.borrow().is_over && load.borrow().transfers[set].last < until {
         let batch: Vec<Transfer> = {
             let transfers = &mut load.borrow_mut().transfers[set];
@@ -229,7 +196,7 @@ pub(crate) async fn verdict(operator: &Client, cluster: &Cluster, load: &Shared)
         let mut load = load.borrow_mut();
         (load.failed, std::mem::take(&mut load.acknowledged))
     };
-    line(format!("{failed} transfers failed"))?;
+    line(format!("{} failed", drachma_admin::count(failed, "transfer")))?;
     let audit = audit::audit(operator, cluster.opening(), acknowledged.into_iter(), SETTLE).await;
     audit.findings.iter().try_for_each(line)?;
     let is_clean = audit.verdict == Verdict::Clean;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
-use drachma::exit::{Exit, Failure, Outcome};
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::output::{line, remark};
 use drachma::local::LocalOptions;
-use drachma::output::{line, remark};
 use drachma_client::books::Books;
 use drachma_formats::units;
 use drachma_protocol::placement::map::ShardMap;
@@ -41,7 +41,7 @@ pub(crate) struct UpgradeOptions {
     old: PathBuf,
     /// A program that knows a higher format level
     new: PathBuf,
-    /// The new program has no higher level, so going back must also work after `upgrade finish`
+    /// The new program has no higher level, so going back must also work after `cluster upgrade finish`
     #[arg(long)]
     same_level: bool,
     /// Clients for each kind of payment: within a group, across groups, and named
@@ -146,15 +146,17 @@ fn draw(map: ShardMap, work: Work, is_local: Option<bool>) -> Draw {
 
 /// The old program runs the restarts, so it must also understand the new nodes.
 async fn execute(step: Step, cluster: &mut Cluster, old: &Path, new: &Path) -> Result<(), Failure> {
-    const RESTART: &str = "rolling-restart --wait 30s --binary";
+    const RESTART: &str = "cluster rolling-restart --wait 30s --binary";
     let child = match step {
         Step::Nothing => return Ok(()),
         Step::Upgrade => cluster.spawn_as(old, RESTART, &[new])?,
         Step::GoBack | Step::GoBackTooLate => cluster.spawn_as(old, RESTART, &[old])?,
-        Step::Finish => cluster.spawn_as(new, "upgrade finish", &[])?,
+        Step::Finish => cluster.spawn_as(new, "cluster upgrade finish", &[])?,
     };
-    match (step, output(if matches!(step, Step::Finish) { "upgrade finish" } else { RESTART }, child).await) {
-        (Step::GoBackTooLate, Ok(_)) => Err(Failure::failed("the old program still serves after `upgrade finish`")),
+    match (step, output(if matches!(step, Step::Finish) { "cluster upgrade finish" } else { RESTART }, child).await) {
+        (Step::GoBackTooLate, Ok(_)) => {
+            Err(Failure::failed("the old program still serves after `cluster upgrade finish`"))
+        }
         (Step::GoBackTooLate, Err(failure)) if failure.message.contains("error: n1 is not back") => Ok(()),
         (_, result) => result.map(drop),
     }

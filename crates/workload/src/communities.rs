@@ -5,8 +5,6 @@ use std::sync::Arc;
 use drachma_types::ids::AccountId;
 use drachma_types::rng::Rng;
 
-use crate::draw::Zipfian;
-
 /// Who pays whom.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -16,9 +14,6 @@ pub struct Settings {
     pub size: u64,
     /// The percentage of transfers that go to a random account.
     pub noise_percent: u64,
-    /// The percentage of transfers that go to the account after the last, such as a merchant's. If there are any, some
-    /// communities are also much busier than others.
-    pub hub_percent: u64,
 }
 
 /// An endless sequence of partners. Ids say nothing about communities.
@@ -27,7 +22,6 @@ pub struct Communities {
     settings: Settings,
     /// The accounts, community by community.
     members: Arc<[u64]>,
-    skew: Option<Zipfian>,
     rng: Rng,
 }
 
@@ -36,22 +30,20 @@ impl Communities {
     pub fn new(settings: Settings, seed: u64) -> Communities {
         let (mut rng, mut members) = (Rng::new(seed), Vec::from_iter(1..=settings.accounts));
         rng.shuffle(&mut members);
-        let skew = (settings.hub_percent > 0).then(|| Zipfian::new(settings.accounts / settings.size));
-        Communities { settings, members: members.into(), skew, rng }
+        Communities { settings, members: members.into(), rng }
     }
 
     /// The debit and the credit account of the next transfer, which differ.
     pub fn draw(&mut self) -> [AccountId; 2] {
-        let (Settings { accounts, size, noise_percent, hub_percent }, rng) = (self.settings, &mut self.rng);
-        let first = size * if let Some(skew) = &self.skew { skew.draw(rng) } else { rng.below(accounts / size) };
+        let Settings { accounts, size, noise_percent } = self.settings;
+        let rng = &mut self.rng;
+        let first = size * rng.below(accounts / size);
         let place = rng.below(size);
         let member = |at: u64| self.members[at as usize];
-        let credit = match rng.below(100) {
-            kind if kind < hub_percent => accounts + 1,
-            kind if kind < hub_percent + noise_percent => {
-                member((first + place + 1 + rng.below(accounts - 1)) % accounts)
-            }
-            _ => member(first + (place + 1 + rng.below(size - 1)) % size),
+        let credit = if rng.below(100) < noise_percent {
+            member((first + place + 1 + rng.below(accounts - 1)) % accounts)
+        } else {
+            member(first + (place + 1 + rng.below(size - 1)) % size)
         };
         [member(first + place), credit].map(|id| AccountId(id.into()))
     }

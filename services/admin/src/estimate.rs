@@ -1,4 +1,4 @@
-//! Estimates a group's size and copy time, with constants from `drachma-bench move` and `drachma-bench replace`.
+//! Estimates a group's size and copy time, with constants that were measured on two shared cores.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
 
 const PREFIX: &str = "drachma-bench-";
 /// The usual period of a quota. A short one keeps the pauses of a capped process short.

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use drachma::exit::{Exit, Failure, Outcome};
-use drachma::output::line;
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::output::line;
 use drachma_formats::units;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
@@ -267,7 +267,7 @@ async fn overload(options: &ScaleOptions) -> Outcome {
             (runs, collapses) = (runs + 1, collapses + u64::from(collapse.is_some()));
         }
     }
-    line(format!("{collapses} of {runs} overloaded runs collapsed; every audit was clean"))?;
+    line(format!("{collapses} of {} collapsed; every audit was clean", drachma_admin::count(runs, "overloaded run")))?;
     Ok(if collapses == 0 { Exit::Done } else { Exit::Failed })
 }
 

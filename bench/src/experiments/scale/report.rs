@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::run::{Limit, Measured};
 use super::{Partners, Setup, Workload, word};
-use crate::experiments::figures::spread;
+use crate::experiments::spread::spread;
 
 /// The size of the plot for one kind of partners.
 const PANEL: (u32, u32) = (380, 380);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use drachma::exit::Failure;
+use drachma::cli::exit::Failure;
 use drachma::local::temporary_directory;
 use drachma_admin::audit::{self, SETTLE, Verdict};
 use drachma_bench::http::Site;
@@ -160,7 +160,7 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
         }
         Partners::Communities => {
             let (size, noise_percent) = COMMUNITY;
-            let settings = Settings { accounts: accounts / size * size, size, noise_percent, hub_percent: 0 };
+            let settings = Settings { accounts: accounts / size * size, size, noise_percent };
             let communities = RefCell::new(Communities::new(settings, 1));
             let draw = move || communities.borrow_mut().draw().map(|AccountId(id)| id as u64 - 1);
             let (ids, mut sample) = (Vec::from_iter((0..accounts).map(|index| work.account(index))), Sample::default());

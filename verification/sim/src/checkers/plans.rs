@@ -13,7 +13,7 @@ const TOLERANCE: f64 = 0.07;
 
 /// Plans for a history with the noise of a seed, from none to all, and tries the plan on fresh traffic.
 pub(crate) fn broken_promise(seed: u64) -> Option<Violation> {
-    let settings = Settings { accounts: 1000, size: 10, noise_percent: 100 - seed % 5 * 25, hub_percent: 0 };
+    let settings = Settings { accounts: 1000, size: 10, noise_percent: 100 - seed % 5 * 25 };
     let mut partners = Communities::new(settings, seed);
     let [history, fresh] = [(); 2].map(|()| {
         let mut sample = Sample::default();
