@@ -15,7 +15,7 @@ build_previous() {
     install -D -t "$previous" "$source"/target/release/{drachma,drachma-bench}
     rm -rf "$source"
   fi
-  [ "$("$previous/drachma" --version)" = "drachma $previous_version" ] || { echo "$previous has no drachma $previous_version"; return 1; }
+  [ "$("$previous/drachma" -V)" = "drachma $previous_version" ] || { echo "$previous has no drachma $previous_version"; return 1; }
 }
 
 # extract_previous DIRECTORY [PATH...]: copies the previous version's files there.
@@ -32,7 +32,11 @@ step_upgrade() {
   build_previous
   build_release
   build_optimised
-  "$previous/drachma-bench" upgrade "$previous/drachma" "$target/release/drachma"
+  # The previous benchmark knows `cluster upgrade` only by its former name.
+  printf '#!/usr/bin/env bash\n[ "$1" != upgrade ] || set -- cluster "$@"\nexec %q "$@"\n' \
+    "$(realpath "$target/release/drachma")" >"$work/drachma"
+  chmod +x "$work/drachma"
+  "$previous/drachma-bench" upgrade "$previous/drachma" "$work/drachma"
   extract_previous "$drivers/old" clients
   mkdir "$drivers/new"
   git ls-files -z clients | tar -c --null -T - | tar -x -C "$drivers/new"
