@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use drachma_admin::count;
 use drachma_backup::{Activity, Error, moment};
+use drachma_client::ChangesError;
 use drachma_protocol::stream::LatePostings;
-use drachma_protocol::stream::chain::FIRST;
+use drachma_protocol::stream::chain::{FIRST, Flaw};
 use tokio::sync::watch::Receiver;
 
 use super::exit::{Exit, Failure};
@@ -16,12 +17,12 @@ use super::progress::Progress;
 pub(crate) async fn shown<T>(
     activity: Receiver<Activity>,
     verb: &str,
-    work: impl Future<Output = Result<T, Error>>,
+    work: impl Future<Output = Result<T, impl Into<Failure>>>,
 ) -> Result<T, Failure> {
     let work = async {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
-            ended = work => ended.map_err(Failure::from),
+            ended = work => ended.map_err(Into::into),
         }
     };
     progress(activity, verb, work).await
@@ -47,7 +48,8 @@ pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: 
                 // The position is unknown until something has been read.
                 let at = if position > FIRST { format!(", reading at {}", moment(position)) } else { String::new() };
                 let alarm = alarm.map(|alarm| format!("{alarm}; ")).unwrap_or_default();
-                format!("{alarm}{verb} {changes} changes ({}){at}", output::bytes(bytes))
+                let size = if bytes > 0 { format!(" ({})", output::bytes(bytes)) } else { String::new() };
+                format!("{alarm}{verb} {}{size}{at}", count(changes, "change"))
             });
         }
     };
@@ -67,5 +69,25 @@ pub(crate) fn warn_of_late(late: Option<LatePostings>) {
              enforced; `drachma changes` shows who sent it. Close a later date, and compare reports with --recompute",
             count(transactions, "later transaction")
         ));
+    }
+}
+
+/// Exit status 1 for a bad backup, 2 if the command line can fix it, 3 if waiting may help.
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Store { .. } | Error::KeysTooFast | Error::Changes(ChangesError::Waiting(_)) => {
+                Failure::unavailable(error)
+            }
+            Error::Changes(ChangesError::Denied) => {
+                Failure::failed("denied: a backup needs a user who may read everything")
+                    .hint("`drachma access whoami` shows your rights")
+            }
+            Error::Object { flaw: Flaw::Level(_), .. } => Failure::usage(error),
+            Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
+                Failure::failed(error)
+            }
+            _ => Failure::usage(error),
+        }
     }
 }

@@ -41,26 +41,30 @@ fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     for line in [
         "ledger define EUR --number 978 --scale 2",
         "account create bank --ledger EUR --rule none --code 2",
-        "account create alice shop --ledger EUR",
-        "transfer bank alice 50.00 --ledger EUR --name top-up --reference inv-1",
-        "transfer alice shop 15.00 --ledger EUR --hold --name card",
+        "account create alice --ledger EUR",
+        "account create shop --ledger EUR --code 3",
+        "pay bank alice 50.00 --ledger EUR --name top-up --reference inv-1",
+        "pay alice shop 15.00 --ledger EUR --hold forever --name card",
         "transfer 1 1001 3",
         "account move 1 g2",
     ] {
         rig.says(0, line);
     }
     let trial = |rig: &Rig, words: &str| {
-        ["EUR", "1"].map(|ledger| printed(rig, &format!("trial-balance --ledger {ledger} --as csv{words}")))
+        ["EUR", "978", "1"]
+            .map(|ledger| printed(rig, &format!("ledger trial-balance --ledger {ledger} --as csv{words}")))
     };
     let live = trial(&rig, "");
+    assert_eq!(live[0], live[1], "a ledger's number also gives decimals");
     assert!(
         live[0].starts_with("code,accounts,debits,credits,balance\n") && live[0].ends_with("all,3,50.00,50.00,0.00\n")
     );
-    let cursor = format!("--cursor {}", rows(&rig, "export then")[0]["cursor"].as_str().unwrap());
-    rig.says(0, "transfer capture card 12.00 --name paid");
-    let at = format!("--at {}", rows(&rig, "account statement shop --ledger EUR")[1]["at"].as_str().unwrap());
+    let cursor = format!("--cursor {}", rows(&rig, "ledger export then")[0]["cursor"].as_str().unwrap());
+    rig.says(0, "txn capture card 12.00 --name paid");
+    let at =
+        format!("--at {}", rows(&rig, "account statement shop --ledger EUR")[0]["data"][0]["at"].as_str().unwrap());
 
-    rig.says(0, &format!("export dated {at} --as jsonl"));
+    rig.says(0, &format!("ledger export dated {at} --as jsonl"));
     let dated = files(&rig, "dated");
     let accounts = "name balance debits_pending";
     assert_eq!(columns(&dated["accounts.jsonl"], accounts), ["alice 5000 1500", "bank -5000 0", "shop 0 0"]);
@@ -80,11 +84,11 @@ fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     for node in rig.nodes() {
         rig.cluster.kill(node).unwrap();
     }
-    rig.says(0, &format!("export dated-again {at} --as jsonl --backup saved"));
-    rig.says(0, &format!("export then-again {cursor} --backup saved"));
+    rig.says(0, &format!("ledger export dated-again {at} --as jsonl --backup saved"));
+    rig.says(0, &format!("ledger export then-again {cursor} --backup saved"));
     assert!(files(&rig, "dated-again") == dated && files(&rig, "then-again") == files(&rig, "then"));
     assert_eq!(trial(&rig, &format!(" {at} --backup saved")), live);
-    rig.says(0, "export end --as jsonl --backup saved");
+    rig.says(0, "ledger export end --as jsonl --backup saved");
     let end = files(&rig, "end");
     assert_eq!(columns(&end["accounts.jsonl"], accounts), ["alice 3800 0", "bank -5000 0", "shop 1200 0"]);
     assert_eq!(columns(&end["holds.jsonl"], "name state posted"), ["card posted 1200"]);
@@ -102,7 +106,7 @@ fn refuses_wrong_books(rig: &Rig, at: &str) {
     let mut link: Link = from_slice(&envelope.content).unwrap();
     link.parts.push(Part::Check(Check { cut: link.tip.end, sums: Default::default(), keys: None }).pack().unwrap());
     fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
-    for command in ["export wrong", "trial-balance --ledger EUR"] {
+    for command in ["ledger export wrong", "ledger trial-balance --ledger EUR"] {
         rig.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
     }
 }
@@ -116,17 +120,17 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
         (r"C:\\u \\u{0}", r"C:\u \u{5c}u{0}", r"C:\u \u{5c}u{0}"),
     ];
     for (index, (reference, ..)) in references.iter().enumerate() {
-        for (name, operation) in [("paid", "transfer"), ("held", "pend")] {
+        for (name, hold) in [("paid", ""), ("held", r#""hold": {"expires": false},"#)] {
             let text = format!(
-                "ledger = 'EUR'\nname = '{name}-{index}'\nreference = \"{reference}\"\n\
-                 [[operations]]\n{operation} = {{ debit = 'bank', credit = 'shop', amount = '1.00' }}"
+                r#"{{"id": "{name}-{index}", "reference": "{reference}", {hold}
+                "transfers": [{{"ledger": "EUR", "from": "bank", "to": "shop", "amount": "1.00"}}]}}"#
             );
-            rig.scratch.file("text.toml", &text);
-            rig.says(0, "txn text.toml");
+            rig.scratch.file("text.json", &text);
+            rig.says(0, "txn run text.json");
         }
     }
-    rig.says(0, "export text");
-    rig.says(0, "export text-json --as jsonl");
+    rig.says(0, "ledger export text");
+    rig.says(0, "ledger export text-json --as jsonl");
     let (csv, json) = (files(rig, "text"), files(rig, "text-json"));
     for (index, (_, in_csv, in_json)) in references.iter().enumerate() {
         for (file, name) in [("transfers", format!("paid-{index}")), ("holds", format!("held-{index}"))] {
@@ -136,12 +140,12 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
         }
     }
     let hostile = "\u{1b}[2K\u{9b}\u{202e}";
-    rig.says(0, &format!("put k/{hostile} {hostile}"));
+    rig.says(0, &format!("kv put k/{hostile} {hostile}"));
     for (status, line) in [
         (0, "account statement shop --ledger EUR".to_owned()),
-        (0, "lookup paid-2".to_owned()),
-        (0, "lookup held-2 --output json".to_owned()),
-        (0, "scan k/".to_owned()),
+        (0, "txn show paid-2".to_owned()),
+        (0, "txn show held-2 --output json".to_owned()),
+        (0, "kv scan k/".to_owned()),
         (0, "log all".to_owned()),
         (0, format!("backup b{hostile}")),
         (2, format!("balance 1 --level {hostile}")),
@@ -173,7 +177,7 @@ fn refuses_bad_input(rig: &Rig, cursor: &str) {
         (2, format!("bad --cursor {:032x}-{:016x}", 1, 1), "another cluster"),
         (3, format!("bad {unreached}"), "`drachma status`"),
     ] {
-        rig.expect(status, &format!("export {words}"), part);
+        rig.expect(status, &format!("ledger export {words}"), part);
     }
 
     // This export cannot end by itself, so it is killed while it runs.
@@ -182,7 +186,7 @@ fn refuses_bad_input(rig: &Rig, cursor: &str) {
         Vec::from_iter(names.filter(|name| name.starts_with("bad")))
     };
     assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
-    let mut export = rig.spawn(&format!("export bad {unreached} --timeout 10m"));
+    let mut export = rig.spawn(&format!("ledger export bad {unreached} --timeout 10m"));
     rig.until("the export has begun", || !left().is_empty());
     export.kill().unwrap();
     export.wait().unwrap();

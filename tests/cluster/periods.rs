@@ -8,7 +8,7 @@ use drachma_protocol::model::{Outcome, Reason};
 use crate::support::{PATIENCE, Rig, configuration};
 
 const CLOSE: &str = "ledger close-period EUR --before 2020-11-01";
-const REPORT: &str = "report --ledger EUR --effective --until 2020-11-01 --output json";
+const REPORT: &str = "ledger report --ledger EUR --effective --until 2020-11-01 --output json";
 
 /// The outcome of a payment with an effective date in 2020.
 fn book(rig: &Rig, name: &str, day: &str) -> Outcome {
@@ -68,15 +68,15 @@ fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_rec
     rig.expect(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
     rig.expect(0, &format!("{REPORT} --backup {url}"), &report);
     let shape = rig.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
-    let output = rig.scratch.run(&["--config", &shape, "restore", &url, "--prepare", &prepared]);
+    let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &url, "--prepare", &prepared]);
     assert!(output.status.success(), "{output:?}");
     let restored = Rig::start("periods_restored", &std::fs::read_to_string(&prepared).unwrap());
-    restored.says(0, &format!("restore {url}"));
+    restored.says(0, &format!("backup restore {url}"));
     assert_final(&restored, &report, "restored");
 
     rig.settled();
     rig.cluster.stop(&[NodeId(1)]).unwrap();
-    rig.says(0, "recover --data data/n1 --into new --yes");
+    rig.says(0, "backup recover --data data/n1 --into new --yes");
     let new = rig.scratch.0.join("new");
     let _old = rig.start_recovered(&new);
     assert_final(&rig, &report, "recovered");
@@ -89,5 +89,6 @@ fn a_closing_that_lacks_a_group_says_what_to_do_and_can_be_repeated() {
     rig.cluster.kill(NodeId(3)).unwrap();
     rig.expect(3, &format!("{CLOSE} --yes"), "may reject late transfers");
     rig.start_node(NodeId(3));
-    rig.expect(0, &format!("{CLOSE} --yes --output json"), "\"result\":\"closed\"");
+    let said = rig.says(0, &format!("{CLOSE} --yes"));
+    assert!(said.trim_end().ends_with(" closed") && !said.contains("already"), "{said}");
 }

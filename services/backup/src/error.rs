@@ -33,7 +33,7 @@ pub enum Error {
         flaw: Flaw,
     },
     /// The objects are intact, but their changes break a rule or differ from a check.
-    #[error("the books are wrong in {place}: {cause}; do not restore beyond it, and run `drachma audit`")]
+    #[error("the books are wrong in {place}: {cause}; do not restore beyond it, and run `drachma cluster audit`")]
     Books {
         /// The backup or the object.
         place: String,

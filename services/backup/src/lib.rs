@@ -1,9 +1,11 @@
 //! Backups: the change stream of a cluster from its founding on, in a directory or an S3 bucket.
 //!
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_types::stream::chain`].
+//! [`export`] computes the books of any moment from a backup, or from the change stream of a cluster.
 
 mod bucket;
 mod error;
+pub mod export;
 mod files;
 mod fork;
 mod location;

@@ -2,22 +2,23 @@
 
 mod export;
 mod report;
+mod source;
 mod trial_balance;
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use drachma_client::books::{LedgerDefinition, LedgerName};
-use drachma_formats::json::{Optional, named};
 use drachma_formats::literals::read;
+use drachma_http::json::responses::Ledger;
 use drachma_protocol::model::SCALE_LIMIT;
 
 use self::trial_balance::{TrialBalanceArgs, trial_balance};
 use crate::cli::action::{Action, Needs};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
-use crate::cli::{Context, block_on, output, paging};
-use crate::named::rows;
+use crate::cli::tables::{self, Column, Created};
+use crate::cli::{Context, block_on, paging};
 
 /// `drachma ledger`.
 #[derive(Debug, Subcommand)]
@@ -26,12 +27,12 @@ pub(crate) enum LedgerCommand {
     Define {
         /// The name, such as EUR
         name: LedgerName,
-        /// The ledger's number in raw requests and in access.toml, such as 978 (the ISO 4217 code of the euro)
-        #[arg(long, value_parser = read::<u32>)]
-        number: u32,
         /// Digits after the decimal point, such as 2 for cents
         #[arg(long, value_name = "DIGITS", value_parser = clap::value_parser!(u8).range(..=i64::from(SCALE_LIMIT)))]
         scale: u8,
+        /// Name the ledger that has this number, with any raw accounts in it [default: an unused number]
+        #[arg(long, value_parser = read::<u32>)]
+        number: Option<u32>,
     },
     /// List the ledgers that have a name
     List,
@@ -66,8 +67,8 @@ pub(crate) enum LedgerCommand {
 impl LedgerCommand {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         match &self {
-            LedgerCommand::TrialBalance(args) => args.source.check().map_err(Failure::usage)?,
-            LedgerCommand::Export(args) => args.source.check().map_err(Failure::usage)?,
+            LedgerCommand::TrialBalance(args) => args.source.as_of().map(drop)?,
+            LedgerCommand::Export(args) => args.source.as_of().map(drop)?,
             _ => {}
         }
         Ok(match self {
@@ -95,14 +96,24 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
     let (books, timeout) = (&context.books, Some(context.timeout));
     match command {
         LedgerCommand::Define { name, number, scale } => {
-            let made =
-                books.define(&LedgerDefinition { name: name.clone(), number: *number, scale: *scale }, timeout).await?;
-            let result = Optional(Some(if made.is_new { "created" } else { "exists" }));
-            output::outcome(context.format, [named::Ledger { result, ..rows::ledger(&made.value) }])?;
+            let made = match *number {
+                Some(number) => {
+                    books.define(&LedgerDefinition { name: name.clone(), number, scale: *scale }, timeout).await?
+                }
+                None => books.define_ledger(name, *scale, timeout).await?,
+            };
+            let columns =
+                [Column::text("ledger", "/name"), Column::number("scale", "/scale"), Column::text("result", "/result")];
+            tables::outcome(context.format, &columns, [Created::new(made.is_new, Ledger::from(made.value))])?;
         }
         LedgerCommand::List => {
             let ledgers = paging::all(async |page| books.ledgers(page, timeout).await).await?;
-            output::print_rows(context.format, ledgers.iter().map(rows::ledger))?;
+            let columns = [
+                Column::text("ledger", "/name"),
+                Column::number("scale", "/scale"),
+                Column::number("number", "/number"),
+            ];
+            tables::print(context.format, &columns, ledgers.into_iter().map(Ledger::from))?;
         }
         LedgerCommand::Chart { name, set } => report::chart(context, name, set.as_deref()).await?,
         LedgerCommand::ClosePeriod(args) => report::close_period(context, args, globals).await?,

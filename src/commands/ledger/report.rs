@@ -1,26 +1,28 @@
-//! `drachma report`, and the commands of `drachma ledger` for charts and closed periods.
+//! `drachma ledger report`, and the commands of `drachma ledger` for charts and closed periods.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use drachma_backup::export::{AsOf, FileFormat};
 use drachma_client::books::{
     AccountType, By, Chart, Code, Date, Dated, Error, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest,
     Sum,
 };
 use drachma_formats::escape::defuse;
 use drachma_formats::json::Table;
-use drachma_formats::literals::{LedgerWord, read};
 use drachma_formats::{date, text_file};
+use drachma_http::json::reports;
+use drachma_http::json::text::DateTime;
 use drachma_protocol::model::Total;
 
-use super::export::{self, FileFormat, PlaceArgs};
+use super::export::{file_format, print_as};
+use super::source::PlaceArgs;
 use crate::cli::advice::IMPORTED_LATER;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::{Context, confirm};
-use crate::named::request;
 
 /// How long a cluster may compute a report, unless `--timeout` is given.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
@@ -48,12 +50,12 @@ enum Lines {
     Code,
 }
 
-/// `drachma report`.
+/// `drachma ledger report`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReportArgs {
-    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units
-    #[arg(long, value_parser = read::<LedgerWord>)]
-    ledger: LedgerWord,
+    /// The ledger, such as EUR
+    #[arg(long)]
+    ledger: LedgerRef,
     /// What the lines are [default: chart; with --depth, name]
     #[arg(long, value_enum)]
     by: Option<Lines>,
@@ -82,7 +84,7 @@ pub(crate) struct ReportArgs {
     #[arg(long)]
     recompute: bool,
     /// Print the lines in the format of an export, without totals
-    #[arg(long = "as", value_name = "FORMAT", value_enum)]
+    #[arg(long = "as", value_name = "FORMAT", value_parser = file_format())]
     format: Option<FileFormat>,
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
@@ -131,69 +133,87 @@ impl ReportArgs {
 /// Shows a report. With `--backup` it needs no `context`.
 ///
 /// # Errors
-/// Exit status 2 if the options are invalid or the chart is missing; 1 if a right is missing or the backup is damaged; 3 if a group
-/// does not respond in time.
+/// Exit status 2 if the options are invalid or the chart is missing; 1 if the ledger's debits and credits differ, a
+/// right is missing or the backup is damaged; 3 if a group does not respond in time.
 pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals: &Globals) -> Outcome {
-    let (asked, chart) = (args.request()?, args.chart.as_deref().map(read_chart).transpose()?);
-    let live = match context.filter(|_| args.place.backup.is_none()) {
-        Some(context) => of_cluster(context, &request::ledger(&args.ledger), &asked, globals.timeout).await?,
+    let request = args.request()?;
+    let chart = args.chart.as_deref().map(read_chart).transpose()?;
+    let live = match context {
+        Some(context) => of_cluster(context, &args.ledger, &request, globals.timeout).await?,
         None => None,
     };
-    let found = match live {
-        Some(found) => found,
-        None => export::report(context, &args.place, &args.ledger, &asked, chart).await?,
-    };
-    if asked.by == By::Chart && asked.line.is_none() && found.lines.iter().any(|it| it.kind.is_none()) {
-        output::remark(UNASSIGNED_ACCOUNTS);
-    }
-    let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
-    let table = |first: &[&'static str], rows: Vec<(Vec<Cell>, &Figures)>| {
-        let amounts = ["opening", "debits", "credits", "change", "closing"];
-        let cells = |(mut cells, it): (Vec<Cell>, &Figures)| {
-            let sums = [it.opening, Some(it.debits), Some(it.credits), Some(it.change), it.closing];
-            cells.extend(sums.into_iter().flatten().map(|sum| Cell::wide(Sum { scale, ..sum })));
-            cells
-        };
-        let headers = [first, if asked.balances { &amounts[..] } else { &amounts[1..4] }].concat();
-        Table { headers, rows: rows.into_iter().map(cells).collect() }
-    };
-    // Unlike an export, this file is for a spreadsheet.
-    let is_csv = args.format == Some(FileFormat::Csv);
-    let label = |text: &str| if is_csv { Cell::Text(defuse(text)) } else { Cell::text(text) };
-    let lines =
-        found.lines.iter().map(|it| (vec![label(&it.label), Cell::maybe(it.kind.map(AccountType::name))], &it.figures));
-    let lines = table(&["label", "type"], lines.collect());
-    // Only the totals in JSON have a column for it.
-    let say_final = || {
-        if asked.dates == Dated::Effective {
-            output::remark(if found.complete {
-                "The period is closed, so these figures are final"
-            } else {
-                "These figures are not final; `drachma ledger closing LEDGER` shows how far the ledger is closed"
-            });
+    let report = match live {
+        Some(report) => report,
+        None => {
+            let as_of = AsOf::of_report(&request);
+            args.place.read(context, as_of, async |source| source.report(&args.ledger, &request, chart).await).await?
         }
     };
-    if let Some(format) = args.format {
-        format.print(lines)?;
-        say_final();
+    if request.by == By::Chart && request.line.is_none() && report.lines.iter().any(|line| line.kind.is_none()) {
+        output::remark(UNASSIGNED_ACCOUNTS);
+    }
+    let outcome = check_report(&report, &request);
+    if args.format.is_none() && context.map_or(globals.output, |context| context.format) == Format::Json {
+        output::json_line(&reports::Report::from(report))?;
+    } else {
+        print_tables(&report, &request, args.format)?;
+    }
+    outcome
+}
+
+/// Fails if the report covers a whole ledger, and its debits and credits differ.
+fn check_report(report: &Report, request: &ReportRequest) -> Outcome {
+    if request.pattern.is_some() || request.line.is_some() {
         return Ok(Exit::Done);
     }
-    let format = context.map_or(globals.output, |context| context.format);
-    output::page(format, lines, None)?;
-    let totals = found.types.iter().map(|(kind, figures)| (kind.name(), figures));
-    let totals = totals.chain(found.earnings.as_ref().map(|it| ("earnings", it))).chain([("all", &found.all)]);
-    let mut totals = table(&["total"], totals.map(|(name, it)| (vec![Cell::text(name)], it)).collect());
-    if format == Format::Table {
-        output::line("")?;
-    } else {
-        totals.headers.push("complete");
-        totals.rows.iter_mut().for_each(|row| row.push(Cell::Bool(found.complete)));
+    if let Some(opening) = report.all.opening {
+        check_balanced(opening)?;
     }
-    output::page(format, totals, None)?;
-    if format == Format::Table {
-        say_final();
+    check_balanced(report.all.change)
+}
+
+/// Fails unless the difference between a ledger's debits and credits is zero.
+pub(super) fn check_balanced(difference: Sum) -> Outcome {
+    if difference.units != Total::ZERO {
+        return Err(Failure::failed("debits and credits differ").hint("`drachma cluster audit` shows where"));
     }
     Ok(Exit::Done)
+}
+
+/// Prints the lines and the totals, or only the lines in the format of an export.
+fn print_tables(report: &Report, request: &ReportRequest, format: Option<FileFormat>) -> Result<(), Failure> {
+    let amounts = ["opening", "debits", "credits", "change", "closing"];
+    let amounts = if request.balances { &amounts[..] } else { &amounts[1..4] };
+    let row = |mut cells: Vec<Cell>, Figures { opening, debits, credits, change, closing }| {
+        cells.extend(
+            [opening, Some(debits), Some(credits), Some(change), closing].into_iter().flatten().map(Cell::wide),
+        );
+        cells
+    };
+    let mut lines = Table { headers: [&["label", "type"], amounts].concat(), rows: Vec::new() };
+    for line in &report.lines {
+        // Unlike an export, this file is for a spreadsheet.
+        let label = if format == Some(FileFormat::Csv) { defuse(&line.label) } else { line.label.clone() };
+        lines.rows.push(row(vec![Cell::Text(label), Cell::maybe(line.kind.map(AccountType::name))], line.figures));
+    }
+    if let Some(format) = format {
+        print_as(format, lines)?;
+    } else {
+        let types = report.types.iter().map(|&(kind, figures)| (kind.name(), figures));
+        let totals = types.chain(report.earnings.map(|figures| ("earnings", figures))).chain([("all", report.all)]);
+        let totals: Vec<_> = totals.map(|(name, figures)| row(vec![Cell::text(name)], figures)).collect();
+        output::print(Format::Table, &lines.headers, &lines.rows)?;
+        output::line("")?;
+        output::print(Format::Table, &[&["total"], amounts].concat(), &totals)?;
+    }
+    if request.dates == Dated::Effective {
+        output::remark(if report.complete {
+            "The period is closed, so these figures are final"
+        } else {
+            "These figures are not final; `drachma ledger closing LEDGER` shows how far the ledger is closed"
+        });
+    }
+    Ok(())
 }
 
 /// The report that the cluster computes; `None` if it has too many lines for that.
@@ -234,7 +254,7 @@ async fn of_cluster(
 }
 
 fn read_chart(path: &Path) -> Result<Chart, Failure> {
-    let chart = drachma_http::chart_of_json(text_file::read(path)?.as_bytes());
+    let chart = reports::chart_of_json(text_file::read(path)?.as_bytes());
     chart.map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))
 }
 
@@ -250,6 +270,9 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
     };
     let chart = chart
         .ok_or_else(|| Failure::usage(format!("{name} has no chart of accounts")).hint("--set FILE gives it one"))?;
+    if context.format == Format::Json {
+        return Ok(output::json_line(&reports::Chart::from(&chart))?);
+    }
     let rows = chart.lines().iter().map(|it| {
         let (pattern, code) = (it.selector.pattern.as_ref(), it.selector.code);
         vec![
@@ -284,9 +307,14 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
         true => Ok(false),
         false => context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await,
     };
-    let result = Cell::text(if made.is_new { "closed" } else { "already closed" });
-    let row = vec![Cell::text(name), Cell::moment(made.value), Cell::Bool(kept == Ok(true)), result];
-    output::print(context.format, &["ledger", "closed_before", "totals_kept", "result"], &[row])?;
+    let totals_kept = kept == Ok(true);
+    if context.format == Format::Json {
+        output::json_line(&reports::ClosedPeriod { closed_before: DateTime(made.value), totals_kept })?;
+    } else {
+        let result = Cell::text(if made.is_new { "closed" } else { "already closed" });
+        let row = vec![Cell::text(name), Cell::moment(made.value), Cell::Bool(totals_kept), result];
+        output::print(context.format, &["ledger", "closed_before", "totals_kept", "result"], &[row])?;
+    }
     kept.map(drop).map_err(|error| {
         Failure::from(error)
             .hint("the period is closed, but its totals are not kept; repeating the command computes them")
@@ -299,6 +327,33 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
 /// Exit status 2 if the ledger is not defined; 1 if a right is missing; 3 if a group does not respond in time.
 pub(super) async fn closing(context: &Context, name: &LedgerName) -> Result<(), Failure> {
     let closed = context.books.closed_before(&LedgerRef::Name(name.clone()), Some(context.timeout)).await?;
+    if context.format == Format::Json {
+        return Ok(output::json_line(&reports::Closing { closed_before: closed.map(DateTime) })?);
+    }
     let row = vec![Cell::text(name), closed.map_or(Cell::None, Cell::moment)];
     Ok(output::print(context.format, &["ledger", "closed_before"], &[row])?)
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_client::books::Ledger;
+    use drachma_protocol::model::{LineKey, LineSums, Turnover};
+
+    use super::*;
+
+    #[test]
+    fn only_the_report_of_a_whole_ledger_must_balance() {
+        let passes = |request: &ReportRequest, before, during| {
+            let ledger = Ledger { name: None, number: 1, scale: 0 };
+            let lines = [(LineKey::Code(1), LineSums { before, during })];
+            check_report(&Report::of(ledger, request, None, lines.into(), false), request).is_ok()
+        };
+        let equal = Turnover { debits: 5.into(), credits: 5.into() };
+        let unequal = Turnover { debits: 5.into(), credits: 4.into() };
+        let whole = ReportRequest::new(By::Code);
+        assert!(passes(&whole, equal, equal));
+        assert!(!passes(&whole, equal, unequal));
+        assert!(!passes(&whole, unequal, equal));
+        assert!(passes(&ReportRequest { pattern: "customer:*".parse().ok(), ..whole }, unequal, unequal));
+    }
 }

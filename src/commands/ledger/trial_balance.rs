@@ -1,24 +1,26 @@
 //! `drachma ledger trial-balance`: adds up a ledger's debits and credits by account code.
 
 use clap::Args;
-use drachma_client::books::{Sum, Sums};
-use drachma_formats::json::{Decimal, Table, named};
-use drachma_formats::literals::{LedgerWord, read};
+use drachma_backup::export::{AsOf, FileFormat};
+use drachma_client::books::{LedgerRef, Sums, TrialBalance};
+use drachma_formats::json::Table;
+use drachma_http::json::responses;
 
-use super::export::{self, FileFormat, SourceArgs};
+use super::export::{file_format, print_as};
+use super::report::check_balanced;
+use super::source::SourceArgs;
 use crate::cli::Context;
-use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::output::{self, Format};
-use crate::named::request;
+use crate::cli::exit::Outcome;
+use crate::cli::output::{self, Cell, Format};
 
-/// `drachma trial-balance`.
+/// `drachma ledger trial-balance`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TrialBalanceArgs {
-    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units [default: 1]
-    #[arg(long, value_parser = read::<LedgerWord>)]
-    ledger: Option<LedgerWord>,
+    /// The ledger, such as EUR [default: 1]
+    #[arg(long)]
+    ledger: Option<LedgerRef>,
     /// Print the rows in the format of an export instead of a table
-    #[arg(long = "as", value_name = "FORMAT", value_enum)]
+    #[arg(long = "as", value_name = "FORMAT", value_parser = file_format())]
     format: Option<FileFormat>,
     #[command(flatten)]
     pub(crate) source: SourceArgs,
@@ -29,31 +31,30 @@ pub(crate) struct TrialBalanceArgs {
 /// # Errors
 /// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
 pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalanceArgs, format: Format) -> Outcome {
-    let ledger = args.ledger.clone().unwrap_or_default();
-    let found = match context.filter(|_| args.source.is_live()) {
-        Some(context) => context.books.trial_balance(&request::ledger(&ledger), Some(context.timeout)).await?,
-        None => export::trial_balance(context, &args.source, &ledger).await?,
+    let ledger = args.ledger.clone().unwrap_or(LedgerRef::Number(1));
+    let found = match (context, args.source.as_of()?) {
+        (Some(context), AsOf::Cursor(None)) => context.books.trial_balance(&ledger, Some(context.timeout)).await?,
+        (_, as_of) => {
+            args.source.place.read(context, as_of, async |source| source.trial_balance(&ledger).await).await?
+        }
     };
-    let scale = if ledger.name().is_some() { found.ledger.scale } else { 0 };
-    let shown = |it: Sum| Decimal(Sum { scale, ..it }.to_string());
-    let row = |code, sums: &Sums| named::Sums {
-        code: named::Code(code),
-        accounts: sums.accounts,
-        debits: shown(sums.debits),
-        credits: shown(sums.credits),
-        balance: shown(sums.balance),
-    };
-    let codes = found.codes.iter().map(|(code, sums)| row(Some(*code), sums));
-    let table = Table::of(codes.chain([row(None, &found.total)]));
-    match args.format {
-        None => output::page(format, table, None)?,
-        Some(format) => format.print(table)?,
+    let outcome = check_balanced(found.total.balance);
+    match (args.format, format) {
+        (Some(file_format), _) => print_as(file_format, table(&found))?,
+        (None, Format::Json) => output::json_line(&responses::TrialBalance::from(found))?,
+        (None, Format::Table) => output::print_table(format, table(&found))?,
     }
     if args.ledger.is_none() && format == Format::Table {
         output::remark("This is ledger 1 only; choose another with --ledger");
     }
-    if found.total.debits != found.total.credits {
-        return Err(Failure::failed("debits and credits differ").hint("`drachma audit` shows where"));
-    }
-    Ok(Exit::Done)
+    outcome
+}
+
+fn table(balance: &TrialBalance) -> Table {
+    let row = |code, Sums { accounts, debits, credits, balance }| {
+        vec![code, Cell::number(accounts), Cell::wide(debits), Cell::wide(credits), Cell::wide(balance)]
+    };
+    let mut rows: Vec<_> = balance.codes.iter().map(|&(code, sums)| row(Cell::number(code), sums)).collect();
+    rows.push(row(Cell::text("all"), balance.total));
+    Table { headers: vec!["code", "accounts", "debits", "credits", "balance"], rows }
 }

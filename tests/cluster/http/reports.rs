@@ -83,14 +83,25 @@ fn a_report_has_the_signs_of_its_chart(rig: &Rig, api: &Api) {
     assert_eq!(by_posting.header("drachma-complete"), "true");
     csv.says("label,type,opening,debits,credits,change,closing\r\n\"Cash\",").says("\"'=Deposits\",liability,100.00,");
 
-    let line = "report --ledger EUR --since 2020-10-01 --until 2020-11-01";
+    let line = "ledger report --ledger EUR --since 2020-10-01 --until 2020-11-01";
+    for (command, path) in [
+        (format!("{line} --effective"), format!("report?{OCTOBER}&dates=effective")),
+        ("ledger report --ledger 978 --by code".to_owned(), "report?by=code".to_owned()),
+        ("ledger trial-balance --ledger EUR".to_owned(), "trial-balance".to_owned()),
+        ("ledger chart EUR".to_owned(), "chart".to_owned()),
+        ("ledger closing EUR".to_owned(), "closing".to_owned()),
+    ] {
+        let said = rig.says(0, &format!("{command} --output json"));
+        let printed: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+        assert_eq!(printed, api.get(&format!("/v1/ledgers/EUR/{path}")).is(200).json, "{command}");
+    }
     rig.expect(0, line, "imported later");
     rig.expect(0, &format!("{line} --effective"), "--by name --line unassigned");
     let rows = "\nCash,asset,100.00,800.05,0.00,800.05,900.05\n'=Deposits,liability,";
     rig.expect(0, &format!("{line} --effective --as csv"), rows);
-    assert!(!rig.says(0, "report --ledger EUR --until 2020-01-01").contains("hint"));
+    assert!(!rig.says(0, "ledger report --ledger EUR --until 2020-01-01").contains("hint"));
     rig.expect(0, "account statement fees --ledger EUR --until 2020-11-01", "imported later");
-    rig.expect(2, "report --ledger JPY", "drachma ledger chart");
+    rig.expect(2, "ledger report --ledger JPY", "drachma ledger chart");
 }
 
 fn a_wrong_chart_or_question_gets_a_clear_error(rig: &Rig, api: &Api) {
@@ -108,7 +119,7 @@ fn a_wrong_chart_or_question_gets_a_clear_error(rig: &Rig, api: &Api) {
     rig.scratch.file("chart.json", &json!({"lines": [line("A", "*"), line("B", "b")]}).to_string());
     rig.expect(2, "ledger chart EUR --set chart.json", "chart.json: /lines/1/match: `B` would stay empty");
     rig.expect(0, "ledger chart EUR", "customer:*");
-    rig.expect(2, "report --ledger EUR --line fees", "`Cash`, `=Deposits`, `Fees`, `unassigned`");
+    rig.expect(2, "ledger report --ledger EUR --line fees", "`Cash`, `=Deposits`, `Fees`, `unassigned`");
     api.put("/v1/ledgers/USD/chart", chart()).fails(404, "no_such_ledger");
     let backwards = "since=2021-01-01T00:00:00Z&until=2020-01-01T00:00:00Z";
     for query in ["depth=0", "by=code&depth=1", "match=a+b", "line=Nothing", "balances=no", backwards] {
@@ -165,7 +176,7 @@ fn only_the_command_has_more_than_10_000_lines(rig: &Rig, api: &Api) {
         .is(200)
         .has(json!({"totals": {"all": {"closing": "10000"}}}));
     api.get("/v1/ledgers/JPY/report?by=name").fails(400, "too_many_lines");
-    let said = rig.says(0, "report --ledger JPY --by name --as csv");
+    let said = rig.says(0, "ledger report --ledger JPY --by name --as csv");
     assert!(said.contains("\nbank,,0,10000,0,-10000,-10000\n"));
     assert_eq!(said.lines().filter(|line| line.starts_with("many:") && line.ends_with(",,0,0,1,1,1")).count(), 10_000);
 }

@@ -1,10 +1,12 @@
-//! The JSON of the API. The doc comments of its types are the descriptions in the OpenAPI document.
+//! The JSON of the API, which the command line shares.
+//!
+//! The doc comments of its types are the descriptions in the OpenAPI document.
 
 pub(crate) mod changes;
 pub(crate) mod events;
-pub(crate) mod reports;
-pub(crate) mod requests;
-pub(crate) mod responses;
+pub mod reports;
+pub mod requests;
+pub mod responses;
 #[cfg(test)]
 mod tests;
-pub(crate) mod text;
+pub mod text;

@@ -49,7 +49,7 @@ impl From<AccountType> for books::AccountType {
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Chart {
+pub struct Chart {
     /// The lines. One whose accounts all belong to an earlier one is refused.
     #[serde(deserialize_with = "at_most::<_, _, { books::CHART_LIMIT }>")]
     #[cfg_attr(test, schema(min_items = 1, max_items = 200))]
@@ -120,26 +120,26 @@ pub(crate) struct ClosePeriodRequest {
 /// The result of closing a period.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct ClosedPeriod {
+pub struct ClosedPeriod {
     /// Transfers with an earlier effective date are rejected.
-    pub(crate) closed_before: DateTime,
+    pub closed_before: DateTime,
     /// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it with a longer one.
-    pub(crate) totals_kept: bool,
+    pub totals_kept: bool,
 }
 
 /// How far a ledger is closed.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Closing {
+pub struct Closing {
     /// Transfers with an earlier effective date are rejected. It is left out if no period is closed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) closed_before: Option<DateTime>,
+    pub closed_before: Option<DateTime>,
 }
 
 /// The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Report {
+pub struct Report {
     ledger: LedgerId,
     /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still regroups it.
     complete: bool,

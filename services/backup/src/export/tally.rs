@@ -5,24 +5,44 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use drachma_client::books::{self, Ledger, Report, ReportRequest};
-use drachma_formats::date;
-use drachma_formats::literals::LedgerWord;
-use drachma_protocol::ids::{AccountId, TxnId};
-use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
-use drachma_protocol::model::{
-    Account, AccountName, Change, ChangeFilter, Changed, Chart, Fence, Flags, Label, LedgerDefinition, LineKey,
-    LineSums, PendingState, PendingTransfer, Posting, Transfer, Transition, Turnover, TxnName, Updated, UserName,
+use drachma_client::books::{self, Ledger, LedgerRef};
+use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::message::changes::StreamOrigin;
+use drachma_types::model::{
+    Account, AccountName, Change, Changed, Fence, Flags, Label, LedgerDefinition, PendingState, PendingTransfer,
+    Posting, Transfer, Transition, TxnName, Updated, UserName,
 };
-use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::stream::Replay;
-use drachma_protocol::time::{Date, Dated, Timestamp};
+use drachma_types::placement::layout::Layout;
+use drachma_types::stream::{ChangeCursor, Replay};
+use drachma_types::time::{Date, Timestamp};
 
-use super::source::{End, PlaceArgs, Source, SourceArgs};
-use crate::cli::Context;
-use crate::cli::exit::Failure;
-use crate::named::{not_in_backup, request};
+use super::error::ExportError;
+
+/// The moment of a report.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum End {
+    /// It has the rows with an earlier date, as statements do.
+    Date(Date),
+    /// It has the rows before this place: a state that the cluster really had.
+    Cursor(ChangeCursor),
+    /// Of the rows before this place, it has the postings with an earlier effective date, and the other rows with an earlier date.
+    Effective(Date, ChangeCursor),
+}
+
+impl End {
+    /// Whether the report has a row. The opening accounts are older than any date.
+    pub(super) fn has(&self, row: &Change) -> bool {
+        let is_before = |date: Date, end: &Date| date < *end || row.at.timestamp == Timestamp(0);
+        match (self, &row.what) {
+            (End::Date(end), _) => is_before(row.at.date, end),
+            (End::Cursor(cursor), _) => cursor.has_passed(row),
+            (End::Effective(end, cursor), Changed::Posted(it)) => {
+                cursor.has_passed(row) && is_before(it.transfer.effective_date(row.at.date), end)
+            }
+            (End::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
+        }
+    }
+}
 
 /// What identifies a transaction to people.
 #[derive(Clone)]
@@ -83,8 +103,8 @@ impl Tally {
     pub(super) fn add(
         &mut self,
         rows: &[Change],
-        each: &mut impl FnMut(&Tally, Event<'_>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        each: &mut impl FnMut(&Tally, Event<'_>) -> Result<(), ExportError>,
+    ) -> Result<(), ExportError> {
         let Some(first) = rows.first() else { return Ok(()) };
         let record = rows.iter().find_map(|row| if let Changed::Outcome(it) = &row.what { it.decoded() } else { None });
         let name = record.as_ref().map(|it| it.name.clone());
@@ -149,7 +169,7 @@ impl Tally {
     }
 
     /// Adds the holds that are still open to their accounts.
-    pub(super) fn finish(mut self) -> Result<Tally, Failure> {
+    pub(super) fn finish(mut self) -> Result<Tally, ExportError> {
         for it in Vec::from_iter(self.open_holds().map(|(hold, _)| hold.transfer)) {
             self.book(it.debit, it.amount, |account| &mut account.debits_pending)?;
             self.book(it.credit, it.amount, |account| &mut account.credits_pending)?;
@@ -157,18 +177,15 @@ impl Tally {
         Ok(self)
     }
 
-    fn mention(&mut self, id: AccountId) -> Result<&mut Account, Failure> {
-        let unknown = || Failure::failed(format!("the changes use account {id}, but do not create it"));
-        let entry = self.accounts.get_mut(&id).ok_or_else(unknown)?;
+    fn mention(&mut self, id: AccountId) -> Result<&mut Account, ExportError> {
+        let entry = self.accounts.get_mut(&id).ok_or(ExportError::UnknownAccount(id))?;
         entry.exists = true;
         Ok(&mut entry.account)
     }
 
-    fn book(&mut self, id: AccountId, amount: u128, side: fn(&mut Account) -> &mut u128) -> Result<(), Failure> {
+    fn book(&mut self, id: AccountId, amount: u128, side: fn(&mut Account) -> &mut u128) -> Result<(), ExportError> {
         let sum = side(self.mention(id)?);
-        *sum = sum
-            .checked_add(amount)
-            .ok_or_else(|| Failure::failed(format!("a sum of account {id} exceeds 128 bits")))?;
+        *sum = sum.checked_add(amount).ok_or(ExportError::Overflow(id))?;
         Ok(())
     }
 
@@ -203,111 +220,49 @@ impl Tally {
         })
     }
 
-    fn trial_balance(&self, ledger: u32) -> TrialBalance {
-        let entries = self.accounts.values().filter(|it| it.exists && it.account.ledger == ledger);
-        let parts = entries.map(|Entry { account, is_reserved, .. }| {
-            let (debits, credits) = (account.debits_posted.into(), account.credits_posted.into());
-            let totals = CodeTotals { code: account.code, accounts: u64::from(!is_reserved), debits, credits };
-            TrialBalance { cut: Timestamp(0), codes: vec![totals], overflowed: false }
-        });
-        TrialBalance::of_groups(Timestamp(0), parts)
+    /// All accounts of a ledger that have been read, even those created after the moment.
+    pub(super) fn entries(&self, ledger: u32) -> impl Iterator<Item = &Entry> {
+        self.accounts.values().filter(move |entry| entry.account.ledger == ledger)
     }
-}
 
-/// Reads the rows of a ledger, and passes each posting and ended hold to `each`. From a backup, it gets those of all ledgers.
-async fn read_ledger(
-    context: Option<&Context>,
-    source: &Source<'_>,
-    ledger: &LedgerWord,
-    each: &mut dyn FnMut(Event<'_>),
-) -> Result<(Ledger, Tally), Failure> {
-    let known = match context {
-        Some(context) => Some(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?),
-        None => None,
-    };
-    let filter = ChangeFilter { ledger: known.as_ref().map(|it| it.number), ..ChangeFilter::LEDGER };
-    let each = |_: &Tally, event: Event<'_>| {
-        each(event);
-        Ok(())
-    };
-    let tally = source.read(filter, each).await?;
-    let ledger = match (known, ledger) {
-        (Some(known), _) => known,
-        (None, LedgerWord::Number(number)) => Ledger { name: None, number: *number, scale: 0 },
-        (None, LedgerWord::Name(name)) => {
-            // By effective dates, a ledger has transfers before it was defined.
-            let defined = || tally.definitions.values().map(|(definition, _)| definition);
-            let unknown = || Failure::usage(not_in_backup(name, defined().map(|it| it.name.clone())));
-            defined().find(|it| it.name == *name).ok_or_else(unknown)?.clone().into()
+    /// The number of a ledger's accounts by code. Reserved accounts add their code, but are not counted.
+    pub(super) fn counts_by_code(&self, ledger: u32) -> BTreeMap<u16, u64> {
+        let mut counts = BTreeMap::new();
+        for entry in self.entries(ledger).filter(|entry| entry.exists) {
+            *counts.entry(entry.account.code).or_default() += u64::from(!entry.is_reserved);
         }
-    };
-    Ok((ledger, tally))
-}
+        counts
+    }
 
-/// The sums of a ledger, from the rows that an export with the same arguments has.
-///
-/// # Errors
-/// See [`export`](super::export). Exit status 2 if no ledger has that name.
-pub(crate) async fn trial_balance(
-    context: Option<&Context>,
-    args: &SourceArgs,
-    ledger: &LedgerWord,
-) -> Result<books::TrialBalance, Failure> {
-    let source = Source::open(context, args).await?;
-    let (ledger, tally) =
-        read_ledger(context.filter(|_| args.place.backup.is_none()), &source, ledger, &mut |_| ()).await?;
-    let sums = tally.trial_balance(ledger.number);
-    Ok(books::TrialBalance::of(ledger, &sums)?)
-}
-
-/// A report with any number of lines, from the rows of an export. Without `chart`, it has the latest one of the ledger.
-///
-/// # Errors
-/// As [`trial_balance`]. Exit status 2 if the request is invalid.
-pub(crate) async fn report(
-    context: Option<&Context>,
-    place: &PlaceArgs,
-    ledger: &LedgerWord,
-    asked: &ReportRequest,
-    chart: Option<Chart>,
-) -> Result<Report, Failure> {
-    let ended = asked.until.filter(|until| until.0 <= date::now());
-    let source = Source::open(context, &SourceArgs::of(place.clone(), ended, asked.dates)).await?;
-    let mut accounts = HashMap::<AccountId, LineSums>::new();
-    let mut each = |event: Event<'_>| {
-        let Event::Posted(it, posted, _) = event else { return };
-        let date = if asked.dates == Dated::Effective { it.effective_date(posted) } else { posted };
-        if asked.until.is_some_and(|until| date >= until) {
-            return;
-        }
-        for (account, debits, credits) in [(it.debit, it.amount, 0), (it.credit, 0, it.amount)] {
-            let LineSums { before, during } = accounts.entry(account).or_default();
-            let sums = if asked.since.is_some_and(|since| date < since) { before } else { during };
-            *sums += Turnover { debits: debits.into(), credits: credits.into() };
-        }
-    };
-    let (ledger, tally) = read_ledger(context.filter(|_| place.backup.is_none()), &source, ledger, &mut each).await?;
-    let chart = match chart {
-        None if asked.needs_chart() => source.chart(ledger.number).await?,
-        given => given,
-    };
-    let (grouping, mut lines) = (asked.grouping(chart.as_ref())?, BTreeMap::<LineKey, LineSums>::new());
-    for Entry { account, name, .. } in tally.accounts.values().filter(|it| it.account.ledger == ledger.number) {
-        let line = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code);
-        if let Some((line, sums)) = line.zip(accounts.get(&account.id)) {
-            *lines.entry(line.owned()).or_default() += *sums;
+    /// Finds a ledger even if it was defined after the moment: by effective dates, its transfers can be older.
+    pub(super) fn ledger(&self, ledger: &LedgerRef) -> Result<Ledger, ExportError> {
+        let definitions = || self.definitions.values().map(|(definition, _)| definition);
+        match ledger {
+            LedgerRef::Number(number) => Ok(match self.definitions.get(number) {
+                Some((definition, _)) => definition.clone().into(),
+                None => Ledger { name: None, number: *number, scale: 0 },
+            }),
+            LedgerRef::Name(name) => match definitions().find(|definition| definition.name == *name) {
+                Some(definition) => Ok(definition.clone().into()),
+                None => Err(ExportError::UnknownLedger {
+                    name: name.clone(),
+                    defined: definitions().map(|definition| definition.name.clone()).collect(),
+                }),
+            },
         }
     }
-    let is_complete =
-        ended.is_some_and(|end| asked.dates == Dated::Posted || Some(&end) <= tally.closings.get(&ledger.number));
-    Ok(Report::of(ledger, asked, chart.as_ref(), lines, is_complete))
+
+    /// The date before which a ledger's figures are final.
+    pub(super) fn closed_before(&self, ledger: u32) -> Option<Date> {
+        self.closings.get(&ledger).copied()
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::TransferId;
-    use drachma_protocol::model::{NewAccount, PostingKind, Sides, Terms, Update};
-    use drachma_protocol::time::Moment;
+    use drachma_types::ids::TransferId;
+    use drachma_types::model::{NewAccount, PostingKind, Sides, Terms, Update};
+    use drachma_types::time::Moment;
 
     use super::*;
 
@@ -322,16 +277,21 @@ mod tests {
         };
         let rows = [(1, created(1)), (10, created(2)), (10, created(3)), (10, paid(1, 2, 7)), (9, paid(2, 1, 5))];
         let mut tally = Tally::new(Layout::hash(1), End::Date(Date(10)));
+        let mut posted = Vec::new();
         for (timestamp, (date, what)) in (1..).zip(rows) {
             let at = Moment { date: Date(date), timestamp: Timestamp(timestamp) };
             let row = Change { at, txn: TxnId { id: TransferId(1), first: AccountId(1) }, by: None, what };
-            tally.add(&[row], &mut |_, _| Ok(())).unwrap();
+            let mut each = |_: &Tally, event: Event<'_>| {
+                if let Event::Posted(transfer, ..) = event {
+                    posted.push(transfer.amount);
+                }
+                Ok(())
+            };
+            tally.add(&[row], &mut each).unwrap();
         }
         assert_eq!(Vec::from_iter(tally.accounts().iter().map(|it| it.account.balance().to_string())), ["5", "-5"]);
-        assert_eq!(
-            tally.trial_balance(1).total(),
-            CodeTotals { code: 0, accounts: 2, debits: 5.into(), credits: 5.into() }
-        );
+        assert_eq!(tally.counts_by_code(1).values().sum::<u64>(), 2);
+        assert_eq!(posted, [5]);
     }
 
     #[test]

@@ -3,31 +3,33 @@
 use std::io::{self, BufWriter, Write};
 
 use drachma_formats::date;
-use drachma_formats::escape::escape;
-use drachma_formats::json::Table;
+use drachma_formats::escape::{csv_quoted, escape};
+use drachma_formats::json::{Cell, Table};
 use serde::Serializer;
-
-use crate::cli::output::{self, Cell};
 
 /// This column is quoted in every row. DuckDB guesses the quote character from the first rows, and a reference could mislead it.
 const QUOTED: &str = "transaction";
 
-/// The format of a [`Sheet`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-pub(crate) enum FileFormat {
-    /// Comma-separated values with a header
+/// The format of exported rows.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum FileFormat {
+    /// Comma-separated values with a header.
     Csv,
-    /// One JSON object a line
+    /// One JSON object a line.
     Jsonl,
 }
 
 impl FileFormat {
-    /// Prints a table to standard output.
-    pub(crate) fn print(self, table: Table) -> io::Result<()> {
+    /// A table in this format.
+    ///
+    /// # Errors
+    /// If a cell cannot be serialised.
+    pub fn render(self, table: Table) -> io::Result<Vec<u8>> {
         let mut sheet = Sheet::new(Vec::new(), self, table.headers)?;
-        table.rows.into_iter().try_for_each(|row| sheet.add(row))?;
-        // Only a terminal gets the escapes for invisible characters, which are not JSON.
-        sheet.finish()?.0.strip_suffix(b"\n").map_or(Ok(()), output::value)
+        for row in table.rows {
+            sheet.add(row)?;
+        }
+        Ok(sheet.finish()?.0)
     }
 
     pub(super) fn extension(self) -> &'static str {
@@ -39,7 +41,7 @@ impl FileFormat {
 }
 
 /// A table for other programs. Every row has every column, so a reader that samples the first rows finds them all.
-pub(crate) struct Sheet<W: Write> {
+pub(super) struct Sheet<W: Write> {
     out: BufWriter<W>,
     format: FileFormat,
     headers: Vec<&'static str>,
@@ -48,7 +50,7 @@ pub(crate) struct Sheet<W: Write> {
 
 impl<W: Write> Sheet<W> {
     /// Begins a table with these columns.
-    pub(crate) fn new(out: W, format: FileFormat, headers: Vec<&'static str>) -> io::Result<Sheet<W>> {
+    pub(super) fn new(out: W, format: FileFormat, headers: Vec<&'static str>) -> io::Result<Sheet<W>> {
         let mut out = BufWriter::with_capacity(1 << 16, out);
         if format == FileFormat::Csv {
             writeln!(out, "{}", headers.join(","))?;
@@ -57,7 +59,7 @@ impl<W: Write> Sheet<W> {
     }
 
     /// Writes a row with one cell for each column.
-    pub(crate) fn add(&mut self, cells: impl IntoIterator<Item = Cell>) -> io::Result<()> {
+    pub(super) fn add(&mut self, cells: impl IntoIterator<Item = Cell>) -> io::Result<()> {
         self.rows += 1;
         match self.format {
             FileFormat::Jsonl => {
@@ -79,7 +81,7 @@ impl<W: Write> Sheet<W> {
     }
 
     /// Flushes the table, and returns its writer and its number of rows.
-    pub(crate) fn finish(self) -> io::Result<(W, u64)> {
+    pub(super) fn finish(self) -> io::Result<(W, u64)> {
         Ok((self.out.into_inner()?, self.rows))
     }
 }
@@ -96,7 +98,7 @@ fn field(cell: Cell, is_quoted: bool) -> io::Result<String> {
     };
     let text = escape(&text, char::is_control);
     let needs_quotes = is_quoted || text.is_empty() || text.contains([',', '"']);
-    Ok(if needs_quotes { format!("\"{}\"", text.replace('"', "\"\"")) } else { text.into_owned() })
+    Ok(if needs_quotes { csv_quoted(&text) } else { text.into_owned() })
 }
 
 #[cfg(test)]

@@ -1,0 +1,275 @@
+//! Writes the files of an export.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use drachma_client::books::Rule;
+use drachma_formats::json::{Cell, Object, Table};
+use drachma_types::model::{ChangeFilter, Flags, PendingTransfer, Transfer, Updated};
+use drachma_types::time::Date;
+use tempfile::TempDir;
+
+use super::error::ExportError;
+use super::sheet::{FileFormat, Sheet};
+use super::source::Source;
+use super::tally::{End, Event, Naming, Tally};
+
+const SUMMARY: [&str; 7] = ["ledgers", "accounts", "transfers", "holds", "updates", "at", "cursor"];
+const LEDGER: [&str; 3] = ["ledger", "name", "scale"];
+const ACCOUNT: [&str; 18] = [
+    "id",
+    "name",
+    "ledger",
+    "code",
+    "rule",
+    "history",
+    "closed",
+    "reserved",
+    "created_at",
+    "balance",
+    "debits_posted",
+    "credits_posted",
+    "debits_pending",
+    "credits_pending",
+    "available",
+    "user_data_128",
+    "user_data_64",
+    "user_data_32",
+];
+/// The columns that transfers and holds share.
+const MOVEMENT: [&str; 16] = [
+    "id",
+    "transaction",
+    "name",
+    "reference",
+    "author",
+    "ledger",
+    "debit",
+    "debit_name",
+    "credit",
+    "credit_name",
+    "amount",
+    "code",
+    "effective_at",
+    "user_data_128",
+    "user_data_64",
+    "user_data_32",
+];
+const TRANSFER: [&str; 1] = ["posted_at"];
+const HOLD: [&str; 6] = ["state", "made_at", "expires_at", "ended_at", "ended_by", "posted"];
+const UPDATE: [&str; 15] = [
+    "transaction",
+    "name",
+    "reference",
+    "author",
+    "ledger",
+    "account",
+    "account_name",
+    "previous_frozen",
+    "frozen",
+    "previous_overdraft_limit",
+    "overdraft_limit",
+    "metadata_changed",
+    "forced",
+    "closed_before",
+    "updated_at",
+];
+
+/// The directory of an export. It appears only when the export is complete.
+pub struct Destination(PathBuf);
+
+impl Destination {
+    /// Checks the path, and creates nothing yet. Call it before opening the source, which may take long.
+    ///
+    /// # Errors
+    /// If the path exists.
+    pub fn new(path: &Path) -> Result<Destination, ExportError> {
+        match path.file_name() {
+            Some(name) if path.symlink_metadata().is_err() => Ok(Destination(path.with_file_name(name))),
+            _ => Err(ExportError::Exists(path.to_owned())),
+        }
+    }
+
+    fn parent(&self) -> &Path {
+        self.0.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
+
+    fn create_partial(&self) -> io::Result<TempDir> {
+        let prefix = format!("{}.partial-", self.0.file_name().unwrap_or_default().display());
+        tempfile::Builder::new().prefix(&prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(self.parent())
+    }
+
+    fn publish(&self, mut partial: TempDir, summary: &[Cell]) -> io::Result<()> {
+        let mut file = create_private(&partial.path().join("export.json"))?;
+        writeln!(file, "{}", serde_json::to_string(&Object(SUMMARY.iter().zip(summary).collect()))?)?;
+        file.sync_all()?;
+        File::open(partial.path())?.sync_all()?;
+        // If the destination has appeared meanwhile, this fails unless it is an empty directory.
+        fs::rename(partial.path(), &self.0)?;
+        partial.disable_cleanup(true);
+        File::open(self.parent())?.sync_all()
+    }
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+impl Source<'_> {
+    /// Writes the books to files, and returns the row of `export.json`: the moment, and the size of each file in rows.
+    /// An error, or dropping the call, removes the unfinished files.
+    ///
+    /// # Errors
+    /// If the changes cannot be read, or the files cannot be written.
+    pub async fn export(&mut self, destination: &Destination, format: FileFormat) -> Result<Table, ExportError> {
+        let cannot_write = |error| ExportError::Write(destination.0.clone(), error);
+        let partial = destination.create_partial().map_err(cannot_write)?;
+        let mut files = Files::create(partial.path(), format).map_err(cannot_write)?;
+        let tally =
+            self.read(ChangeFilter::LEDGER, |tally, event| files.add(tally, event).map_err(cannot_write)).await?;
+        let mut summary = Vec::from(files.finish(&tally).map_err(cannot_write)?.map(Cell::number));
+        summary.extend(match self.end {
+            End::Date(date) => [Cell::moment(date), Cell::None],
+            End::Cursor(cursor) => [Cell::None, Cell::text(cursor)],
+            End::Effective(date, cursor) => [Cell::moment(date), Cell::text(cursor)],
+        });
+        destination.publish(partial, &summary).map_err(cannot_write)?;
+        Ok(Table { headers: SUMMARY.to_vec(), rows: vec![summary] })
+    }
+}
+
+/// The files of an export.
+struct Files {
+    ledgers: Sheet<File>,
+    accounts: Sheet<File>,
+    transfers: Sheet<File>,
+    holds: Sheet<File>,
+    updates: Sheet<File>,
+}
+
+impl Files {
+    fn create(directory: &Path, format: FileFormat) -> io::Result<Files> {
+        let sheet = |name: &str, headers: &[&[&'static str]]| {
+            let file = create_private(&directory.join(name).with_extension(format.extension()))?;
+            Sheet::new(file, format, headers.concat())
+        };
+        Ok(Files {
+            ledgers: sheet("ledgers", &[&LEDGER])?,
+            accounts: sheet("accounts", &[&ACCOUNT])?,
+            transfers: sheet("transfers", &[&MOVEMENT, &TRANSFER])?,
+            holds: sheet("holds", &[&MOVEMENT, &HOLD])?,
+            updates: sheet("updates", &[&UPDATE])?,
+        })
+    }
+
+    fn add(&mut self, tally: &Tally, event: Event<'_>) -> io::Result<()> {
+        match event {
+            Event::Posted(transfer, at, naming) => {
+                self.transfers.add(movement(tally, transfer, naming).into_iter().chain([Cell::moment(at)]))
+            }
+            Event::Updated(updated, at, naming) => self.updates.add(update(tally, updated, at, naming)),
+            Event::Hold(hold, naming) => {
+                let PendingTransfer { transfer, state, made_at, expires_at, ended_at, ended_by, posted, .. } = *hold;
+                let own: [Cell; HOLD.len()] = [
+                    Cell::text(state),
+                    Cell::moment(made_at),
+                    moment(expires_at),
+                    moment(ended_at),
+                    Cell::maybe(ended_by),
+                    Cell::number(posted),
+                ];
+                self.holds.add(movement(tally, &transfer, naming).into_iter().chain(own))
+            }
+        }
+    }
+
+    /// Writes the rows that are known only at the end, and returns the number of rows in each file.
+    fn finish(mut self, tally: &Tally) -> io::Result<[u64; 5]> {
+        for (hold, naming) in tally.open_holds() {
+            self.add(tally, Event::Hold(hold, naming))?;
+        }
+        for ledger in tally.ledgers() {
+            self.ledgers.add([Cell::number(ledger.number), Cell::maybe(ledger.name), Cell::number(ledger.scale)])?;
+        }
+        for entry in tally.accounts() {
+            let account = &entry.account;
+            let cells: [Cell; ACCOUNT.len()] = [
+                Cell::number(account.id),
+                Cell::maybe(entry.name.as_ref()),
+                Cell::number(account.ledger),
+                Cell::number(account.code),
+                Cell::text(Rule::of(account.flags).name()),
+                Cell::Bool(account.flags.has(Flags::HISTORY)),
+                Cell::Bool(account.flags.has(Flags::CLOSED)),
+                Cell::Bool(entry.is_reserved),
+                Cell::moment(entry.created_at),
+                Cell::number(account.balance()),
+                Cell::number(account.debits_posted),
+                Cell::number(account.credits_posted),
+                Cell::number(account.debits_pending),
+                Cell::number(account.credits_pending),
+                Cell::number(account.available()),
+                Cell::number(account.user_data_128),
+                Cell::wide(account.user_data_64),
+                Cell::number(account.user_data_32),
+            ];
+            self.accounts.add(cells)?;
+        }
+        let close = |sheet: Sheet<File>| sheet.finish().and_then(|(file, rows)| file.sync_all().map(|()| rows));
+        Ok([
+            close(self.ledgers)?,
+            close(self.accounts)?,
+            close(self.transfers)?,
+            close(self.holds)?,
+            close(self.updates)?,
+        ])
+    }
+}
+
+fn moment(date: Option<Date>) -> Cell {
+    date.map_or(Cell::None, Cell::moment)
+}
+
+fn update(tally: &Tally, updated: &Updated, at: Date, naming: &Naming) -> [Cell; UPDATE.len()] {
+    let is_closing = updated.account.is_definition();
+    [
+        Cell::text(naming.txn),
+        Cell::maybe(naming.name.as_ref()),
+        Cell::maybe(naming.reference.as_ref()),
+        Cell::maybe(naming.author.as_ref()),
+        Cell::number(updated.ledger),
+        if is_closing { Cell::None } else { Cell::number(updated.account) },
+        Cell::maybe(tally.name(updated.account)),
+        Cell::text(updated.before.frozen),
+        Cell::text(updated.after.frozen),
+        Cell::number(updated.before.overdraft_limit),
+        Cell::number(updated.after.overdraft_limit),
+        Cell::Bool(updated.metadata),
+        Cell::Bool(updated.forced),
+        moment(is_closing.then_some(updated.after.closed_before)),
+        Cell::moment(at),
+    ]
+}
+
+fn movement(tally: &Tally, transfer: &Transfer, naming: &Naming) -> [Cell; MOVEMENT.len()] {
+    [
+        Cell::text(transfer.id),
+        Cell::text(naming.txn),
+        Cell::maybe(naming.name.as_ref()),
+        Cell::maybe(naming.reference.as_ref()),
+        Cell::maybe(naming.author.as_ref()),
+        Cell::number(transfer.ledger),
+        Cell::number(transfer.debit),
+        Cell::maybe(tally.name(transfer.debit)),
+        Cell::number(transfer.credit),
+        Cell::maybe(tally.name(transfer.credit)),
+        Cell::number(transfer.amount),
+        Cell::number(transfer.code),
+        moment(Some(transfer.effective_at).filter(|date| *date != Date(0))),
+        Cell::number(transfer.user_data_128),
+        Cell::wide(transfer.user_data_64),
+        Cell::number(transfer.user_data_32),
+    ]
+}

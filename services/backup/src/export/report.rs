@@ -1,0 +1,115 @@
+//! Adds up the rows of an export to a report. The trial balance is a view of that report.
+
+use std::collections::{BTreeMap, HashMap};
+
+use drachma_client::books::{By, Figures, LedgerRef, Report, ReportRequest, Sum, Sums, TrialBalance};
+use drachma_formats::date;
+use drachma_types::ids::AccountId;
+use drachma_types::model::{AccountName, ChangeFilter, Chart, LineKey, LineSums, Total, Transfer, Turnover};
+use drachma_types::time::{Date, Dated};
+
+use super::error::ExportError;
+use super::source::{AsOf, Source};
+use super::tally::{End, Entry, Event, Tally};
+
+impl AsOf {
+    /// The changes that a report needs.
+    pub fn of_report(request: &ReportRequest) -> AsOf {
+        match request.until.filter(|until| until.0 <= date::now()) {
+            Some(until) if request.dates == Dated::Effective => AsOf::Effective(until, None),
+            Some(until) => AsOf::Date(until),
+            None => AsOf::Cursor(None),
+        }
+    }
+}
+
+impl Source<'_> {
+    /// A report with any number of lines, from a source that was opened with [`AsOf::of_report`]. Without `chart`, it
+    /// uses the ledger's latest one.
+    ///
+    /// # Errors
+    /// If the changes cannot be read, no ledger has that name, or the request is invalid.
+    pub async fn report(
+        &mut self,
+        ledger: &LedgerRef,
+        request: &ReportRequest,
+        chart: Option<Chart>,
+    ) -> Result<Report, ExportError> {
+        self.add_up(ledger, request, chart).await.map(|(report, _)| report)
+    }
+
+    /// The report by code, with the number of accounts in each line.
+    ///
+    /// # Errors
+    /// If the changes cannot be read, or no ledger has that name.
+    pub async fn trial_balance(&mut self, ledger: &LedgerRef) -> Result<TrialBalance, ExportError> {
+        let (report, tally) = self.add_up(ledger, &ReportRequest::new(By::Code), None).await?;
+        let lines: HashMap<_, _> = report.lines.iter().map(|line| (line.selector.code, line.figures)).collect();
+        let zero = Sum { units: Total::ZERO, scale: report.ledger.scale, is_negative: false };
+        let sums = |accounts, figures: Option<&Figures>| match figures {
+            Some(&Figures { debits, credits, change, .. }) => Sums { accounts, debits, credits, balance: change },
+            // A report has no line for a code without postings.
+            None => Sums { accounts, debits: zero, credits: zero, balance: zero },
+        };
+        let counts = tally.counts_by_code(report.ledger.number);
+        Ok(TrialBalance {
+            codes: counts.iter().map(|(&code, &count)| (code, sums(count, lines.get(&Some(code))))).collect(),
+            total: sums(counts.values().sum(), Some(&report.all)),
+            ledger: report.ledger,
+        })
+    }
+
+    async fn add_up(
+        &mut self,
+        ledger: &LedgerRef,
+        request: &ReportRequest,
+        chart: Option<Chart>,
+    ) -> Result<(Report, Tally), ExportError> {
+        let known = self.known_ledger(ledger).await?;
+        let filter = ChangeFilter { ledger: known.as_ref().map(|ledger| ledger.number), ..ChangeFilter::LEDGER };
+        let mut accounts = HashMap::new();
+        let each = |_: &Tally, event: Event<'_>| {
+            if let Event::Posted(transfer, posted_at, _) = event {
+                add_posting(&mut accounts, request, transfer, posted_at);
+            }
+            Ok(())
+        };
+        let tally = self.read(filter, each).await?;
+        let ledger = known.map_or_else(|| tally.ledger(ledger), Ok)?;
+        let chart = match chart {
+            None if request.needs_chart() => self.chart(ledger.number).await?,
+            given => given,
+        };
+        let grouping = request.grouping(chart.as_ref())?;
+        let mut lines = BTreeMap::<LineKey, LineSums>::new();
+        for Entry { account, name, .. } in tally.entries(ledger.number) {
+            let line = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code);
+            if let Some((line, sums)) = line.zip(accounts.get(&account.id)) {
+                *lines.entry(line.owned()).or_default() += *sums;
+            }
+        }
+        let is_complete = match self.end {
+            End::Date(_) => true,
+            End::Effective(end, _) => Some(end) <= tally.closed_before(ledger.number),
+            End::Cursor(_) => false,
+        };
+        Ok((Report::of(ledger, request, chart.as_ref(), lines, is_complete), tally))
+    }
+}
+
+fn add_posting(
+    accounts: &mut HashMap<AccountId, LineSums>,
+    request: &ReportRequest,
+    transfer: &Transfer,
+    posted_at: Date,
+) {
+    let date = if request.dates == Dated::Effective { transfer.effective_date(posted_at) } else { posted_at };
+    if request.until.is_some_and(|until| date >= until) {
+        return;
+    }
+    for (account, debits, credits) in [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)] {
+        let LineSums { before, during } = accounts.entry(account).or_default();
+        let sums = if request.since.is_some_and(|since| date < since) { before } else { during };
+        *sums += Turnover { debits: debits.into(), credits: credits.into() };
+    }
+}

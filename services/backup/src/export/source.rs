@@ -1,0 +1,293 @@
+//! Reads the changes before a date or a cursor, from a cluster or a backup.
+
+use std::time::{Duration, Instant};
+
+use drachma_client::books::{Books, Ledger, LedgerRef};
+use drachma_client::{ChangesError, Status};
+use drachma_formats::date;
+use drachma_types::message::changes::StreamOrigin;
+use drachma_types::model::{Change, ChangeFilter, Changed, Chart};
+use drachma_types::stream::{ChangeCursor, CursorError, LatePostings, Opening, Window};
+use drachma_types::time::{Date, Timestamp};
+use tokio::sync::watch;
+
+use super::error::ExportError;
+use super::tally::{End, Event, Tally};
+use crate::read::Backup;
+use crate::store::Activity;
+
+/// If a date finds nothing, this many later postings are searched for an import. An import usually comes first.
+const LOOK_AHEAD: usize = 100_000;
+
+/// Which changes count. A missing cursor stands for the present, or for the end of a backup.
+#[derive(Clone, Copy, Debug)]
+pub enum AsOf {
+    /// Those that were posted before the date.
+    Date(Date),
+    /// Those before the cursor.
+    Cursor(Option<ChangeCursor>),
+    /// Those before the cursor whose effective date is before the date.
+    Effective(Date, Option<ChangeCursor>),
+}
+
+impl AsOf {
+    fn checked_date(self) -> Result<Option<Date>, ExportError> {
+        let (AsOf::Date(at) | AsOf::Effective(at, _)) = self else { return Ok(None) };
+        if at.0 > date::now() { Err(ExportError::FutureDate(at)) } else { Ok(Some(at)) }
+    }
+}
+
+/// Finds out whether a date of posting finds nothing only because the history was imported later.
+#[derive(Default)]
+struct Imports {
+    has_postings: bool,
+    is_imported: bool,
+    later: usize,
+}
+
+impl Imports {
+    fn add(&mut self, end: End, filter: &ChangeFilter, rows: &[Change]) {
+        let End::Date(date) = end else { return };
+        // The opening balances of a data set are no history.
+        for row in rows.iter().filter(|row| row.at.timestamp > Timestamp(0) && filter.selects(&row.what)) {
+            match &row.what {
+                Changed::Posted(_) if end.has(row) => self.has_postings = true,
+                Changed::Posted(posting) => {
+                    self.later += 1;
+                    self.is_imported |= posting.transfer.effective_date(row.at.date) < date;
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn is_settled(&self) -> bool {
+        self.has_postings || self.is_imported || self.later >= LOOK_AHEAD
+    }
+}
+
+enum Place<'a> {
+    Cluster { books: &'a Books, timeout: Duration },
+    Backup(Box<Backup>),
+}
+
+impl Place<'_> {
+    fn start(&self) -> ChangeCursor {
+        ChangeCursor::start(match self {
+            Place::Cluster { books, .. } => books.client().cluster(),
+            Place::Backup(backup) => backup.cluster(),
+        })
+    }
+
+    /// Checks that a cursor belongs to this history, whose changes are all below `cut`. Without a cursor, it finds the
+    /// last one. Also returns a timestamp above all changes before the cursor.
+    async fn resolve(
+        &self,
+        cursor: Option<ChangeCursor>,
+        origin: &StreamOrigin,
+        cut: Timestamp,
+    ) -> Result<(ChangeCursor, Timestamp), ExportError> {
+        let Some(cursor) = cursor else {
+            let last = match self {
+                Place::Cluster { books, timeout } => books.client().cursor_at(cut, Some(*timeout)).await?,
+                Place::Backup(backup) => backup.cursor(),
+            };
+            return Ok((last, cut));
+        };
+        let cursor = cursor.in_stream(self.start().cluster, origin).map_err(ChangesError::Cursor)?;
+        let limit = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()));
+        match self {
+            Place::Cluster { books, timeout } => books.client().prove(cursor, Some(*timeout)).await?,
+            Place::Backup(backup) => {
+                if limit > cut {
+                    return Err(ExportError::CursorAfterBackup(ChangeCursor::before(backup.cluster(), cut)));
+                }
+                if !backup.proves(&cursor).await? {
+                    return Err(ChangesError::Cursor(CursorError::Lost).into());
+                }
+            }
+        }
+        Ok((cursor, limit))
+    }
+}
+
+/// A cluster or a backup that has all changes up to a moment.
+pub struct Source<'a> {
+    place: Place<'a>,
+    origin: StreamOrigin,
+    pub(super) end: End,
+    /// All rows that count are below it.
+    limit: Timestamp,
+    activity: watch::Sender<Activity>,
+    late_postings: Option<LatePostings>,
+    is_imported_later: bool,
+}
+
+impl<'a> Source<'a> {
+    /// Reads from a running cluster. The timeout applies to each request.
+    ///
+    /// # Errors
+    /// If the cluster does not have that moment, a right is missing, or a group does not respond.
+    pub async fn of_cluster(books: &'a Books, timeout: Duration, as_of: AsOf) -> Result<Source<'a>, ExportError> {
+        let at = as_of.checked_date()?;
+        let origin = books.client().origin(Some(timeout)).await?;
+        let cut = books.client().cut(at, Some(timeout)).await.map_err(|status| match status {
+            Status::Denied => ExportError::Changes(ChangesError::Denied),
+            _ => ExportError::NoCut,
+        })?;
+        Source::open(Place::Cluster { books, timeout }, origin, cut.max(Timestamp(1)), as_of).await
+    }
+
+    /// Reads from a backup, after verifying all of it.
+    ///
+    /// # Errors
+    /// If the backup does not have that moment, or is damaged.
+    pub async fn of_backup(backup: Backup, as_of: AsOf) -> Result<Source<'a>, ExportError> {
+        if let Some(at) = as_of.checked_date()?.filter(|at| *at > backup.complete()) {
+            return Err(ExportError::DateAfterBackup { at, complete: backup.complete() });
+        }
+        let origin = backup.origin().clone();
+        let cut = backup.end();
+        Source::open(Place::Backup(Box::new(backup)), origin, cut, as_of).await
+    }
+
+    async fn open(
+        place: Place<'a>,
+        origin: StreamOrigin,
+        cut: Timestamp,
+        as_of: AsOf,
+    ) -> Result<Source<'a>, ExportError> {
+        let (end, limit) = match as_of {
+            AsOf::Date(date) => (End::Date(date), cut),
+            AsOf::Cursor(cursor) => {
+                let (cursor, limit) = place.resolve(cursor, &origin, cut).await?;
+                (End::Cursor(cursor), limit)
+            }
+            AsOf::Effective(date, cursor) => {
+                let (cursor, limit) = place.resolve(cursor, &origin, cut).await?;
+                (End::Effective(date, cursor), limit)
+            }
+        };
+        let (activity, late_postings) = match &place {
+            Place::Cluster { .. } => (watch::Sender::default(), None),
+            // Only the checks after the moment prove that nothing before it is missing.
+            Place::Backup(backup) => (backup.store.activity.clone(), backup.verify().await?.late),
+        };
+        Ok(Source { place, origin, end, limit, activity, late_postings, is_imported_later: false })
+    }
+
+    /// The progress of reading.
+    pub fn activity(&self) -> watch::Receiver<Activity> {
+        self.activity.subscribe()
+    }
+
+    /// The postings in closed periods that the verification of a backup has found.
+    pub fn late_postings(&self) -> Option<LatePostings> {
+        self.late_postings
+    }
+
+    /// Whether the last read found no posting before the date, but later postings with earlier effective dates.
+    pub fn is_imported_later(&self) -> bool {
+        self.is_imported_later
+    }
+
+    /// A ledger of a cluster. Those of a backup are known only after reading its changes.
+    pub(super) async fn known_ledger(&self, ledger: &LedgerRef) -> Result<Option<Ledger>, ExportError> {
+        let Place::Cluster { books, timeout } = self.place else { return Ok(None) };
+        Ok(Some(books.ledger(ledger, Some(timeout)).await?))
+    }
+
+    /// The latest chart of a ledger.
+    pub(super) async fn chart(&self, ledger: u32) -> Result<Option<Chart>, ExportError> {
+        let backup = match &self.place {
+            Place::Cluster { books, timeout } => {
+                return Ok(books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?);
+            }
+            Place::Backup(backup) => backup,
+        };
+        let (mut books, lost) =
+            backup.replay_without_lost_keys::<crate::Error>(backup.end(), async |_, _| Ok(())).await?;
+        let key = Chart::key(ledger);
+        if lost.is_some_and(|lost| lost.has(&key)) {
+            return Err(ExportError::LostChart);
+        }
+        books.remove_planted_keys();
+        Ok(books.keys.get(&key).and_then(Chart::from_value))
+    }
+
+    /// Adds up the rows that count, and passes postings, updates and ended holds to `each`. The filter only saves a
+    /// cluster work: a backup delivers all ledgers.
+    pub(super) async fn read(
+        &mut self,
+        filter: ChangeFilter,
+        mut each: impl FnMut(&Tally, Event<'_>) -> Result<(), ExportError>,
+    ) -> Result<Tally, ExportError> {
+        self.activity.send_replace(Activity::default());
+        let mut tally = Tally::new(self.origin.layout.clone(), self.end);
+        let mut imports = Imports::default();
+        let take = |window: &Window| {
+            for rows in window.transactions() {
+                tally.add(rows, &mut each)?;
+            }
+            imports.add(self.end, &filter, &window.rows);
+            let has_all = matches!(self.end, End::Date(date) if date.0 > 0 && window.complete >= date);
+            Ok(window.until >= self.limit || (has_all && imports.is_settled()))
+        };
+        match &self.place {
+            Place::Cluster { books, timeout } => self.read_cluster(books, *timeout, filter.clone(), take).await?,
+            Place::Backup(backup) => self.read_backup(backup, take).await?,
+        }
+        self.is_imported_later = imports.is_imported && !imports.has_postings;
+        tally.finish()
+    }
+
+    /// Passes windows to `take`, until it returns that it needs no more.
+    async fn read_backup(
+        &self,
+        backup: &Backup,
+        mut take: impl FnMut(&Window) -> Result<bool, ExportError>,
+    ) -> Result<(), ExportError> {
+        for window in Opening::new(&self.origin, &self.place.start()) {
+            take(&window)?;
+        }
+        let mut windows = backup.windows(Timestamp(1));
+        while let Some(window) = windows.next().await? {
+            if take(&window)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes windows to `take`, until it returns that it needs no more.
+    async fn read_cluster(
+        &self,
+        books: &Books,
+        timeout: Duration,
+        filter: ChangeFilter,
+        mut take: impl FnMut(&Window) -> Result<bool, ExportError>,
+    ) -> Result<(), ExportError> {
+        let mut changes = books.client().changes(self.place.start(), filter, Some(timeout)).await?.read_ahead();
+        changes.stop_at(Some(self.limit));
+        let mut first = None;
+        let mut current_since = None;
+        while let Some(window) = changes.next(Some(timeout)).await? {
+            if take(&window)? && window.until > Timestamp(0) {
+                break;
+            }
+            // Replicas may lag for a while, but the stream may never reach a cursor that the cluster did not give out.
+            if window.is_current && current_since.get_or_insert_with(Instant::now).elapsed() > timeout {
+                return Err(ExportError::NotReached);
+            }
+            // The number of changes is unknown, so progress is the share of the time that they span.
+            first = first.or(window.rows.first().map(|row| row.at.timestamp.0).filter(|timestamp| *timestamp > 0));
+            let since_first = |timestamp: Timestamp| first.map_or(0, |first| timestamp.0.saturating_sub(first));
+            self.activity.send_modify(|activity| {
+                activity.changes += window.rows.len() as u64;
+                activity.position = window.until;
+                activity.done = since_first(window.until) as f64 / since_first(self.limit).max(1) as f64;
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Where exports and reports read their changes: the options, the progress line, and the advice after errors.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use drachma_backup::Backup;
+use drachma_backup::export::{AsOf, ExportError, Source};
+use drachma_client::ChangesError;
+use drachma_formats::date;
+use drachma_protocol::stream::ChangeCursor;
+use drachma_protocol::time::Date;
+
+use crate::cli::accounts::not_in_backup;
+use crate::cli::advice::IMPORTED_LATER;
+use crate::cli::backups::{shown, warn_of_late};
+use crate::cli::exit::Failure;
+use crate::cli::{Context, output, rights};
+
+/// The moment and the source of a report.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SourceArgs {
+    /// Count only changes dated before this: 2026-11-01, today, 2h (ago) [default: now, or the end of the backup]
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    at: Option<u64>,
+    /// Compare --at with each transfer's effective date, if it has one, whenever it was posted
+    #[arg(long, requires = "at")]
+    effective: bool,
+    /// Count only changes before this cursor of the change stream; with --at, it needs --effective
+    #[arg(long)]
+    cursor: Option<ChangeCursor>,
+    #[command(flatten)]
+    pub(crate) place: PlaceArgs,
+}
+
+/// Where a report reads.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct PlaceArgs {
+    /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL", value_parser = crate::cli::files::location)]
+    pub(crate) backup: Option<String>,
+    /// The key file of an encrypted backup
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    key: Option<PathBuf>,
+}
+
+impl SourceArgs {
+    /// The moment that the options select. Fails if they contradict each other.
+    pub(super) fn as_of(&self) -> Result<AsOf, Failure> {
+        match (self.at, self.cursor) {
+            (None, cursor) => Ok(AsOf::Cursor(cursor)),
+            (Some(at), cursor) if self.effective => Ok(AsOf::Effective(Date(at), cursor)),
+            (Some(at), None) => Ok(AsOf::Date(Date(at))),
+            (Some(_), Some(_)) => Err(Failure::usage("--at cannot be used with --cursor, except with --effective")),
+        }
+    }
+}
+
+impl PlaceArgs {
+    /// Opens the backup or else the cluster, and runs `work` on it until it ends or the user interrupts it.
+    pub(super) async fn read<T>(
+        &self,
+        context: Option<&Context>,
+        as_of: AsOf,
+        work: impl AsyncFnOnce(&mut Source<'_>) -> Result<T, ExportError>,
+    ) -> Result<T, Failure> {
+        let mut source = match (&self.backup, context) {
+            (Some(url), _) => {
+                let backup = Backup::open(url, self.key.as_deref()).await?;
+                shown(backup.activity(), "verified", Source::of_backup(backup, as_of)).await?
+            }
+            (None, Some(context)) => Source::of_cluster(&context.books, context.timeout, as_of).await?,
+            (None, None) => return Err(Failure::usage("there is no cluster to read; name a backup with --backup")),
+        };
+        warn_of_late(source.late_postings());
+        let result = shown(source.activity(), "read", work(&mut source)).await;
+        if source.is_imported_later() {
+            output::remark(IMPORTED_LATER);
+        }
+        result
+    }
+}
+
+impl From<ExportError> for Failure {
+    fn from(error: ExportError) -> Failure {
+        match error {
+            ExportError::FutureDate(_) => Failure::usage(error)
+                .hint("--at excludes the date itself, and is in UTC; leave it out to include everything"),
+            ExportError::DateAfterBackup { .. } | ExportError::CursorAfterBackup(_) => {
+                Failure::usage(error).hint("name an earlier moment, or continue the backup with `drachma backup`")
+            }
+            ExportError::NoCut | ExportError::Changes(ChangesError::Waiting(_)) => {
+                Failure::unavailable(error).hint("`drachma status` shows why")
+            }
+            ExportError::NotReached => {
+                Failure::unavailable(error).hint("check the cursor; `drachma status` shows whether a group is behind")
+            }
+            ExportError::UnknownLedger { name, defined } => Failure::usage(not_in_backup(&name, defined)),
+            ExportError::LostChart => Failure::failed(error).hint("give the chart with --chart FILE"),
+            ExportError::Exists(_) => Failure::usage(error).hint("name a new directory"),
+            ExportError::Write(..) | ExportError::Changes(ChangesError::Cursor(_)) => Failure::usage(error),
+            ExportError::Changes(ChangesError::Denied) => rights::denied("read these changes"),
+            ExportError::UnknownAccount(_) | ExportError::Overflow(_) | ExportError::Changes(_) => {
+                Failure::failed(error)
+            }
+            ExportError::Books(error) => error.into(),
+            ExportError::Backup(error) => error.into(),
+        }
+    }
+}
