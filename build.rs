@@ -1,4 +1,4 @@
-//! Tells the program whether it is a release build, for `drachma version`.
+//! Tells the program whether it is a release build, for `drachma --version`.
 
 fn main() {
     // `release` for that profile and those that inherit from it, otherwise `debug`.

@@ -81,9 +81,9 @@ find_leader() {
 move_and_kill() {
   await find_leader "$1"
   drachma "${@:2}" --rate 1KiB --detach
-  drachma fail "$leader"
+  drachma node fail "$leader"
   drachma "${@:2}"
-  drachma start "$leader"
+  drachma node start "$leader"
   more_payments
 }
 
@@ -130,7 +130,7 @@ retry() {
   { echo id,from,to,amount && cat "$1"; } >retry.csv
   drachma --config new.toml run retry.csv --clients 64 --deadline 60s | sed -n '1p; /^[0-9]* rows/,$p; /^error/p'
   check_balances sent.txt
-  drachma --config new.toml audit
+  drachma --config new.toml cluster audit
   echo "Every payment was made exactly once, and the audit is clean"
 }
 

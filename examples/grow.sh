@@ -53,9 +53,9 @@ drachma group add g4 n10 n11 n12
 drachma group list
 
 printf '\n# A node dies, and a new one takes its place\n'
-drachma fail n5
+drachma node fail n5
 drachma up --join n13
-drachma member replace n5 n13
+drachma group member replace n5 n13
 drachma node remove n5
 
 printf '\n# The oldest group is removed\n'
@@ -74,5 +74,5 @@ grep -E 'committed/s|audit|no response' load.txt || true
 grep -Eq '\([1-9][0-9]* committed, 0 rejected, 0 id conflicts, 0 read, 0 unknown' load.txt || fail "transfers have failed"
 ! grep -q 'no response' load.txt || fail "transfers have no response"
 grep -q 'audit: clean' load.txt || fail "the audit of the acknowledged transfers is not clean"
-drachma audit
+drachma cluster audit
 echo "No transfer has failed, and the audit is clean"

@@ -39,13 +39,13 @@ move_and_kill g3 account move $(seq 30) g3
 for group in g1 g2; do quietly db $group; done | awk '{ print $1 }' >healthy.txt
 
 printf '\n# n3 stops, and the clerks pay on. Then n4 and n5 die, with their disks\n'
-drachma stop n3
+drachma node stop n3
 more_payments
 more_payments
 # A read waits for the payments in doubt, so afterwards the healthy groups have applied their sides of these payments.
 acknowledged >applied.txt
 quietly balance $(seq $accounts) >/dev/null
-drachma fail n4,n5
+drachma node fail n4,n5
 echo '$ rm -r data/n4 data/n5'
 rm -r data/n4 data/n5
 refused status
@@ -54,17 +54,17 @@ printf '\n# Everything stops. The surviving disks are collected and merged\n'
 kill_jobs "${running[@]}"
 running=()
 drachma down
-drachma recover collect --data data salvage --yes
-drachma recover merge salvage --suspense 1=9000 --yes
+drachma backup recover collect --data data salvage --yes
+drachma backup recover merge salvage --suspense 1=9000 --yes
 
 printf '\n# The old nodes refuse to start\n'
 refused node --id n3
 refused up --detach
 
 printf '\n# The result is restored into two groups\n'
-drachma --config shape.toml restore salvage/backup --prepare new.toml
+drachma --config shape.toml backup restore salvage/backup --prepare new.toml
 drachma --config new.toml up --detach
-drachma --config new.toml restore salvage/backup
+drachma --config new.toml backup restore salvage/backup
 
 printf '\n# What has come back, before any retry\n'
 list_restored

@@ -68,10 +68,11 @@ head -n 5 plan.txt
 printf '\n# Account 10001, which the load leaves alone, pays twice and holds an amount. A line added to the plan moves it\n'
 drachma transfer 10001 10002 100 --id a1
 drachma transfer 10001 10002 20 --id a2 --session session.txt
-drachma transfer 10001 10002 3 --id a3 --pending
-expect 'continue with' transfer list --account 10001 --limit 1
+drachma ledger define units --number 1 --scale 0
+drachma pay '~10001' '~10002' 3 --ledger units --hold forever --name deposit
+expect 'continue with' account statement '~10001' --ledger units --limit 1
 cursor=$(sed -n 's/.*continue with --from //p' said.txt)
-source=$(grep -Eo '^g[0-9]' said.txt)
+source=$(drachma log committed all | awk '$4 == 10001 && $7 != "credit" { group = $2 } END { print group }')
 target=g$((${source#g} % 3 + 1))
 echo "10001 $source $target" | tee -a plan.txt
 
@@ -84,26 +85,27 @@ echo '$ drachma reshard apply plan.txt --rate 1KiB &'
 slow=$!
 for group in "$source" "$target" g0; do
   case $group in g1) leader=n1 ;; g2) leader=n4 ;; g3) leader=n7 ;; g0) leader=n9 ;; esac
-  await reshard events
+  await reshard cluster events
   await ballot leader move "$group" "$leader"
-  drachma fail "$leader"
-  [ "$group" = g0 ] || drachma start "$leader"
+  drachma node fail "$leader"
+  [ "$group" = g0 ] || drachma node start "$leader"
 done
-await reshard events
+await reshard cluster events
 drachma reshard apply plan.txt
 wait "$slow" || fail "the first command has not seen the plan through: $(cat slow.txt)"
 
 printf '\n# The retry, the session token, the cursor and the hold are still good in %s\n' "$target"
 expect 'committed +yes' transfer 10001 10002 100 --id a1
 expect '^999880$' balance 10001 --session session.txt
-expect "^$target +0+a2 " transfer list --account 10001 --limit 1 --from "$cursor"
-drachma transfer post a3 10001 10002
-expect '^999877$' balance 10001 --session session.txt
+expect ' -20 +999880 ' account statement '~10001' --ledger units --limit 1 --from "$cursor"
+drachma log committed "$target" | grep -E ' 0+a2 +10001 .* (debit|both) ' || fail "$target lacks the account's transfers"
+drachma txn capture deposit --full --name deposit-capture
+expect '^999877$' balance 10001
 
 printf '\n# The spare replaces the node that stays dead\n'
-drachma placement set up_for=1s dead_after=5s
-await "replace +done .*$leader " events
-drachma placement
+drachma cluster placement set up_for=1s dead_after=5s
+await "replace +done .*$leader " cluster events
+drachma cluster placement
 
 printf '\n# The load ends\n'
 kill -INT "$load" || fail "the load has ended early: $(cat load.log)"
@@ -115,5 +117,5 @@ grep -E 'committed/s|audit|no response' load.txt || true
 grep -Eq '\([1-9][0-9]* committed, 0 rejected, 0 id conflicts, 0 read, 0 unknown' load.txt || fail "transfers have failed"
 grep -q 'audit: clean' load.txt || fail "the audit of the acknowledged transfers is not clean"
 expect ' [0-2] % now' reshard plan again.txt --from payments.csv
-drachma audit
+drachma cluster audit
 echo "No transfer has failed, and the audit is clean"

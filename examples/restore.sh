@@ -39,7 +39,7 @@ drachma backup backups --key backup.key | tee backup.txt
 
 printf '\n# The clerks pay on. Then every node dies, and every disk\n'
 more_payments
-drachma fail all
+drachma node fail all
 kill_jobs "${running[@]}"
 running=()
 echo '$ rm -r data'
@@ -49,9 +49,9 @@ printf '\n# The backup is verified, and restored into two groups\n'
 drachma backup verify backups --key backup.key | tee verify.txt
 hash=$(awk '/^last hash/ { print $3 }' backup.txt)
 grep -Eq "^last hash +$hash\$" verify.txt || fail "the backup does not end with the object that was stored last"
-drachma --config shape.toml restore backups --key backup.key --prepare new.toml
+drachma --config shape.toml backup restore backups --key backup.key --prepare new.toml
 drachma --config new.toml up --detach
-drachma --config new.toml restore backups --key backup.key
+drachma --config new.toml backup restore backups --key backup.key
 
 printf '\n# What has come back, before any retry\n'
 list_restored

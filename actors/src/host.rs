@@ -194,7 +194,7 @@ impl Host {
                 %group,
                 path = %path.display(),
                 "stopped a replica that is no longer needed, but kept its files, because its log does not confirm that. Delete \
-                 them once `drachma audit` passes"
+                 them once `drachma cluster audit` passes"
             );
             return Ok(());
         }

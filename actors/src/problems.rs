@@ -1,7 +1,7 @@
 //! Everything on a node that needs an operator, in one list.
 //!
 //! Every second, and on request, the node derives its problems from its state. The log says when each begins and ends, and
-//! `status`, `health`, `/ready` and the metric `drachma_problem` all show the same list.
+//! `status`, `cluster health`, `/ready` and the metric `drachma_problem` all show the same list.
 //!
 //! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in `deploy/prometheus/alerts.yml` and a
 //! section in `docs/guides/runbook.md`.
@@ -104,7 +104,7 @@ impl Problems {
         views.iter().filter_map(check).collect()
     }
 
-    /// The problems for `status`, `health` and `/ready`.
+    /// The problems for `status`, `cluster health` and `/ready`.
     pub(crate) fn current(&self) -> Vec<Problem> {
         self.select(|open| open.logged.is_some() || !open.is_routine)
     }

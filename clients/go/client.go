@@ -1,6 +1,6 @@
 // Package drachma is a client for the HTTP API of Drachma, a sharded, replicated ledger.
 //
-// Every payment has a key that you choose, and takes effect at most once under it:
+// Every payment has a name that you choose, and takes effect at most once under it:
 //
 //	receipt, err := client.Pay(ctx, "order-4711", drachma.TransactionRequest{
 //		Transfers: []drachma.NewTransfer{{Ledger: "EUR", From: "customer:alice", To: "seller:bob", Amount: "20.00"}},
@@ -29,7 +29,7 @@ type Config struct {
 	// Endpoints are the URLs of one or more nodes, such as http://127.0.0.1:7100. The client uses the first until it
 	// fails, then the next.
 	Endpoints []string
-	// Token is from `drachma token create`.
+	// Token is from `drachma access token create`.
 	Token string
 	// Cluster is the cluster's id, so that no other cluster accepts a request. The default is that of the first node
 	// that responds.
@@ -71,7 +71,7 @@ func New(config Config) (*Client, error) {
 	case len(config.Endpoints) == 0:
 		return nil, errors.New("drachma: Config.Endpoints needs a URL such as http://127.0.0.1:7100")
 	case !validToken.MatchString(token):
-		return nil, errors.New("drachma: Config.Token must be a token from `drachma token create`")
+		return nil, errors.New("drachma: Config.Token must be a token from `drachma access token create`")
 	case config.Timeout < 0 || config.AttemptTimeout < 0 || config.Concurrency < 0:
 		return nil, errors.New("drachma: timeouts and Config.Concurrency cannot be negative")
 	}

@@ -132,11 +132,10 @@ type AmountsRequest struct {
 	Conditions []Condition `json:"conditions,omitzero"`
 	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
-	// is at most a year ahead, and a reversal is not dated before its payment.
+	// The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
+	// ahead, and a reversal is not dated before its payment.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
-	// `true` takes everything that is held, or not yet reversed. Only a lenient token may leave out both this and
-	// `amounts`.
+	// `true` takes everything that is held, or not yet reversed.
 	Full bool `json:"full,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
@@ -159,13 +158,12 @@ type BatchItem struct {
 	Conditions []Condition `json:"conditions,omitzero"`
 	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
-	// is at most a year ahead, and a reversal is not dated before its payment.
+	// The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
+	// ahead, and a reversal is not dated before its payment.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
-	// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-	// its home account, as in `order-4711@978:customer:alice`.
+	// The name of the transaction.
 	ID string `json:"id"`
 	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
 	Metadata map[string]string `json:"metadata,omitzero"`
@@ -204,8 +202,7 @@ type BatchResponse struct {
 
 // What `POST /v1/transactions` would have answered.
 type BatchResult struct {
-	// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-	// its home account, as in `order-4711@978:customer:alice`.
+	// The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it.
 	ID string `json:"id"`
 	// With every other status. Its pointer starts at this transaction.
 	Problem *Problem `json:"problem,omitzero"`
@@ -223,8 +220,7 @@ type Cancellation struct {
 	Code string `json:"code"`
 	// Always true.
 	Final bool `json:"final"`
-	// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-	// its home account, as in `order-4711@978:customer:alice`.
+	// The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it.
 	ID string `json:"id"`
 	// Always `rejected`.
 	Outcome Outcome `json:"outcome"`
@@ -377,7 +373,7 @@ type Closing struct {
 	ClosedBefore time.Time `json:"closed_before,omitzero"`
 }
 
-// A change of groups, members or shards, as `drachma events` lists it.
+// A change of groups, members or shards, as `drachma cluster events` lists it.
 type ClusterEvent struct {
 	// The user who submitted it, or `placer`.
 	By string `json:"by,omitzero"`
@@ -507,7 +503,7 @@ type ClusterReport struct {
 	Name string `json:"name"`
 	// All nodes, by id.
 	Nodes []ClusterNode `json:"nodes"`
-	// Everything that needs an operator, as `drachma health` lists it.
+	// Everything that needs an operator, as `drachma cluster health` lists it.
 	Problems []ClusterProblem `json:"problems"`
 	// All shards, by id.
 	Shards []ClusterShard `json:"shards"`
@@ -858,8 +854,8 @@ type LedgerPage struct {
 
 // The definition of a ledger. It never changes.
 type LedgerRequest struct {
-	// A number that no other ledger has, such as the currency's in ISO 4217. Rights name ledgers by it.
-	Number int64 `json:"number"`
+	// Leave it out, and the ledger gets an unused number. If you give one, its raw accounts become the ledger's.
+	Number *int64 `json:"number,omitzero"`
 	// The number of digits after the point.
 	Scale int `json:"scale"`
 }
@@ -886,7 +882,7 @@ type NewAccount struct {
 	Rule Rule   `json:"rule,omitzero"`
 }
 
-// The terms of a hold: either `seconds`, or `"expires": false`. Only a lenient token may leave out both.
+// The terms of a hold: either `seconds`, or `"expires": false`.
 type NewHold struct {
 	// `false` keeps the hold until it is captured or released.
 	Expires *bool `json:"expires,omitzero"`
@@ -896,7 +892,7 @@ type NewHold struct {
 
 // A transfer between two accounts of a ledger, with either `amount` or `sweep`.
 type NewTransfer struct {
-	// An amount that is not negative. Only a lenient token may write `all` instead of `sweep`.
+	// An amount that is not negative.
 	Amount string `json:"amount,omitzero"`
 	// Your own transfer type; 1 by default.
 	Code *int `json:"code,omitzero"`
@@ -941,7 +937,7 @@ type Problem struct {
 	Code string `json:"code"`
 	// What is wrong and what to do, for people.
 	Detail string `json:"detail"`
-	// After a conflict: the transaction that has the key, if the user may see it.
+	// After a conflict: the transaction that has the name, if the user may see it.
 	Existing *Transaction `json:"existing,omitzero"`
 	// Whether repeating this request can never commit.
 	Final bool `json:"final"`
@@ -961,10 +957,10 @@ type Problem struct {
 }
 
 // What a problem means for a payment.
-//   - `rejected`: no money moved, and that is recorded under the key.
-//   - `conflict`: the key belongs to another request, which may have moved money.
-//   - `refused`: this request had no effect, and left the key free. An earlier one may have committed.
-//   - `unknown`: money may have moved, or may still do so. Repeat the request with the same key, or cancel it.
+//   - `rejected`: no money moved, and that is recorded under the name.
+//   - `conflict`: the name belongs to another request, which may have moved money.
+//   - `refused`: this request had no effect, and left the name free. An earlier one may have committed.
+//   - `unknown`: money may have moved, or may still do so. Repeat the request with the same name, or cancel it.
 type ProblemOutcome string
 
 const (
@@ -1139,8 +1135,7 @@ type Transaction struct {
 	// *Current:* the groups that own its name and its accounts; that of the name first.
 	Groups []string   `json:"groups,omitzero"`
 	Hold   *HoldTerms `json:"hold,omitzero"`
-	// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-	// its home account, as in `order-4711@978:customer:alice`.
+	// The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it.
 	ID string `json:"id"`
 	// Your own data.
 	Metadata map[string]string `json:"metadata,omitzero"`
@@ -1178,8 +1173,8 @@ type TransactionRequest struct {
 	Conditions []Condition `json:"conditions,omitzero"`
 	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
-	// is at most a year ahead, and a reversal is not dated before its payment.
+	// The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
+	// ahead, and a reversal is not dated before its payment.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
@@ -1271,9 +1266,6 @@ type Whoami struct {
 	// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator` or `admin`, without those that another one
 	// includes.
 	Roles []string `json:"roles"`
-	// Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are
-	// checked.
-	Strict bool `json:"strict"`
 	// Missing in a cluster without users.
 	User string `json:"user,omitzero"`
 }

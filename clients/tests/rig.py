@@ -97,10 +97,10 @@ class Cluster:
     def start(self) -> None:
         """Starts the nodes, and defines the ledger EUR."""
         # `drachma up` would refuse to start, because the proxy occupies the published addresses.
-        self.command("cert", "create")
+        self.command("access", "cert", "create")
         access = self.tls / "access.toml"
         access.write_text(re.sub('max_amount = ".*"', 'max_amount = "unlimited"', access.read_text()))
-        self.tokens["owner"] = self.command("token", "create", "owner").strip()
+        self.tokens["owner"] = self.command("access", "token", "create", "owner").strip()
         for node in NODES:
             self.command("node", "--id", f"n{node + 1}", "--format")
             self.nodes.append(self._spawn(node))
@@ -161,8 +161,8 @@ class Cluster:
     def add_users(self, roles: dict[str, str]) -> None:
         """Creates users with a certificate and a token each."""
         for user, role in roles.items():
-            self.command("cert", "user", user, "--role", role)
-            self.tokens[user] = self.command("token", "create", user).strip()
+            self.command("access", "cert", "user", user, "--role", role)
+            self.tokens[user] = self.command("access", "token", "create", user).strip()
         self._await_role(user, role)
 
     def demote(self, user: str) -> None:

@@ -27,18 +27,18 @@ def date(cluster: Cluster) -> str:
         "account create bank --rule none --code 2",
         "account create alice shop",
         # A floating-point number would lose the cent.
-        "transfer bank alice 90071992547409931.01 --name export-top-up",
-        "transfer alice shop 15.00 --hold --name export-card",
+        "pay bank alice 90071992547409931.01 --name export-top-up",
+        "pay alice shop 15.00 --hold forever --name export-card",
     ]:
         rows(cluster, *line.split(), "--ledger", "XTS")
     for payer, name in [("alice", "export-order"), ("bank", "export-late")]:
-        rows(cluster, "transfer", payer, "shop", "7.25", "--ledger", "XTS", "--name", name, "--reference", REFERENCE)
-    return rows(cluster, "account", "statement", "shop", "--ledger", "XTS")[-1]["at"]
+        rows(cluster, "pay", payer, "shop", "7.25", "--ledger", "XTS", "--name", name, "--reference", REFERENCE)
+    return rows(cluster, "account", "statement", "shop", "--ledger", "XTS")[0]["data"][-1]["at"]
 
 
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
 def test_the_sums_agree_with_the_statements(kind: str, cluster: Cluster, date: str, tmp_path: Path) -> None:
-    rows(cluster, "export", str(tmp_path / "books"), "--at", date, "--as", kind)
+    rows(cluster, "ledger", "export", str(tmp_path / "books"), "--at", date, "--as", kind)
     sql = blocks("docs/guides/export.md", "sql").replace("books/", f"{tmp_path}/books/")
     if kind == "jsonl":
         sql = sql.replace("read_csv", "read_json").replace(".csv', all_varchar = true", ".jsonl'")
@@ -54,5 +54,5 @@ def test_the_sums_agree_with_the_statements(kind: str, cluster: Cluster, date: s
     assert sums["bank"] == -9007199254740993101
     assert query("SELECT name, reference FROM transfers") == [("export-top-up", None), ("export-order", REFERENCE)]
     assert query("SELECT name, state, amount::HUGEINT FROM holds") == [("export-card", "pending", 1500)]
-    total = rows(cluster, "trial-balance", "--ledger", "XTS", "--at", date)[-1]
+    total = rows(cluster, "ledger", "trial-balance", "--ledger", "XTS", "--at", date)[-1]
     assert query("SELECT sum(amount::HUGEINT) FROM transfers") == [(Decimal(total["debits"]) * 100,)]

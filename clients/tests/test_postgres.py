@@ -310,15 +310,18 @@ def post_extremes(cluster: Cluster) -> list[tuple[str, str, str]]:
         assert (answer := cluster.request("POST", "/transactions", body, key=f"terms-{index}"))[0] == 201, answer
     balances.append(("JPY", "c", "0"))
     debit = str(2**127)
-    cluster.command("account", "create", debit, "1", "--ledger=5", "--rule=none")
-    cluster.command("transfer", debit, "1", most, "--ledger=5", "--pending", "--expires=2900000d", f"--id={'f' * 31}e")
+    cluster.command("account", "create", str(2**127 + 1), "2", "--rule=none")
+    cluster.command("transfer", str(2**127 + 1), "2", most, f"--id={'f' * 31}e")
+    cluster.command("ledger", "define", "HELD", "--scale=0")
+    cluster.command("account", "create", f"~{debit}", "~1", "--ledger=HELD", "--rule=none")
+    cluster.command("pay", f"~{debit}", "~1", most, "--ledger=HELD", f"--hold={2**32 - 1}s", "--name=longest-hold")
     return balances
 
 
 def load_exports(cluster: Cluster, postgres: Postgres) -> None:
     """Loads the transfers of `post_extremes` into PostgreSQL as the guide says, and into DuckDB."""
-    cluster.command("export", "books", "--timeout=60s")
-    cluster.command("export", "books-json", "--as=jsonl", "--timeout=60s")
+    cluster.command("ledger", "export", "books", "--timeout=60s")
+    cluster.command("ledger", "export", "books-json", "--as=jsonl", "--timeout=60s")
     csv, jsonl = cluster.directory / "books/transfers.csv", cluster.directory / "books-json/transfers.jsonl"
     columns = csv.read_bytes().partition(b"\n")[0].decode().replace(",", " text, ")
     script = cluster.directory / "load.sql"
@@ -395,7 +398,7 @@ def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster
         assert {total for _, total in standby.rows(sums)} == {0}
         balances += [("EUR", "bank", "-0.04"), ("EUR", "shop", "0.04")]
         assert Counter((ledger, name, f"{it:f}") for ledger, name, it in standby.rows(report)) == Counter(balances)
-        assert standby.rows("SELECT debit, amount, expires_at > '9900-01-01' FROM holds") == [
+        assert standby.rows("SELECT debit, amount, expires_at > '2160-01-01' FROM holds") == [
             (2**127, 2**128 - 1, True)
         ]
         load_exports(cluster, standby)

@@ -1,4 +1,4 @@
-"""`drachma webhook` delivers every event in order to `receiver.py`, whatever fails or is killed (hazard R22)."""
+"""`drachma changes webhook` delivers every event in order to `receiver.py`, whatever fails or is killed."""
 
 from __future__ import annotations
 
@@ -64,7 +64,18 @@ class Hook:
     def command(self, *more: str | Path, scheme: str = "http") -> list[str | Path]:
         files = ["--secret-file", self.directory / "secret", "--cursor-file", self.directory / "cursor"]
         addresses = ["--url", f"{scheme}://127.0.0.1:{self.port}/hook", "--metrics", f"127.0.0.1:{self.port + 1}"]
-        return [self.cluster.binary, "webhook", "--ledger", self.ledger, "--timeout", "60s", *files, *addresses, *more]
+        return [
+            self.cluster.binary,
+            "changes",
+            "webhook",
+            "--ledger",
+            self.ledger,
+            "--timeout",
+            "60s",
+            *files,
+            *addresses,
+            *more,
+        ]
 
     def send(self, *more: str | Path, scheme: str = "http") -> None:
         self.start("sender", *self.command(*more, scheme=scheme))
@@ -252,8 +263,8 @@ def test_it_ends_instead_of_passing_the_events_that_its_user_may_not_read(hook: 
             whoami = partial(cluster.request, "GET", "/whoami", user="hook", node=node)
             until("the node has the rights", lambda whoami=whoami: whoami()[1].get("ledgers") == [ledger])
 
-    cluster.command("cert", "user", "hook", "--role", "reader", "--ledgers", "4204", "--names", "all")
-    cluster.tokens["hook"] = cluster.command("token", "create", "hook").strip()
+    cluster.command("access", "cert", "user", "hook", "--role", "reader", "--ledgers", "4204", "--names", "all")
+    cluster.tokens["hook"] = cluster.command("access", "token", "create", "hook").strip()
     allow(4204)
     hook.pay("first")
     hook.receive()

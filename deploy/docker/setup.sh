@@ -36,13 +36,13 @@ is_new() {
 }
 
 create_cluster() {
-  quietly cert create
+  quietly access cert create
   local token
-  token=$(as_node token create owner 2>/dev/null)
+  token=$(as_node access token create owner 2>/dev/null)
   install -o $node_user -g $node_user -m 600 /dev/null "$tls/owner.token"
   echo "$token" >"$tls/owner.token"
   # Every node must know this user before monitoring is switched on. It may read one ledger, which nothing uses.
-  quietly cert user prometheus --role reader --ledgers 4294967295 --names prometheus --days 3650
+  quietly access cert user prometheus --role reader --ledgers 4294967295 --names prometheus --days 3650
   for volume in /volumes/*; do
     quietly node --id "${volume##*/}" --format --data "$volume" --timeout 10ms
   done
@@ -54,7 +54,7 @@ distribute() {
   for volume in /volumes/*; do
     local node=${volume##*/}
     # The certificate of a node that has yet to join must be recent.
-    [ -d "$volume/$node" ] || quietly cert renew "$node"
+    [ -d "$volume/$node" ] || quietly access cert renew "$node"
     install -d -o $node_user -g $node_user -m 700 "$volume/tls"
     put $node_user "$tls/$node.pem" "$volume/tls/$node.pem"
     put $node_user "$tls/access.toml" "$volume/tls/access.toml"

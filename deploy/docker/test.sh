@@ -59,7 +59,7 @@ pay() {
 send_payments() { drachma shell --timeout 10s <"$work/payments"; }
 leader() { drachma leader | awk '$1 == "g1" { print $2 }'; }
 # This machine's disk may be nearly full.
-healthy() { eventually "the cluster is healthy" drachma health --ignore disk_low; }
+healthy() { eventually "the cluster is healthy" drachma cluster health --ignore disk_low; }
 addresses() {
   local node
   for node in n{1..6}; do
@@ -114,12 +114,13 @@ commands=$(sed -n '/^cd deploy\/docker$/,/^```$/p' "$root/docs/guides/containers
 cd "$work"
 eval "$commands"
 unset -f docker
-prints '^500$' drachma balance 2
+prints '^5.00$' drachma balance alice --ledger test
+drachma account create 1 --rule none >/dev/null
 drachma account create {101..120} >/dev/null
 pay
-prints '^500$' drachma balance 2 --endpoints "127.0.0.1:$N3_PORT"
-prints '^500' compose run --rm -T cli balance 2
-if works env -u DRACHMA_IDENTITY "$binary" balance 2; then fail "a client without a certificate was served"; fi
+prints '^5.00$' drachma balance alice --ledger test --endpoints "127.0.0.1:$N3_PORT"
+prints '^5.00' compose run --rm -T cli balance alice --ledger test
+if works env -u DRACHMA_IDENTITY "$binary" balance alice --ledger test; then fail "a client without a certificate was served"; fi
 prints '^10001' compose exec -T n1 id -u
 prints 'Read-only file system' compose exec -T n1 touch /file
 
@@ -150,7 +151,7 @@ pay
 prints 'missing or empty' compose run --rm -T n2
 compose run --rm -T n2 node --id n2 --format --join --timeout 10s
 compose up --detach
-eventually "n2 is admitted" drachma member replace-disk n2
+eventually "n2 is admitted" drachma group member replace-disk n2
 healthy
 pay
 
@@ -183,7 +184,7 @@ healthy
 pay
 
 step "Add a user"
-compose run --rm -T cli cert user payments --role poster >/dev/null 2>&1 || fail "cannot add a user"
+compose run --rm -T cli access cert user payments --role poster >/dev/null 2>&1 || fail "cannot add a user"
 compose run --rm -T setup
 compose run --rm -T setup-second-group
 compose cp setup:/var/lib/drachma/tls/payments.pem .
@@ -208,7 +209,7 @@ else
 fi
 
 step "Audit"
-drachma audit --timeout 30s | tee "$work/audit"
+drachma cluster audit --timeout 30s | tee "$work/audit"
 grep -Eq '^clean +yes +6 ' "$work/audit" || fail "the audit is not clean on six replicas"
 for account in {101..120}; do
   prints "^$rounds\$" drachma balance "$account" --timeout 10s || fail "account $account was not paid once in each round"

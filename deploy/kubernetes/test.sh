@@ -80,14 +80,20 @@ deadline=$((SECONDS + 900))
 # waits NODE: its pod has not started a node, and nothing has formatted its volume.
 waits() {
   eventually "the pod of n$1 waits" prints 'Waiting for an operator' "$engine" logs "$project-drachma-$1-prepare"
-  if works k exec "drachma-$1" -- drachma version; then fail "n$1 runs on an empty volume"; fi
+  if works k exec "drachma-$1" -- drachma --version; then fail "n$1 runs on an empty volume"; fi
   [ -z "$(ls -A "$STATE/data-drachma-$1")" ] || fail "something has written to the volume of n$1"
 }
 
 # The payments of the guide are on every replica.
 has_books() {
-  eventually "all replicas have the balance" prints '^500$' k exec drachma-1 -- drachma balance 2 --level all
-  eventually "the audit is clean" prints "^clean +yes +$1 " k exec drachma-1 -- drachma audit --timeout 30s
+  # Only a read by number can ask every replica.
+  balance_on_all() {
+    local number
+    number=$(k exec drachma-1 -- drachma account show alice --ledger test --output json | sed -E 's/.*"number":"([0-9]+)".*/\1/')
+    k exec drachma-1 -- drachma balance "$number" --level all
+  }
+  eventually "all replicas have the balance" prints '^500$' balance_on_all
+  eventually "the audit is clean" prints "^clean +yes +$1 " k exec drachma-1 -- drachma cluster audit --timeout 30s
 }
 
 native_port=$(free_port $((20000 + RANDOM % 10000)))

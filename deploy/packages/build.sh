@@ -77,7 +77,7 @@ stage() {
     [ -x "$binaries/$program" ] || fail "there is no $binaries/$program: build with --workspace"
     install -D "$binaries/$program" "$tree/bin/$program"
   done
-  [ "$("$drachma" --version)" = "drachma $version" ] || fail "$binaries/drachma is not version $version"
+  [ "$("$drachma" -V)" = "drachma $version" ] || fail "$binaries/drachma is not version $version"
 
   install -D -m 644 -t "$tree/lib/systemd/system" "$root/deploy/systemd/drachma.service"
   "$drachma" man "$share/man/man1"

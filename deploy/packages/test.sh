@@ -51,7 +51,7 @@ licensed() { cmp "$root/LICENSE-MIT" "$1/LICENSE-MIT" && cmp "$root/LICENSE-APAC
 complete_below() {
   prints '[-]-seeds' "$1/bin/drachma" sim --help
   prints 'Usage: drachma.bench' "$1/bin/drachma" bench --help
-  prints 'Readmit a node' zcat "$1/share/man/man1/drachma-member-replace-disk.1.gz"
+  prints 'Readmit a node' zcat "$1/share/man/man1/drachma-group-member-replace-disk.1.gz"
   prints '_drachma' bash -c "source $1/share/bash-completion/completions/drachma && complete -p drachma"
   prints '^aws-lc-sys v' cat "$1/share/doc/drachma/LICENSE-THIRD-PARTY"
   licensed "$1/share/doc/drachma"
@@ -85,7 +85,7 @@ export DRACHMA_ENDPOINTS=127.0.0.1:$port DRACHMA_IDENTITY=$PWD/data/tls/owner.pe
 "$prefix/bin/drachma" ledger define EUR --number 978 --scale 2
 "$prefix/bin/drachma" account create source --ledger EUR --rule none
 "$prefix/bin/drachma" account create tarball wheel npm --ledger EUR
-"$prefix/bin/drachma" transfer source tarball 1.00 --ledger EUR --name tarball
+"$prefix/bin/drachma" pay source tarball 1.00 --ledger EUR --name tarball
 paid tarball
 
 # Runs as process 1 of new namespaces, so that no node outlives it. A stand-in for systemctl records its calls.
@@ -111,7 +111,7 @@ test_deb() {
   prints '^root drachma 750$' stat -c '%U %G %a' /etc/drachma
 
   one_node "$(free_port $((port + 1)))" >cluster.toml
-  drachma cert create >/dev/null
+  drachma access cert create >/dev/null
   install -m 640 -g drachma cluster.toml data/tls/access.toml /etc/drachma
   install -m 640 -g drachma data/tls/n1.pem /etc/drachma/node.pem
   # The command of the installed unit.
@@ -121,7 +121,7 @@ test_deb() {
   (cd / && exec "${line[@]}" 2>/run/node.log) &
   node=$!
   eventually "the node serves" drachma account create 1 2 --rule none
-  drachma transfer 1 2 500 --name deb
+  drachma transfer 1 2 500 --id 1
 
   echo "An upgrade leaves the node running"
   prints 'still runs its old binary' dpkg --install "$packages"/drachma_*.deb
@@ -161,7 +161,7 @@ if begin image; then
     echo "$CONFIG" >cluster.toml
     drachma up --detach
     drachma account create 1 2 --rule none
-    drachma transfer 1 2 500 --name image
+    drachma transfer 1 2 500 --id 1
     drachma balance 2'
 fi
 

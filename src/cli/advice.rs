@@ -1,4 +1,4 @@
-//! Turns the errors of `drachma_admin` and of the named API into failures: an exit status, and the commands that help.
+//! The hints that several commands give, and the exit statuses for the errors of `drachma_admin` and the named API.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use drachma_protocol::message::members::MembersResult;
 use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
 
 use super::exit::Failure;
-use super::output;
-use crate::named::rows;
+use super::{output, tables};
 
 /// The hint after a denial.
-pub(crate) const RIGHTS: &str = "`drachma whoami` shows your rights; they are set in access.toml, or the access list";
+pub(crate) const RIGHTS: &str =
+    "`drachma access whoami` shows your rights; they are set in access.toml, or the access list";
 
 impl From<books::Error> for Failure {
     fn from(error: books::Error) -> Failure {
@@ -26,7 +26,7 @@ impl From<books::Error> for Failure {
             }
             books::Error::Rejected(_) | books::Error::Conflict(_) => return Failure::failed(error),
         };
-        let part = refusal.field.as_deref().and_then(rows::part);
+        let part = refusal.field.as_deref().and_then(tables::part);
         let message = part.map_or_else(String::new, |part| part + ": ") + &refusal.detail;
         match refusal.code {
             Code::Invalid | Code::InvalidAmount => Failure::usage(message),
@@ -74,7 +74,7 @@ fn message(error: &Error) -> String {
         ),
         Error::DiskNotAdmitted { end: ReplaceDiskEnd::NoQuorum, .. } => "; `drachma status` shows them",
         Error::DiskNotAdmitted { end: ReplaceDiskEnd::Busy, .. } => {
-            "; try again when `drachma member list` shows no change"
+            "; try again when `drachma group member list` shows no change"
         }
         Error::LeaderNotTransferred { end, .. } => match end {
             LeaderTransferEnd::Down => ". `drachma status` shows its state",
@@ -110,7 +110,7 @@ fn hint(error: &Error) -> Option<String> {
             &format!("choose another node; `drachma node drain {old}` chooses for you")
         }
         Error::NoSuccessor { .. } => {
-            "it must be up, upgraded, and not in that group; let a new node join, or shrink the group with `drachma member remove`"
+            "it must be up, upgraded, and not in that group; let a new node join, or shrink the group with `drachma group member remove`"
         }
         Error::OtherRole { wanted, .. } => {
             &format!("to give it the role {wanted}, remove it from the group and add it again")
@@ -119,12 +119,12 @@ fn hint(error: &Error) -> Option<String> {
         Error::NewMemberSilent(_) => "start it, or choose another node; `drachma node list` shows which are up",
         Error::MembersRefused { group, result, .. } => &members_hint(*group, *result),
         Error::NodeInUse { node, .. } => {
-            &format!("first run `drachma node drain {node}`, or `drachma member replace {node} NEW`")
+            &format!("first run `drachma node drain {node}`, or `drachma group member replace {node} NEW`")
         }
 
-        Error::NeedsDowntime { .. } => "give it three voters with `drachma member add`, or add --allow-downtime",
+        Error::NeedsDowntime { .. } => "give it three voters with `drachma group member add`, or add --allow-downtime",
         Error::NodeNeeded { .. } => {
-            "it was left as it is. `drachma health` says what to repair first; without a quorum, start or restart nodes by hand"
+            "it was left as it is. `drachma cluster health` says what to repair first; without a quorum, start or restart nodes by hand"
         }
         Error::NotRestarted(_) => "check that the command restarts this node; --dry-run prints it",
         Error::NotBack { .. } => {
@@ -144,26 +144,30 @@ fn hint(error: &Error) -> Option<String> {
 
         Error::PlacementDown(_) => {
             "requests are not affected. Start its nodes; `drachma status` names those that are down. To change groups, \
-             members or shards without it, add --direct. If it is lost for good, run `drachma placement reset`"
+             members or shards without it, add --direct. If it is lost for good, run `drachma cluster placement reset`"
         }
-        Error::NoPlacementGroup => "`drachma placement reset` founds one; until then, add --direct to make a change",
+        Error::NoPlacementGroup => {
+            "`drachma cluster placement reset` founds one; until then, add --direct to make a change"
+        }
         Error::NotAdmin => RIGHTS,
         Error::AccessListsDiffer(_) => {
             "a node can claim any number, so read the list first: `drachma access export --from NODE > FILE`. Then name that file \
-             in `drachma placement reset --access FILE`, or in `drachma access adopt FILE`"
+             in `drachma cluster placement reset --access FILE`, or in `drachma access adopt FILE`"
         }
         Error::PlacementReplaced(_) => "repeat the command to finish the plan",
         Error::PlacementAlive { group, .. } => {
             &format!("`drachma group relocate {group} NODES` moves it to other nodes")
         }
-        Error::NoSuchEvent(_) => "`drachma events` lists them; only the newest 1,000 are kept",
-        Error::TooManyEvents => "wait for one of them, or cancel one; `drachma events` lists them",
+        Error::NoSuchEvent(_) => "`drachma cluster events` lists them; only the newest 1,000 are kept",
+        Error::TooManyEvents => "wait for one of them, or cancel one; `drachma cluster events` lists them",
         Error::StepSkipped(_) => "remove the cause, and repeat the command; it plans only the remaining steps",
         Error::PanickedAgain { .. } => "see its log. Start it with a corrected build, and repeat the command",
         Error::ResumeUnconfirmed { .. } => "repeat the command when all nodes are up",
         Error::Quarantined { .. } => "`drachma log GROUP --offline DIR --from SLOT` shows them without applying them",
         Error::NewerEntry { .. } => "run the command with the version of the nodes",
-        Error::NotUpgraded { .. } => "restart them with the new version; `drachma upgrade status` lists the versions",
+        Error::NotUpgraded { .. } => {
+            "restart them with the new version; `drachma cluster upgrade status` lists the versions"
+        }
         Error::UpgradeNeedsNode(_) => {
             "start it with the new version, or replace and remove it; then repeat the command"
         }
@@ -171,10 +175,10 @@ fn hint(error: &Error) -> Option<String> {
             "set that limit on all nodes, or give them more memory; then restart them one at a time"
         }
         Error::UpgradeReservedKey(_) => {
-            "copy its value if you need it, delete the key with `drachma txn`, and repeat the command"
+            "copy its value if you need it, delete the key with `drachma txn run`, and repeat the command"
         }
         Error::UpgradeKeysUnread => "`drachma status` shows the groups; repeating the command is safe",
-        Error::RaiseBusy(_) => "repeat the command when `drachma member list` shows no change",
+        Error::RaiseBusy(_) => "repeat the command when `drachma group member list` shows no change",
         Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",
         Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",
         Error::LossUnconfirmed(_) => "the other nodes have accepted the loss; repeat the command when all are up",
@@ -185,19 +189,23 @@ fn hint(error: &Error) -> Option<String> {
 
 fn members_hint(group: GroupId, result: MembersResult) -> String {
     let hint = match result {
-        MembersResult::Outdated => "`drachma member list` shows its members; repeat the command if you still want it",
-        MembersResult::Busy => &format!("wait for that change, or end it with `drachma member cancel {group}`"),
+        MembersResult::Outdated => {
+            "`drachma group member list` shows its members; repeat the command if you still want it"
+        }
+        MembersResult::Busy => &format!("wait for that change, or end it with `drachma group member cancel {group}`"),
         MembersResult::TooMany => "name fewer nodes",
         MembersResult::Even => {
-            "name one node more or less, or allow it with --even; `drachma member replace` exchanges a node"
+            "name one node more or less, or allow it with --even; `drachma group member replace` exchanges a node"
         }
         MembersResult::NoState => {
             "it needs at least one, and may have one witness; `drachma group remove` ends a group"
         }
         MembersResult::NoQuorum => "start them, or remove those that are down instead; `drachma status` shows them",
-        MembersResult::HasHole => "wait for the repair, which `drachma status` shows, or use `drachma member replace`",
+        MembersResult::HasHole => {
+            "wait for the repair, which `drachma status` shows, or use `drachma group member replace`"
+        }
         MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
-            "`drachma member list` shows its members"
+            "`drachma group member list` shows its members"
         }
     };
     hint.to_owned()
@@ -235,14 +243,14 @@ pub(crate) const RUNBOOK: &str =
 pub(crate) const IMPORTED_LATER: &str = "hint: nothing was posted then, but transfers that were imported later have such effective dates; --effective counts them";
 
 /// Prints each piece of advice once, on standard error.
-pub(crate) fn hints<'a>(advice: impl Iterator<Item = &'a str>) {
+pub(crate) fn print_hints<'a>(advice: impl Iterator<Item = &'a str>) {
     let mut seen = BTreeSet::new();
     advice.filter(|it| seen.insert(*it)).for_each(|it| output::remark(format!("hint: {}", output::visible(it))));
 }
 
 /// The hint for a cluster in which a node knows a higher level than a group has.
-pub(crate) fn unfinished(level: u8) -> String {
+pub(crate) fn unfinished_upgrade(level: u8) -> String {
     format!(
-        "hint: the upgrade to format level {level} is unfinished; once all nodes have the new version, run `drachma upgrade finish`"
+        "hint: the upgrade to format level {level} is unfinished; once all nodes have the new version, run `drachma cluster upgrade finish`"
     )
 }

@@ -12,7 +12,7 @@ use super::exit::{Failure, Outcome};
 ///
 /// # Errors
 /// Exit status 2 if it is not built, or cannot be run.
-pub fn become_program(name: &str, arguments: impl IntoIterator<Item = OsString>) -> Outcome {
+pub(crate) fn become_program(name: &str, arguments: impl IntoIterator<Item = OsString>) -> Outcome {
     let path = std::env::current_exe()?.with_file_name(name);
     // `exec` returns only if it fails.
     let error = Command::new(&path).args(arguments).exec();

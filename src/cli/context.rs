@@ -11,8 +11,7 @@ use drachma_admin::{Admin, Error};
 use drachma_client::books::Books;
 use drachma_client::{Client, ClientError, Identity, Options};
 use drachma_config::{Settings, TlsMode};
-use drachma_formats::literals::Word;
-use drachma_protocol::ids::{AccountId, GroupId, NodeId};
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, OperatorCall};
 
 use super::exit::{Exit, Failure, Outcome};
@@ -21,7 +20,6 @@ use super::level::LevelArgs;
 use super::output::{self, Format};
 use super::target::Topology;
 use crate::local::{Variant, data, tls};
-use crate::named::{LedgerArg, Target};
 
 /// How long a command waits to learn whether a restore is unfinished.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +47,7 @@ pub struct Context {
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
-        let books = Books::new(client.clone()).lenient();
+        let books = Books::new(client.clone());
         let is_filled = AtomicBool::new(!settings.is_restored());
         Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default(), is_filled }
     }
@@ -70,7 +68,9 @@ impl Context {
                 let data = data_dir(globals, &settings);
                 let why =
                     format!("{} has a restored cluster, which {} does not name", data.display(), settings.origin());
-                return Err(Failure::usage(why).hint("use the configuration that `drachma restore --prepare` wrote"));
+                return Err(
+                    Failure::usage(why).hint("use the configuration that `drachma backup restore --prepare` wrote")
+                );
             }
         }
         let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
@@ -122,20 +122,7 @@ impl Context {
             return Ok(());
         }
         Err(Failure::unavailable("the restore of this cluster is unfinished")
-            .hint("wait for `drachma restore URL`, or run it again: it continues where it stopped"))
-    }
-
-    /// The number of an account in a command.
-    ///
-    /// # Errors
-    /// Exit status 2 if the word is invalid. In a ledger with a name: 1 if there is no such account, 3 if it cannot be read.
-    pub async fn account_id(&self, ledger: &LedgerArg, account: &Word) -> Result<AccountId, Failure> {
-        match ledger.target(account).map_err(Failure::usage)? {
-            Target::Raw(id) => Ok(id),
-            Target::Named(ledger, account) => {
-                Ok(self.books.account(&ledger, &account, Some(self.timeout)).await?.raw.id)
-            }
-        }
+            .hint("wait for `drachma backup restore URL`, or run it again: it continues where it stopped"))
     }
 
     /// The connection, for administration.

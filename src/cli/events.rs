@@ -1,4 +1,4 @@
-//! Submits the event of a command, and follows it.
+//! Submits the event of a command, follows it, and describes its steps.
 
 use std::io;
 
@@ -18,8 +18,8 @@ const SHOWN_STEPS: usize = 4;
 
 /// How a command's event is submitted.
 #[derive(Args, Clone, Debug, Default)]
-pub struct EventOptions {
-    /// Why you make the change; `drachma events` shows it
+pub(crate) struct EventOptions {
+    /// Why you make the change; `drachma cluster events` shows it
     #[arg(long, value_name = "TEXT", value_parser = reason)]
     pub reason: Option<String>,
     /// Allow a majority of a group in one zone, and copies to disks that are nearly full
@@ -73,7 +73,7 @@ pub(crate) async fn run(
             };
             let start = if *exit == Exit::Interrupted { "Interrupted; event" } else { "Event" };
             output::remark(format!(
-                "{start} {number} {state}. Repeat the command to follow it; `drachma events cancel {number}` ends it"
+                "{start} {number} {state}. Repeat the command to follow it; `drachma cluster events cancel {number}` ends it"
             ));
         }
         (Ok(Exit::Interrupted), None) => {

@@ -19,7 +19,7 @@ pub struct Globals {
     /// Node addresses, `host:port`, comma-separated [default: from the configuration]
     #[arg(long, global = true, env = "DRACHMA_ENDPOINTS", value_name = "LIST", value_delimiter = ',')]
     pub endpoints: Vec<String>,
-    /// Your key and certificate, from `drachma cert user` [default: owner.pem in the configuration's TLS directory]
+    /// Your key and certificate, from `drachma access cert user` [default: owner.pem in the configuration's TLS directory]
     #[arg(long, global = true, env = "DRACHMA_IDENTITY", value_name = "FILE")]
     pub identity: Option<PathBuf>,
     /// Directory that contains the nodes' data directories [default: from the configuration]

@@ -1,9 +1,9 @@
-//! The options that give a new user its rights, for `cert user` and `token create`, and the warnings about risky rights.
+//! The options that give a new user its rights, for `access cert user` and `access token create`, and the warnings about risky rights.
 
 use std::time::Duration;
 
 use clap::Args;
-use drachma_formats::literals::{LedgerWord, read};
+use drachma_client::books::LedgerRef;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, UserName, UserRole};
 use drachma_tls::{AccessText, Directory, Keys, MaxAmount, NewUser};
@@ -14,7 +14,6 @@ use super::globals::Globals;
 use super::users::{self, Users};
 use super::{configured, data_dir, output};
 use crate::local::data;
-use crate::named::request;
 
 /// How long the creation of a user waits for the cluster, which need not run.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,9 +24,9 @@ pub(crate) struct RightsArgs {
     /// reader, poster, importer, forcer, manager, operator or admin; several are comma-separated
     #[arg(long, value_delimiter = ',')]
     pub(crate) role: Vec<UserRole>,
-    /// The user's ledgers, comma-separated, such as `EUR,840`; names need a running cluster [default: all]
-    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = read::<LedgerWord>, requires = "role")]
-    ledgers: Option<Vec<LedgerWord>>,
+    /// The user's ledgers, comma-separated, such as `EUR,USD`; they must be defined [default: all]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
+    ledgers: Option<Vec<LedgerRef>>,
     /// Prefixes of the user's transaction names, comma-separated: `shop` allows only `shop:...`; or `all`. Required
     /// with --ledgers [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
@@ -68,7 +67,7 @@ impl RightsArgs {
             && users_level(users, globals).await.is_some_and(|level| MaxAmount::default_at(level).is_none())
         {
             return Err(Failure::failed("--max-amount needs format level 2: version 0.2.0 would not start with it")
-                .hint("run `drachma upgrade finish` first"));
+                .hint("run `drachma cluster upgrade finish` first"));
         }
         let max_amount =
             if max_amount.is_none() && posts { default_max_amount(name, users, globals).await } else { max_amount };
@@ -82,7 +81,7 @@ async fn default_max_amount(name: &UserName, users: &Users<'_>, globals: &Global
     if found.is_none() {
         output::remark(format!(
             "warning: {name} gets no max_amount, because the cluster is not known to have format level 2; set it after \
-             `drachma upgrade finish`"
+             `drachma cluster upgrade finish`"
         ));
     }
     found
@@ -107,17 +106,18 @@ async fn level(directory: &Directory, globals: &Globals) -> Option<u8> {
 }
 
 /// The numbers of ledgers, as `access.toml` needs them. Only names are looked up in the cluster.
-async fn numbers(ledgers: &[LedgerWord], directory: &Directory, globals: &Globals) -> Result<Vec<u32>, Failure> {
-    let Some(name) = ledgers.iter().find_map(LedgerWord::name) else {
-        return Ok(ledgers.iter().filter_map(LedgerWord::number).collect());
+async fn numbers(ledgers: &[LedgerRef], directory: &Directory, globals: &Globals) -> Result<Vec<u32>, Failure> {
+    let number = |ledger: &LedgerRef| if let LedgerRef::Number(number) = ledger { Some(*number) } else { None };
+    let Some(name) = ledgers.iter().find(|ledger| number(ledger).is_none()) else {
+        return Ok(ledgers.iter().filter_map(number).collect());
     };
     let context = users::connect(directory, globals).await.map_err(|failure| {
         Failure { message: format!("cannot look up the ledger {name}: {}", failure.message), ..failure }
-            .hint("a name needs the running cluster: start it, or name it with --endpoints. A number, such as 978, needs none")
+            .hint("a name needs the running cluster: start it, or name it with --endpoints")
     })?;
     let mut numbers = Vec::new();
     for ledger in ledgers {
-        numbers.push(context.books.ledger(&request::ledger(ledger), Some(context.timeout)).await?.number);
+        numbers.push(context.books.ledger(ledger, Some(context.timeout)).await?.number);
     }
     Ok(numbers)
 }

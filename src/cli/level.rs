@@ -121,7 +121,7 @@ impl<'a> Requests<'a> {
         let read = session.query(operations, self.level, timeout).await.map_err(|error| match error {
             ReadError::Status(status) => Unread::Status(status),
             ReadError::Differ(group) => Unread::Failure(Failure::failed(format!(
-                "replicas of {group} have different values at the same version; `drachma audit` shows which"
+                "replicas of {group} have different values at the same version; `drachma cluster audit` shows which"
             ))),
         })?;
         self.save().map_err(Unread::Failure)?;

@@ -14,7 +14,7 @@ use super::{Context, watch};
 
 /// How members are changed.
 #[derive(Args, Clone, Debug)]
-pub struct ChangeOptions {
+pub(crate) struct ChangeOptions {
     /// Start the change, and return without waiting for it
     #[arg(long, conflicts_with = "direct")]
     pub detach: bool,

@@ -1,4 +1,4 @@
-//! Serves the metrics of commands that keep running, such as `backup --follow` and `webhook`.
+//! Serves the metrics of commands that keep running, such as `backup --follow` and `changes webhook`.
 
 use std::net::SocketAddr;
 

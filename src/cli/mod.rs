@@ -1,6 +1,7 @@
 //! What commands share: options, the connection, output, paging and hints. Nothing here imports a command.
 
 pub(crate) mod account_moves;
+pub(crate) mod accounts;
 pub(crate) mod action;
 pub(crate) mod advice;
 pub(crate) mod background;
@@ -14,7 +15,6 @@ pub(crate) mod files;
 pub mod globals;
 pub(crate) mod grants;
 pub mod level;
-pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod members;
 pub(crate) mod metrics;
@@ -29,6 +29,7 @@ pub(crate) mod raw;
 pub mod rights;
 pub(crate) mod startup;
 pub(crate) mod survey;
+pub(crate) mod tables;
 pub mod target;
 pub mod text;
 pub(crate) mod users;

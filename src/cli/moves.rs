@@ -27,7 +27,7 @@ pub struct Pace {
 
 /// How shards are moved.
 #[derive(Args, Clone, Debug)]
-pub struct MoveOptions {
+pub(crate) struct MoveOptions {
     /// How fast
     #[command(flatten)]
     pub pace: Pace,

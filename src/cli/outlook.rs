@@ -1,4 +1,4 @@
-//! Describes the placer's conclusions for `placement` and `status`: load, advice, dead nodes and zones.
+//! Describes the placer's conclusions for `cluster placement` and `status`: load, advice, dead nodes and zones.
 
 use drachma_admin::placement::{Outlook, Overview};
 use drachma_protocol::message::load::DeadNode;

@@ -150,21 +150,15 @@ pub fn print(format: Format, headers: &[&str], cells: &[Vec<Cell>]) -> io::Resul
 /// # Errors
 /// See [`print()`].
 pub fn print_rows(format: Format, rows: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
-    page(format, Table::of(rows), None)
+    print_table(format, Table::of(rows))
 }
 
-/// Prints a page of a list, like [`print()`]. `next` is where the next page begins: JSON has it in the last row; for a
-/// table the caller must report it.
+/// Prints a table, like [`print()`].
 ///
 /// # Errors
 /// See [`print()`].
-pub fn page(format: Format, table: Table, next: Option<Cell>) -> io::Result<()> {
-    let Table { mut headers, mut rows } = table;
-    if let (Format::Json, Some(next), Some(last)) = (format, next, rows.last_mut()) {
-        headers.push("next");
-        last.push(next);
-    }
-    print(format, &headers, &rows)
+pub fn print_table(format: Format, table: Table) -> io::Result<()> {
+    print(format, &table.headers, &table.rows)
 }
 
 /// Prints text and a line break to standard output, like [`print()`]. Its lines are shown [`visible`].

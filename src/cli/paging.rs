@@ -5,18 +5,18 @@ use std::str::FromStr;
 
 use clap::Args;
 use drachma_client::books::{self, Cursor, PAGE_LIMIT, Page, Paging};
-use drachma_formats::json::{Row, Table};
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::Transfer;
 use drachma_protocol::time::Date;
+use serde::Serialize;
 
 use super::Context;
 use super::exit::{Exit, Failure, Outcome};
-use super::output::{self, Cell};
+use super::output;
+use super::tables::{self, Column};
 
 /// A page of a list that is complete by default.
 #[derive(Args, Clone, Debug)]
-pub struct PageArgs {
+pub(crate) struct PageArgs {
     /// Continue from the cursor that the previous page printed
     #[arg(long, value_name = "CURSOR")]
     pub from: Option<String>,
@@ -30,29 +30,26 @@ impl PageArgs {
     pub(crate) fn print<K: Display + FromStr + Ord>(
         &self,
         context: &Context,
-        rows: impl Iterator<Item = (K, impl Row)>,
+        columns: &[Column],
+        rows: impl Iterator<Item = (K, impl Serialize)>,
     ) -> Outcome {
         let after: Option<K> = cursor(&self.from)?;
         let mut rows: Vec<_> = rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)).collect();
         rows.sort_by(|one, other| one.0.cmp(&other.0));
         let (rows, next) = first(rows, self.limit.unwrap_or(u32::MAX));
-        print(context, rows, next)
+        print(context, columns, rows, next)
     }
 }
 
 /// The order of transfers in a list of all groups. As a cursor it names no group, so it stays valid when shards move.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct TransferKey {
-    pub(crate) date: Date,
+    date: Date,
     id: u128,
     debit: AccountId,
 }
 
 impl TransferKey {
-    pub(crate) fn new(date: Date, transfer: &Transfer) -> TransferKey {
-        TransferKey::of(date, transfer.id, transfer.debit)
-    }
-
     pub(crate) fn of(date: Date, id: TransferId, debit: AccountId) -> TransferKey {
         TransferKey { date, id: id.0, debit }
     }
@@ -80,13 +77,13 @@ pub(crate) fn cursor<C: FromStr>(from: &Option<String>) -> Result<Option<C>, Fai
     from.as_deref().map(|from| from.parse().map_err(|_| wrong_cursor())).transpose()
 }
 
-pub(crate) fn wrong_cursor() -> Failure {
+fn wrong_cursor() -> Failure {
     Failure::usage("--from is not a cursor of this list")
         .hint("pass the cursor that was printed with the previous page, and keep the other options")
 }
 
 /// The first rows. If there are more, the key of the last one is the cursor.
-pub(crate) fn first<K, T>(rows: Vec<(K, T)>, limit: u32) -> (Vec<T>, Option<K>) {
+fn first<K, T>(rows: Vec<(K, T)>, limit: u32) -> (Vec<T>, Option<K>) {
     let has_more = rows.len() > limit as usize;
     let (mut keys, rows): (Vec<K>, Vec<T>) = rows.into_iter().take(limit as usize).unzip();
     (rows, keys.pop().filter(|_| has_more))
@@ -115,9 +112,27 @@ pub(crate) async fn all<T>(page: impl AsyncFnMut(&Paging) -> Result<Page<T>, boo
     Ok(collect(None, u32::MAX, page).await?.0)
 }
 
+/// A row of a page. The last one has the cursor, if more rows exist.
+#[derive(Serialize)]
+struct PageRow<T> {
+    #[serde(flatten)]
+    row: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
 /// Prints a page, and how to get the next one.
-pub(crate) fn print(context: &Context, rows: Vec<impl Row>, next: Option<impl Display>) -> Outcome {
-    output::page(context.format, Table::of(rows), next.as_ref().map(Cell::text))?;
+pub(crate) fn print(
+    context: &Context,
+    columns: &[Column],
+    rows: Vec<impl Serialize>,
+    next: Option<impl Display>,
+) -> Outcome {
+    let mut rows: Vec<_> = rows.into_iter().map(|row| PageRow { row, next: None }).collect();
+    if let Some(last) = rows.last_mut() {
+        last.next = next.as_ref().map(ToString::to_string);
+    }
+    tables::print(context.format, columns, rows)?;
     if let Some(next) = next {
         output::remark(format!("More rows exist; continue with --from {next}"));
     }

@@ -33,6 +33,11 @@ pub(crate) fn wants_json(words: impl IntoIterator<Item = OsString>) -> bool {
     words.iter().any(|word| word == "--output=json") || words.windows(2).any(|pair| pair == ["--output", "json"])
 }
 
+/// The format for errors in the command line of this process.
+pub(crate) fn error_format() -> Format {
+    if wants_json(std::env::args_os()) { Format::Json } else { Format::Table }
+}
+
 /// Reads the command line of this process. If it requests help, prints it and ends the process. If it is incomplete,
 /// `example` tells the user what to type.
 ///
@@ -40,7 +45,7 @@ pub(crate) fn wants_json(words: impl IntoIterator<Item = OsString>) -> bool {
 /// The exit status if the command line is wrong; the error was printed.
 pub fn command_line<P: Parser>(example: Option<String>) -> Result<P, ExitCode> {
     parse(std::env::args_os()).map_err(|error| {
-        let format = if wants_json(std::env::args_os()) { Format::Json } else { Format::Table };
+        let format = error_format();
         match (error.kind(), example) {
             (ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand, Some(example)) => {
                 return Failure::usage("this command needs arguments").hint(example).report(format).into();

@@ -1,131 +1,148 @@
-//! Sends, shows and cancels named transactions, for `transfer`, `txn` and `lookup`.
+//! Sends named transactions, and reports their outcomes.
 
+use std::collections::BTreeMap;
+
+use clap::Args;
 use drachma_client::Status;
-use drachma_client::books::{self, AccountRef, Cancellation, Code, Details, Payment, Receipt, TxnName};
-use drachma_formats::json::{Blame, Optional, Verdict, named};
+use drachma_client::books::{Date, Error, Payment, Receipt, Refusal, TxnName};
+use drachma_formats::literals::{name_argument, read};
+use drachma_http::Problem;
+use drachma_http::json::responses::Transaction;
 use drachma_protocol::model::Reason;
+use serde::Serialize;
 
-use super::exit::{Exit, Failure, Outcome};
+use super::action::{Action, Needs};
+use super::exit::{Failure, Outcome};
 use super::level::LevelArgs;
-use super::output::{self, Format};
-use super::verdict::{exit, verdict};
-use super::{Context, rights};
-use crate::named::{rows, status};
+use super::verdict::exit;
+use super::{Context, output, rights, tables, text};
 
-/// Sends a named transaction, and reports its outcome.
+/// A transaction's name, and what is stored with it.
+#[derive(Args, Debug)]
+pub(crate) struct RecordArgs {
+    /// The name of this transaction, such as order-4711. A retry under the same name never pays twice
+    #[arg(long, value_parser = name_argument, allow_hyphen_values = true)]
+    name: TxnName,
+    /// Your own text to search by, such as an invoice number
+    #[arg(long, value_name = "TEXT")]
+    reference: Option<String>,
+    /// Your own data, which can never be erased; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    metadata: Vec<String>,
+    /// The date for which a payment or a reversal counts, such as 2026-11-01; needs the role importer [default: now]
+    #[arg(long, value_name = "DATE", value_parser = read::<Date>)]
+    effective_at: Option<Date>,
+}
+
+impl RecordArgs {
+    /// The command that sends a payment with these options.
+    pub(crate) fn action(self, payment: Payment) -> Result<Action, Failure> {
+        let metadata = metadata(&self.metadata)?;
+        Ok(action(
+            self.name,
+            Payment { reference: self.reference, metadata, effective_at: self.effective_at, ..payment },
+        ))
+    }
+}
+
+/// The command that sends a named transaction.
+pub(crate) fn action(name: TxnName, payment: Payment) -> Action {
+    Action::connected(Needs::Data, async move |context, _| pay(context, &name, &payment).await)
+}
+
+/// Reads the values of `--metadata`.
+pub(crate) fn metadata(pairs: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut metadata = BTreeMap::new();
+    for pair in pairs {
+        let Some((key, value)) = pair.split_once('=') else {
+            return Err(Failure::usage(format!("--metadata takes KEY=VALUE, not `{pair}`")));
+        };
+        if metadata.insert(key.to_owned(), value.to_owned()).is_some() {
+            return Err(Failure::usage(format!("--metadata has the key `{key}` twice")));
+        }
+    }
+    Ok(metadata)
+}
+
+/// The body with which the HTTP API answers a payment.
+#[derive(Serialize)]
+pub(crate) struct Answer {
+    #[serde(flatten)]
+    transaction: Option<Transaction>,
+    #[serde(flatten)]
+    problem: Option<Problem>,
+    /// The API says this in a header.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    replayed: bool,
+}
+
+impl Answer {
+    pub(crate) fn new(name: &TxnName, result: Result<Receipt, Error>) -> Answer {
+        let replayed = matches!(status(&result), Ok((_, Some(receipt))) if receipt.replayed);
+        match result {
+            Ok(receipt) => Answer { transaction: Some(receipt.into()), problem: None, replayed },
+            Err(error) => Answer { transaction: None, problem: Some(Problem::from(error).about(name)), replayed },
+        }
+    }
+}
+
+/// The status of a payment, with its receipt if it has one; or else the refusal to execute it.
+pub(crate) fn status(result: &Result<Receipt, Error>) -> Result<(Status, Option<&Receipt>), &Refusal> {
+    match result {
+        Ok(receipt) => Ok((Status::Committed, Some(receipt))),
+        Err(Error::Rejected(receipt)) => Ok((receipt.outcome.into(), Some(receipt))),
+        Err(Error::Conflict(other)) => Ok((Status::IdConflict(other.as_ref().map(|other| other.outcome)), None)),
+        Err(Error::Unknown(status)) => Ok((*status, None)),
+        Err(Error::Refused(refusal)) => Err(refusal),
+    }
+}
+
+/// Sends a named transaction, and prints its outcome with advice.
 ///
-/// # Errors
-/// Exit status 2 if it is invalid, 1 if the user lacks a right. The exit status is 1 if it was rejected, 6 if its name belongs to
-/// another transaction, 3 if its outcome is unknown.
-pub(crate) async fn pay(context: &Context, at: &LevelArgs, name: &TxnName, payment: &Payment) -> Outcome {
-    at.require_linearizable(context)?;
-    let paid = context.books.pay(name, payment, Some(context.timeout)).await;
-    let (status, receipt) = status(&paid).map_err(|refusal| books::Error::Refused(refusal.clone()))?;
-    output::outcome(context.format, [row(name, verdict(status), receipt)])?;
+/// The exit status is 1 if it was rejected or the user lacks a right, 2 if it is invalid, 3 if its outcome is unknown,
+/// and 6 if its name belongs to another transaction.
+pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) -> Outcome {
+    // A shell may have a level or a session for all its commands.
+    LevelArgs::default().require_linearizable(context)?;
+    let result = context.books.pay(name, payment, Some(context.timeout)).await;
+    let (status, receipt) = status(&result).map_err(|refusal| Error::Refused(refusal.clone()))?;
+    let culprit = receipt.and_then(|receipt| receipt.culprit.account.as_ref()).map(ToString::to_string);
+    tables::outcome(context.format, tables::PAYMENT, [Answer::new(name, result)])?;
+    let word = text::quoted(name.as_str());
     match status {
         Status::Committed => {}
         Status::Rejected(reason) => {
-            receipt.into_iter().for_each(|receipt| explain_digits(reason, receipt));
-            advice(reason).into_iter().for_each(output::remark);
+            if let (Reason::NoSuchAccount, Some(account)) = (reason, culprit)
+                && account.parse::<u128>().is_ok()
+            {
+                output::remark(format!("Here, {account} is a name. `drachma transfer` pays between numbered accounts"));
+            }
+            if let Some(advice) = advice(reason) {
+                output::remark(advice);
+            }
             output::remark("No money moved. The name keeps this outcome, so another attempt needs a new name");
         }
         Status::IdConflict(_) => {
             output::remark(format!("{name} is the name of another transaction. This one did not take effect."));
-            output::remark(format!(
-                "Before you try again under a new name, see what it did: drachma lookup --name {name}"
-            ));
+            output::remark(format!("Before you try again under a new name, see what it did: drachma txn show {word}"));
         }
         _ => {
             rights::explain(context, status, &[]).await;
-            output::remark("No final answer; `drachma health` may show why.");
-            output::remark(format!("Outcome unknown. Repeat the command with `--name {name}`: it never pays twice."));
+            output::remark("No final answer; `drachma cluster health` may show why.");
+            output::remark("Outcome unknown. Repeat the command under the same name: it never pays twice.");
             output::remark("Or get a final answer (cancels the transaction if it has not committed):");
-            output::remark(format!("  drachma lookup --name {name} --cancel"));
+            output::remark(format!("  drachma txn cancel --name {word}"));
         }
     }
     Ok(exit(status))
 }
 
-fn row(name: &TxnName, verdict: Verdict, receipt: Option<&Receipt>) -> named::Outcome {
-    let amounts = |receipt: &Receipt| Vec::from_iter(receipt.transfers.iter().map(|line| line.amount.to_string()));
-    named::Outcome {
-        name: name.clone(),
-        verdict,
-        replayed: receipt.is_some_and(|receipt| receipt.replayed).then_some(true),
-        amounts: Optional(receipt.map(amounts).filter(|amounts| !amounts.is_empty())),
-        blame: receipt.map_or_else(Blame::default, rows::blame),
-    }
-}
-
-/// What to do about a rejection by an account's terms or by a closing.
+/// What to do about a rejection by an account's controls or by a closing.
 fn advice(reason: Reason) -> Option<&'static str> {
     Some(match reason {
-        Reason::NoFloor => "Only an account that was created with the rule no-overdraft can have an overdraft limit",
+        Reason::NoFloor => "Only an account that was created with the rule no_overdraft can have an overdraft limit",
         Reason::Frozen => "`drachma account updates` shows the freeze; a manager ends it with `drachma account update`",
         Reason::PeriodClosed => "A closed period cannot be opened again; use an effective date after the closing",
         _ => return None,
     })
-}
-
-/// A missing account whose name is all digits was probably meant as a number.
-fn explain_digits(reason: Reason, receipt: &Receipt) {
-    if let (Reason::NoSuchAccount, Some(AccountRef::Name(name))) = (reason, &receipt.culprit.account)
-        && let Ok(number) = name.as_str().parse::<u128>()
-    {
-        output::remark(format!(
-            "In a ledger with a name, {name} is a name. The account with that number is '~{number}'"
-        ));
-    }
-}
-
-/// The record of a name; `None` if it has none that the user may see.
-pub(crate) async fn find(context: &Context, name: &TxnName) -> Result<Option<Details>, Failure> {
-    match context.books.get(name, Some(context.timeout)).await {
-        Ok(details) => Ok(Some(details)),
-        Err(error) if error.code() == Some(Code::NoSuchTransaction) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Shows a record and its transfers. The exit status is 0 if it has committed, otherwise 1.
-pub(crate) fn show(context: &Context, details: &Details) -> Outcome {
-    let status = Status::from(details.receipt.outcome);
-    let (transaction, transfers) = rows::details(details, verdict(status));
-    output::print_rows(context.format, [transaction])?;
-    if !transfers.is_empty() {
-        if context.format == Format::Table {
-            output::line("")?;
-        }
-        output::print_rows(context.format, transfers)?;
-    }
-    Ok(exit(status))
-}
-
-/// Shows the record of a name, or that it has none yet. Exit status as for [`show`].
-pub(crate) async fn lookup(context: &Context, name: &TxnName) -> Outcome {
-    if let Some(details) = find(context, name).await? {
-        return show(context, &details);
-    }
-    output::print_rows(context.format, [row(name, Verdict { outcome: "not_found", reason: None }, None)])?;
-    output::remark("Not found yet; it may still arrive. Add `--cancel` to block it permanently");
-    if name.home().is_none() {
-        output::remark(format!("If it was sent with a home, that is part of its name, as in {name}@978:alice"));
-    }
-    Ok(Exit::Failed)
-}
-
-/// Forces a final outcome. The exit status is 0 if the name has committed, otherwise 1.
-pub(crate) async fn cancel(context: &Context, name: &TxnName) -> Outcome {
-    let (status, remark) = match context.books.cancel(name, Some(context.timeout)).await? {
-        Cancellation::Never(reason) => {
-            (Status::Rejected(reason), format!("No transaction will ever commit under the name {name}"))
-        }
-        Cancellation::AlreadyCommitted => {
-            let undo = "to undo it, use `drachma transfer reverse` or `drachma transfer release`";
-            (Status::Committed, format!("Nothing was undone. `drachma lookup --name {name}` shows what it did; {undo}"))
-        }
-    };
-    output::outcome(context.format, [row(name, verdict(status), None)])?;
-    output::remark(remark);
-    Ok(exit(status))
 }

@@ -2,23 +2,13 @@
 
 use drachma_client::{Answer, Status, TransactionAnswer, WithLevel};
 use drachma_formats::json::{self, Conflict, Optional};
-use drachma_formats::transaction::fault;
 use drachma_protocol::ids::{TransferId, TxnId};
-use drachma_protocol::model::{Operation, Outcome as Settled, Reply, Subject, Transaction};
+use drachma_protocol::model::{OPERATIONS_LIMIT, Outcome as Settled, Reply, Subject, Transaction};
 
 use super::exit::{Exit, Failure, Outcome};
-use super::level::{LevelArgs, Requests};
-use super::verdict::{self, blame, exit, verdict};
+use super::level::Requests;
+use super::verdict::{blame, exit, verdict};
 use super::{Context, output, text};
-
-/// Sends a single operation under its own id.
-pub(crate) async fn alone(context: &Context, at: &LevelArgs, txn: TxnId, operation: Operation) -> Outcome {
-    let requests = Requests::open(context, at)?;
-    let transaction = Transaction::new(txn.id, Vec::new(), vec![operation]);
-    let WithLevel { answer: done, level_met } = carry_out(&requests, &transaction).await?;
-    let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
-    told(context, &requests, txn, &WithLevel { answer, level_met }).await
-}
 
 /// Reports the outcome, and how to get a final answer if it is unknown.
 pub(crate) async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId, done: &WithLevel<Answer>) -> Outcome {
@@ -27,13 +17,13 @@ pub(crate) async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId,
     output::outcome(context.format, [json::Outcome { blame, ..row(id, &done.answer, requests.met(done.level_met)) }])?;
     explain_conflict(id, done.answer.status);
     if exit == Exit::Unavailable {
-        output::remark("No final answer; `drachma health` may show why.");
+        output::remark("No final answer; `drachma cluster health` may show why.");
         output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
-        output::remark(format!("  drachma lookup {id} --at {first} --cancel"));
+        output::remark(format!("  drachma txn cancel --id {id} --account {first}"));
     }
     if exit == Exit::Done && done.answer.status == Status::Accepted {
         output::remark("Accepted, not final yet. To see the outcome:");
-        output::remark(format!("  drachma lookup {id} --at {first}"));
+        output::remark(format!("  drachma txn show --id {id} --account {first}"));
     }
     Ok(requests.exit(exit, done.level_met || done.answer.status == Status::Denied))
 }
@@ -43,7 +33,7 @@ pub(crate) fn row(id: TransferId, answer: &Answer, level_met: Optional<bool>) ->
     let mut row = json::Outcome::new(id, verdict(answer.status), answer.replayed, answer.attempts);
     if let Status::IdConflict(other) = answer.status {
         let other = verdict(other.map_or(Status::Unknown, Status::from));
-        row.conflict.0 = Some(Conflict { other_outcome: other.outcome, other_reason: other.reason });
+        row.conflict.0 = Some(Conflict { other_outcome: other.outcome, other_code: other.code });
     }
     json::Outcome { level_met, ..row }
 }
@@ -54,7 +44,7 @@ pub(crate) fn explain_conflict(id: TransferId, status: Status) {
     let became = match other {
         Some(Settled::Committed) => "it was committed".to_owned(),
         Some(Settled::Rejected(reason)) => format!("it was rejected: {reason}"),
-        None => "its outcome is not known yet; `drachma lookup` shows it".to_owned(),
+        None => "its outcome is not known yet; `drachma txn show --id` shows it".to_owned(),
     };
     output::remark(format!("id {id} belongs to another transfer; {became}. This one did not take effect."));
     output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
@@ -63,6 +53,15 @@ pub(crate) fn explain_conflict(id: TransferId, status: Status) {
 /// The given id, or a new one.
 pub(crate) fn id(given: Option<TransferId>) -> TransferId {
     given.unwrap_or_else(drachma_client::new_id)
+}
+
+/// A problem of a transaction that can be found without the cluster.
+pub(crate) fn fault(transaction: &Transaction) -> Option<String> {
+    let count = transaction.conditions.len() + transaction.operations.len();
+    if count > OPERATIONS_LIMIT {
+        return Some(format!("{count} conditions and operations; a transaction can have at most {OPERATIONS_LIMIT}"));
+    }
+    transaction.fault().map(|fault| format!("expected {fault}"))
 }
 
 /// Runs a transaction created by a command; the error says what is wrong with it.
@@ -86,28 +85,28 @@ pub(crate) async fn outcome(
     reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
     let done = &leveled.answer;
-    let (id, exit) = (transaction.id, verdict::exit(done.status));
+    let (id, exit) = (transaction.id, exit(done.status));
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
     let mut row = row(id, &answer, requests.met(leveled.level_met));
     if matches!(done.status, Status::Rejected(_)) {
-        row.blame = verdict::blame(context, transaction.txn(&context.client.map().map), done.status).await;
+        row.blame = blame(context, transaction.txn(&context.client.map().map), done.status).await;
     }
     reply.into_iter().for_each(|reply| row.add_reply(reply));
     output::outcome(context.format, [row])?;
     explain_conflict(id, done.status);
     if exit == Exit::Unavailable {
-        output::remark("No final answer; `drachma health` may show why.");
+        output::remark("No final answer; `drachma cluster health` may show why.");
         output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
-        output::remark(format!("  drachma lookup {id} {} --cancel", at(context, transaction)));
+        output::remark(format!("  drachma txn cancel --id {id} {}", at(context, transaction)));
     }
     if exit == Exit::Done && done.status == Status::Accepted {
         output::remark("Accepted, not final yet. To see the outcome:");
-        output::remark(format!("  drachma lookup {id} {}", at(context, transaction)));
+        output::remark(format!("  drachma txn show --id {id} {}", at(context, transaction)));
     }
     Ok(requests.exit(exit, leveled.level_met || leveled.answer.status == Status::Denied))
 }
 
-/// The account or key that the id of a transaction belongs to, as an option for `lookup`.
+/// The account or key that the id of a transaction belongs to, as an option for `txn show` and `txn cancel`.
 pub(crate) fn at(context: &Context, transaction: &Transaction) -> String {
     let key = match transaction.subjects().next() {
         Some(Subject::Key(key)) => text::word(key.as_bytes()),
@@ -115,7 +114,7 @@ pub(crate) fn at(context: &Context, transaction: &Transaction) -> String {
     };
     match key {
         Some(key) => format!("--key={key}"),
-        None => format!("--at {}", transaction.txn(&context.client.map().map).first),
+        None => format!("--account {}", transaction.txn(&context.client.map().map).first),
     }
 }
 
@@ -144,7 +143,7 @@ mod tests {
         };
         let id = "\"id\":\"000000000000000000000000000000ff\"";
         assert_eq!(of(Status::Committed), (format!("{{{id},\"outcome\":\"committed\",\"attempts\":2}}"), 0));
-        let rejected = format!("{{{id},\"outcome\":\"rejected\",\"reason\":\"exceeds_credits\",\"attempts\":2}}");
+        let rejected = format!("{{{id},\"outcome\":\"rejected\",\"code\":\"exceeds_credits\",\"attempts\":2}}");
         assert_eq!(of(Status::Rejected(Reason::ExceedsCredits)), (rejected, 1));
         assert_eq!(of(Status::Accepted), (format!("{{{id},\"outcome\":\"accepted\",\"attempts\":2}}"), 0));
         let conflict = format!("{{{id},\"outcome\":\"id_conflict\",\"attempts\":2,\"other_outcome\":\"unknown\"}}");

@@ -1,4 +1,4 @@
-//! `drachma whoami`, and the messages for a user who lacks a right.
+//! The messages for a user who lacks a right.
 
 use drachma_client::Status;
 use drachma_protocol::model::{Grant, Operation, Subject, UserRole};

@@ -22,9 +22,8 @@ pub(crate) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> 
     }
     // A refused identity would otherwise look like a group without a leader.
     if let Err(error @ ClientError::Identity(_)) = Client::connect(cluster.client_options(Some(left()))).await {
-        return Err(
-            Failure::usage(error).hint("`drachma cert user owner` renews owner.pem; --identity names another file")
-        );
+        return Err(Failure::usage(error)
+            .hint("`drachma access cert user owner` renews owner.pem; --identity names another file"));
     }
     for group in groups {
         if !cluster.wait_leaders(&[group], left()).await {
@@ -33,7 +32,9 @@ pub(crate) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> 
         }
     }
     if !cluster.wait_placement(None, left()).await {
-        output::remark("warning: the placement group has no leader; requests are not affected. See `drachma health`");
+        output::remark(
+            "warning: the placement group has no leader; requests are not affected. See `drachma cluster health`",
+        );
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ pub(crate) struct Survey {
     pub(crate) map: ClusterMap,
     pub(crate) founding: Founding,
     /// The lowest of these nodes. Two nodes that join at once both ask it, so only one gets an id (hazard G43).
-    first: NodeId,
+    pub(crate) first: NodeId,
 }
 
 impl Survey {

@@ -5,6 +5,13 @@ use drachma_config::{Group, Node, Settings};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::MapDone;
 
+/// The arguments of a command that only takes a target.
+#[derive(clap::Args, Clone, Debug)]
+pub struct TargetArgs {
+    /// A node (n1), a group (g1), a list (n1,n2) or `all`
+    pub target: String,
+}
+
 /// The nodes and groups of a cluster: from its configuration, or as reported by a running cluster.
 #[derive(Clone, Debug)]
 pub struct Topology {
@@ -70,7 +77,7 @@ pub fn replicas(target: &str, topology: &Topology) -> Result<Vec<(GroupId, NodeI
     replicas.sort_unstable();
     replicas.dedup();
     if replicas.is_empty() {
-        return Err(format!("{target} has no replica with a group's state; `drachma member list` shows who has"));
+        return Err(format!("{target} has no replica with a group's state; `drachma group member list` shows who has"));
     }
     Ok(replicas)
 }

@@ -16,33 +16,15 @@ pub fn brief(bytes: &[u8]) -> String {
     }
 }
 
-/// Quotes a word for a shell, using visible characters only.
+/// Quotes a word for a shell.
 pub fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._:-".contains(c);
-    if !word.is_empty() && !word.starts_with('-') && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    if word.chars().all(is_visible) {
-        return format!("'{}'", word.replace('\'', "'\\''"));
-    }
-    let mut text = String::from("$'");
-    for character in word.chars() {
-        match character {
-            '\'' | '\\' => text.extend(['\\', character]),
-            '\n' => text.push_str("\\n"),
-            '\t' => text.push_str("\\t"),
-            _ if is_visible(character) => text.push(character),
-            // Three octal digits have the same meaning in every shell.
-            _ => character.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| text.push_str(&format!("\\{byte:03o}"))),
-        }
-    }
-    text + "'"
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("only a zero byte could be refused").into_owned()
 }
 
-/// Bytes as a [`quoted`] word of a command line; nothing if that is impossible, because they are not UTF-8 or include a
-/// zero byte.
+/// Bytes as a [`quoted`] word of a command line; nothing unless they are visible text, which can be copied from a
+/// terminal.
 pub fn word(bytes: &[u8]) -> Option<String> {
-    std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')).map(quoted)
+    std::str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_visible)).map(quoted)
 }
 
 #[cfg(test)]
@@ -58,10 +40,8 @@ mod tests {
     #[test]
     fn a_shell_reads_a_quoted_word_as_it_was() {
         assert_eq!(quoted("stock/apple"), "stock/apple");
-        assert_eq!(quoted("it's"), "'it'\\''s'");
-        assert_eq!((quoted(""), quoted("-x"), quoted("a b")), ("''".into(), "'-x'".into(), "'a b'".into()));
-        assert_eq!(quoted("log/day\t2"), "$'log/day\\t2'");
-        assert_eq!(quoted("it's\\\u{1b}1\u{202e}"), "$'it\\'s\\\\\\0331\\342\\200\\256'");
+        assert_eq!(["it's", "", "a b", "~1"].map(quoted), ["\"it's\"", "''", "'a b'", "'~1'"]);
+        assert_eq!(word(b"log/day\t2"), None);
         assert_eq!((word(b"a\0"), word(b"\xff"), word(b"a")), (None, None, Some("a".to_owned())));
     }
 }

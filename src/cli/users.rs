@@ -259,7 +259,7 @@ async fn current(admin: &Admin) -> Result<AccessList, Failure> {
 pub(crate) fn advised(error: Error) -> Failure {
     match error {
         Error::PlacementDown(_) | Error::NoPlacementGroup => Failure::from(error).hint(
-            "users keep their rights meanwhile. `token revoke --direct` and `cert revoke --direct` need no placement group",
+            "users keep their rights meanwhile. `access token revoke --direct` and `access cert revoke --direct` need no placement group",
         ),
         error => error.into(),
     }

@@ -9,7 +9,7 @@ use super::exit::Exit;
 
 /// The name and reason of an outcome.
 pub(crate) fn verdict(status: Status) -> Verdict {
-    Verdict { outcome: status.name(), reason: if let Status::Rejected(reason) = status { Some(reason) } else { None } }
+    Verdict { outcome: status.name(), code: if let Status::Rejected(reason) = status { Some(reason) } else { None } }
 }
 
 /// The exit status for an outcome.

@@ -1,11 +1,9 @@
-//! `drachma version`: prints the program, protocol and format versions.
+//! The versions of the program, its protocol and its formats.
+
+use std::sync::LazyLock;
 
 use drachma_protocol::format::{FIRST, FORMAT, NEXT};
 use drachma_protocol::wire::frame::VERSIONS;
-
-use super::exit::{Exit, Outcome};
-use super::globals::Globals;
-use super::output::{self, Cell};
 
 /// `release`, or `debug` for the builds of `cargo run` and `cargo test`, which are several times slower.
 pub const BUILD: &str = env!("DRACHMA_BUILD");
@@ -21,14 +19,12 @@ pub(crate) fn known_level() -> u8 {
     if is_asked { NEXT } else { FORMAT }
 }
 
-/// Prints the versions of the program and of its wire protocol, the format levels that it knows, and its [`BUILD`].
-///
-/// # Errors
-/// If standard output fails.
-pub fn version(globals: &Globals) -> Outcome {
-    let protocol = format!("{} to {}", VERSIONS.start(), VERSIONS.end());
-    let levels = format!("{FIRST} to {}", known_level());
-    let row = vec![Cell::text(env!("CARGO_PKG_VERSION")), Cell::text(protocol), Cell::text(levels), Cell::text(BUILD)];
-    output::print(globals.output, &["drachma", "protocol", "format_levels", "build"], &[row])?;
-    Ok(Exit::Done)
+/// The text of `--version` after the program's name. Its first word is the version.
+pub(crate) fn description() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let protocol = format!("protocol {} to {}", VERSIONS.start(), VERSIONS.end());
+        let levels = format!("format levels {FIRST} to {}", known_level());
+        format!("{} ({protocol}, {levels}, {BUILD} build)", env!("CARGO_PKG_VERSION"))
+    });
+    &TEXT
 }

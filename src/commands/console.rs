@@ -20,7 +20,7 @@ use crate::local::temporary_directory;
 
 /// `drachma console`.
 #[derive(Args, Clone, Debug)]
-pub struct ConsoleArgs {
+pub(crate) struct ConsoleArgs {
     /// The port on 127.0.0.1 [default: any free one]
     #[arg(long)]
     port: Option<u16>,
@@ -33,7 +33,7 @@ pub struct ConsoleArgs {
 ///
 /// # Errors
 /// Exit status 2 if the port is taken.
-pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -> Outcome {
+pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -> Outcome {
     let (mut stop, port) = (StopSignals::new()?, args.port.unwrap_or(0));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::usage(format!("cannot listen on port {port}: {error}")).hint("choose another with --port")

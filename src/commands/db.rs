@@ -15,7 +15,7 @@ use crate::cli::{Context, target, text};
 
 /// `drachma db`.
 #[derive(Args, Clone, Debug)]
-pub struct DbArgs {
+pub(crate) struct DbArgs {
     /// A node (n1), a group (g1), a list (n1,n2) or `all`
     #[arg(default_value = "all")]
     pub target: String,
@@ -26,7 +26,7 @@ const PAGE: u32 = 1000;
 
 /// The state of an account or key on a replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Held<V> {
+pub(crate) enum Held<V> {
     /// The current one.
     Now(V),
     /// That from the formatting of the cluster; for a key, nothing.
@@ -40,7 +40,7 @@ type Found<K, V> = Option<BTreeMap<K, V>>;
 
 /// An account or key that differs from its opening state on some replica, with its state on each replica of its group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Changed<K, V> {
+pub(crate) struct Changed<K, V> {
     /// The account or key.
     pub what: K,
     /// By node.
@@ -51,7 +51,7 @@ pub struct Changed<K, V> {
 ///
 /// # Errors
 /// Exit status 2 if the target does not exist.
-pub async fn db(context: &Context, target: &str) -> Outcome {
+pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
     let replicas = target::replicas(target, &context.topology()).map_err(Failure::usage)?;
     let mut accounts = BTreeMap::new();
     let mut keys = BTreeMap::new();

@@ -7,14 +7,13 @@ use drachma_config::Settings;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
-use crate::cli::settings;
 use crate::local::{DirectoryLock, LocalCluster};
 
 /// Stops every node started by `up`, whatever the current configuration is.
 ///
 /// # Errors
 /// Exit status 3 if there is none.
-pub fn down(globals: &Globals) -> Outcome {
+pub(crate) fn down(globals: &Globals) -> Outcome {
     let data = started_in(globals)?;
     let _lock = DirectoryLock::wait(&data)?;
     let mut cluster = LocalCluster::started_in(data)?;
@@ -26,7 +25,7 @@ pub fn down(globals: &Globals) -> Outcome {
 }
 
 /// The data directory, even if the rest of the configuration is invalid.
-pub(crate) fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
+fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
     if let Some(data) = &globals.data {
         return Ok(data.clone());
     }
@@ -40,4 +39,22 @@ pub(crate) fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
         Some(PathBuf::from(directory))
     });
     named.ok_or_else(|| Failure::from(error).hint("`drachma down --data DIR` needs no configuration"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_directory_is_found_though_the_configuration_cannot_be_used() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("cluster.toml");
+        let found = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            started_in(&Globals { config: Some(path.clone()), ..Globals::default() })
+        };
+        assert_eq!(found("[cluster]\ndata_dir = \"here\"\nnmae = 1\n[[node]]\nid = 5\n").unwrap(), Path::new("here"));
+        let failure = found("[cluster\n").unwrap_err();
+        assert!(failure.hint.is_some_and(|hint| hint.contains("--data")));
+    }
 }

@@ -1,25 +1,28 @@
-//! `drachma get`, `put`, `del`, `append`, `cas`, `add`, `scan`, `mget`, `mput` and `swap`.
+//! `drachma kv`: reads and writes keys.
 
 use clap::{Args, Subcommand};
 use drachma_client::ReadAtLevel;
 use drachma_formats::bytes::{self, to_hex};
-use drachma_formats::json::{Data, Entry, Table};
-use drachma_formats::transaction::fault;
-use drachma_formats::transaction::fields::{KeyNumber, KeyValue, OneKey, TwoKeys, WrittenKey, WrittenValue};
-use drachma_protocol::model::{Condition, Key, KeyIs, Operation, Put, Reply, SCAN_LIMIT, Scan, Transaction, Value};
+use drachma_formats::json::{Data, Entry, Freshness, Table};
+use drachma_http::json::responses;
+use drachma_protocol::model::{
+    Add, Condition, Key, KeyIs, Operation, Put, Reply, SCAN_LIMIT, Scan, Swap, Transaction, Value,
+};
+use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::level::{LevelArgs, Requests, Unread, WriteArgs};
 use crate::cli::output::{self, Format};
 use crate::cli::{Context, raw, text};
 
-/// The commands for keys. In a transaction they are operations.
+/// The commands for keys.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum KeyCommand {
     /// Read a key
     Get {
-        #[command(flatten)]
-        key: OneKey,
+        /// The key
+        #[arg(value_parser = bytes::key)]
+        key: Key,
         #[command(flatten)]
         request: ReadArgs,
     },
@@ -31,10 +34,10 @@ pub(crate) enum KeyCommand {
         request: WriteArgs,
     },
     /// Delete a key
-    #[command(alias = "delete")]
     Del {
-        #[command(flatten)]
-        key: OneKey,
+        /// The key
+        #[arg(value_parser = bytes::key)]
+        key: Key,
         #[command(flatten)]
         request: WriteArgs,
     },
@@ -55,8 +58,12 @@ pub(crate) enum KeyCommand {
     /// Add to a counter, and print the new value
     #[command(after_help = "A key that does not exist counts as 0.")]
     Add {
-        #[command(flatten)]
-        add: KeyNumber,
+        /// The key
+        #[arg(value_parser = bytes::key)]
+        key: Key,
+        /// The number to add; may be negative
+        #[arg(allow_negative_numbers = true)]
+        number: i64,
         #[command(flatten)]
         request: WriteArgs,
     },
@@ -71,8 +78,8 @@ pub(crate) enum KeyCommand {
     /// Read several keys as one consistent snapshot
     Mget {
         /// The keys
-        #[arg(required = true, value_name = "KEY")]
-        keys: Vec<WrittenKey>,
+        #[arg(required = true, value_name = "KEY", value_parser = bytes::key)]
+        keys: Vec<Key>,
         #[command(flatten)]
         request: ReadArgs,
     },
@@ -85,11 +92,38 @@ pub(crate) enum KeyCommand {
     },
     /// Swap the values of two keys
     Swap {
-        #[command(flatten)]
-        swap: TwoKeys,
+        /// A key
+        #[arg(value_name = "KEY", value_parser = bytes::key)]
+        left: Key,
+        /// Another key
+        #[arg(value_name = "KEY", value_parser = bytes::key)]
+        right: Key,
         #[command(flatten)]
         request: WriteArgs,
     },
+}
+
+/// The arguments of `put` and `append`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct KeyValue {
+    /// The key
+    #[arg(value_parser = bytes::key)]
+    key: Key,
+    /// The value; put `--` before one that begins with `-`
+    value: String,
+    /// The value is given as hexadecimal digits
+    #[arg(long)]
+    hex: bool,
+}
+
+impl KeyValue {
+    fn put(self) -> Result<Put, String> {
+        Ok(Put { key: self.key, value: value(&self.value, self.hex)? })
+    }
+}
+
+fn value(text: &str, is_hex: bool) -> Result<Value, String> {
+    if is_hex { bytes::value_of(bytes::from_hex(text)?) } else { bytes::value_of(text) }
 }
 
 /// The options of a command that reads keys.
@@ -102,20 +136,15 @@ pub(crate) struct ReadArgs {
     at: LevelArgs,
 }
 
-impl ReadArgs {
-    fn entry(&self, key: Data, value: Option<&Value>) -> Entry {
-        Entry { key, value: Data::value(value).hex_if(self.hex) }
-    }
-}
-
-/// `drachma cas`.
+/// `drachma kv cas`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CasArgs {
     /// The key
-    key: WrittenKey,
+    #[arg(value_parser = bytes::key)]
+    key: Key,
     /// The expected value and the new one; with --absent only the new one
     #[arg(required = true, num_args = 1..=2, value_names = ["EXPECTED", "VALUE"])]
-    values: Vec<WrittenValue>,
+    values: Vec<String>,
     /// The key must not exist
     #[arg(long)]
     absent: bool,
@@ -124,7 +153,7 @@ pub(crate) struct CasArgs {
     hex: bool,
 }
 
-/// `drachma scan`.
+/// `drachma kv scan`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ScanArgs {
     /// First key of the range
@@ -145,7 +174,7 @@ fn scan_limit(text: &str) -> Result<u32, String> {
     limit.ok_or_else(|| format!("expected 1 to {SCAN_LIMIT}"))
 }
 
-/// `drachma mput`.
+/// `drachma kv mput`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct MputArgs {
     /// A key and its value, any number of times
@@ -161,23 +190,23 @@ impl KeyCommand {
     ///
     /// # Errors
     /// If a value is invalid or missing.
-    pub(crate) fn add_to(self, transaction: &mut Transaction) -> Result<(), String> {
+    fn add_to(self, transaction: &mut Transaction) -> Result<(), String> {
         let operations = &mut transaction.operations;
         match self {
-            KeyCommand::Get { key: OneKey { key }, .. } => operations.push(Operation::Get(key.0)),
+            KeyCommand::Get { key, .. } => operations.push(Operation::Get(key)),
             KeyCommand::Put { put, .. } => operations.push(Operation::Put(put.put()?)),
-            KeyCommand::Del { key: OneKey { key }, .. } => operations.push(Operation::Delete(key.0)),
+            KeyCommand::Del { key, .. } => operations.push(Operation::Delete(key)),
             KeyCommand::Append { put, .. } => operations.push(Operation::Append(put.put()?)),
             KeyCommand::Cas { cas, .. } => {
                 let (condition, put) = cas.condition_and_put()?;
                 transaction.conditions.push(condition);
                 operations.push(put);
             }
-            KeyCommand::Add { add, .. } => operations.push(Operation::Add(add.add())),
+            KeyCommand::Add { key, number, .. } => operations.push(Operation::Add(Add { key, delta: number })),
             KeyCommand::Scan { scan, .. } => operations.push(Operation::Scan(scan.scan()?)),
-            KeyCommand::Mget { keys, .. } => operations.extend(keys.into_iter().map(|key| Operation::Get(key.0))),
+            KeyCommand::Mget { keys, .. } => operations.extend(keys.into_iter().map(Operation::Get)),
             KeyCommand::Mput { puts, .. } => operations.extend(puts.puts()?),
-            KeyCommand::Swap { swap, .. } => operations.push(Operation::Swap(swap.swap())),
+            KeyCommand::Swap { left, right, .. } => operations.push(Operation::Swap(Swap { left, right })),
         }
         Ok(())
     }
@@ -187,15 +216,15 @@ impl CasArgs {
     fn condition_and_put(mut self) -> Result<(Condition, Operation), String> {
         let new = self.values.pop();
         let expected = self.values.pop();
-        let (key, hex) = (self.key.0, self.hex);
+        let CasArgs { key, hex, .. } = self;
         match (new, expected, self.absent) {
             (Some(new), expected, absent) if expected.is_none() == absent => {
-                let expected = expected.map(|expected| expected.value(hex)).transpose()?;
+                let expected = expected.map(|expected| value(&expected, hex)).transpose()?;
                 let condition = Condition::Is(KeyIs { key: key.clone(), value: expected });
-                Ok((condition, Operation::Put(Put { key, value: new.value(hex)? })))
+                Ok((condition, Operation::Put(Put { key, value: value(&new, hex)? })))
             }
-            (_, _, true) => Err("with --absent, `cas` takes KEY VALUE".to_owned()),
-            (_, _, false) => Err("`cas` takes KEY EXPECTED VALUE, or KEY VALUE with --absent".to_owned()),
+            (_, _, true) => Err("with --absent, `kv cas` takes KEY VALUE".to_owned()),
+            (_, _, false) => Err("`kv cas` takes KEY EXPECTED VALUE, or KEY VALUE with --absent".to_owned()),
         }
     }
 }
@@ -214,10 +243,10 @@ impl ScanArgs {
 impl MputArgs {
     fn puts(&self) -> Result<Vec<Operation>, String> {
         if !self.pairs.len().is_multiple_of(2) {
-            return Err("`mput` takes KEY VALUE, any number of times; the last key has no value".to_owned());
+            return Err("`kv mput` takes KEY VALUE, any number of times; the last key has no value".to_owned());
         }
         let put = |pair: &[String]| {
-            let value = WrittenValue::from(pair[1].as_str()).value(self.hex)?;
+            let value = value(&pair[1], self.hex)?;
             Ok(Operation::Put(Put { key: bytes::key(&pair[0])?, value }))
         };
         self.pairs.chunks_exact(2).map(put).collect()
@@ -231,7 +260,7 @@ impl MputArgs {
 /// unknown. In that case the command that gets a final answer is printed.
 pub(crate) async fn keys(context: &Context, command: &KeyCommand) -> Outcome {
     match command {
-        KeyCommand::Get { key, request } => get(context, &key.key.0, request).await,
+        KeyCommand::Get { key, request } => get(context, key, request).await,
         KeyCommand::Mget { keys, request } => mget(context, keys, request).await,
         KeyCommand::Scan { scan, request } => self::scan(context, scan, request).await,
         KeyCommand::Put { request, .. }
@@ -253,7 +282,7 @@ async fn get(context: &Context, key: &Key, request: &ReadArgs) -> Outcome {
         _ => return Err(Failure::failed(format!("key {} does not exist", output::visible_bytes(key.as_bytes())))),
     };
     if context.format == Format::Json {
-        print(context, &requests, &read, [request.entry(Data::key(key), Some(value))], None)?;
+        Page::of(vec![(key, Some(value))], request).print(context.format, requests.freshness(&read))?;
     } else {
         requests.freshness(&read);
         let bytes = value.as_bytes();
@@ -262,27 +291,57 @@ async fn get(context: &Context, key: &Key, request: &ReadArgs) -> Outcome {
     Ok(requests.exit(Exit::Done, read.level_met))
 }
 
-/// Prints keys with their values, and remarks on the level. `next` is where the next page begins.
-fn print(
-    context: &Context,
-    requests: &Requests<'_>,
-    read: &ReadAtLevel,
-    entries: impl IntoIterator<Item = Entry>,
-    next: Option<Data>,
-) -> Result<(), Failure> {
-    let table = Table::of(entries).with(requests.freshness(read));
-    Ok(output::page(context.format, table, next.map(Into::into))?)
+/// Keys with their values, and how to show them.
+struct Page<'a> {
+    entries: Vec<(&'a Key, Option<&'a Value>)>,
+    /// Where the next page begins.
+    next: Option<&'a Key>,
+    hex_keys: bool,
+    hex_values: bool,
+}
+
+/// A key in JSON. The entry's member `hex` also applies to `next`.
+#[derive(Serialize)]
+struct JsonEntry<'a> {
+    #[serde(flatten)]
+    entry: responses::KeyValue,
+    #[serde(flatten)]
+    freshness: &'a Freshness,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl<'a> Page<'a> {
+    fn of(entries: Vec<(&'a Key, Option<&'a Value>)>, request: &ReadArgs) -> Page<'a> {
+        Page { entries, next: None, hex_keys: false, hex_values: request.hex }
+    }
+
+    fn print(&self, format: Format, freshness: Freshness) -> std::io::Result<()> {
+        if format == Format::Table {
+            let entries = self.entries.iter().map(|&(key, value)| Entry {
+                key: Data::key(key).hex_if(self.hex_keys),
+                value: Data::value(value).hex_if(self.hex_values),
+            });
+            return output::print_table(format, Table::of(entries).with(freshness));
+        }
+        for (index, &(key, value)) in self.entries.iter().enumerate() {
+            let next = self.next.filter(|_| index + 1 == self.entries.len()).map(Key::as_bytes);
+            let mut parts = [Some(key.as_bytes()), value.map(Value::as_bytes), next].into_iter().flatten();
+            let is_hex = self.hex_keys || self.hex_values || parts.any(|bytes| str::from_utf8(bytes).is_err());
+            let next = next.map(|next| if is_hex { to_hex(next) } else { String::from_utf8_lossy(next).into_owned() });
+            let entry = responses::KeyValue::new(key, value, is_hex);
+            output::json_line(&JsonEntry { entry, freshness: &freshness, next })?;
+        }
+        Ok(())
+    }
 }
 
 /// Exit status 1 if the values are too large together.
-async fn mget(context: &Context, keys: &[WrittenKey], request: &ReadArgs) -> Outcome {
+async fn mget(context: &Context, keys: &[Key], request: &ReadArgs) -> Outcome {
     let requests = Requests::open(context, &request.at)?;
-    let read = query(&requests, keys.iter().map(|key| Operation::Get(key.0.clone())).collect()).await?;
-    let row = |(key, reply): (&WrittenKey, &Reply)| {
-        let value = if let Reply::Value(value) = reply { value.as_ref() } else { None };
-        request.entry(Data::key(&key.0), value)
-    };
-    print(context, &requests, &read, keys.iter().zip(&read.replies).map(row), None)?;
+    let read = query(&requests, keys.iter().map(|key| Operation::Get(key.clone())).collect()).await?;
+    let values = read.replies.iter().map(|reply| if let Reply::Value(value) = reply { value.as_ref() } else { None });
+    Page::of(keys.iter().zip(values).collect(), request).print(context.format, requests.freshness(&read))?;
     Ok(requests.exit(Exit::Done, read.level_met))
 }
 
@@ -293,9 +352,9 @@ async fn scan(context: &Context, args: &ScanArgs, request: &ReadArgs) -> Outcome
     let Some(Reply::Rows(found)) = read.replies.first() else {
         return Err(Failure::unavailable("unexpected response from a node; does it run another version?"));
     };
-    let name = |key: &Key| Data::key(key).hex_if(args.hex_keys);
-    let rows = found.rows.iter().map(|(key, value)| request.entry(name(key), Some(value)));
-    print(context, &requests, &read, rows, found.next.as_ref().map(name))?;
+    let entries = found.rows.iter().map(|(key, value)| (key, Some(value))).collect();
+    let page = Page { entries, next: found.next.as_ref(), hex_keys: args.hex_keys, hex_values: request.hex };
+    page.print(context.format, requests.freshness(&read))?;
     if let Some(next) = &found.next {
         let word = if args.hex_keys { None } else { text::word(next.as_bytes()) };
         output::remark(match word {
@@ -308,7 +367,7 @@ async fn scan(context: &Context, args: &ScanArgs, request: &ReadArgs) -> Outcome
 
 async fn query(requests: &Requests<'_>, operations: Vec<Operation>) -> Result<ReadAtLevel, Failure> {
     let transaction = Transaction { operations, ..Transaction::default() };
-    if let Some(fault) = fault(&transaction) {
+    if let Some(fault) = raw::fault(&transaction) {
         return Err(Failure::usage(fault));
     }
     let read = requests.query(&transaction.operations).await.map_err(|unread| match unread {

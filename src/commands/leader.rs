@@ -6,13 +6,14 @@ use clap::{Args, Subcommand};
 use drachma_admin::{Error, leader, placement};
 use drachma_protocol::ids::{GroupId, NodeId};
 
+use crate::cli::action::{Action, Needs};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell};
 use crate::cli::{Context, advice};
 
 /// `drachma leader`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct LeaderArgs {
+pub(crate) struct LeaderArgs {
     /// Nothing shows the leaders
     #[command(subcommand)]
     pub command: Option<LeaderCommand>,
@@ -20,7 +21,7 @@ pub struct LeaderArgs {
 
 /// `drachma leader move`.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum LeaderCommand {
+pub(crate) enum LeaderCommand {
     /// Transfer a group's leadership to another of its nodes; no request is lost
     Move {
         /// The group
@@ -30,11 +31,20 @@ pub enum LeaderCommand {
     },
 }
 
+impl LeaderArgs {
+    pub(crate) fn action(self) -> Action {
+        Action::connected(Needs::Operator, async move |context, _| match self.command {
+            None => leader(context).await,
+            Some(LeaderCommand::Move { group, node }) => move_to(context, group, node).await,
+        })
+    }
+}
+
 /// Shows the leader of every group.
 ///
 /// # Errors
 /// If standard output fails. The exit status is 3 if a group has no leader.
-pub async fn leader(context: &Context) -> Outcome {
+pub(crate) async fn leader(context: &Context) -> Outcome {
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
     for group in &context.topology().groups {
         let row = match context.leader(group.id).await {
@@ -60,7 +70,7 @@ pub async fn leader(context: &Context) -> Outcome {
 ///
 /// # Errors
 /// Exit status 2 if the group does not exist or has no replica on the node, 3 if the node does not become leader.
-pub async fn move_to(context: &Context, group: GroupId, node: NodeId) -> Outcome {
+pub(crate) async fn move_to(context: &Context, group: GroupId, node: NodeId) -> Outcome {
     let begun = Instant::now();
     let done = leader::transfer(&context.admin(), group, node).await.map_err(|error| match error {
         Error::NoSuchGroup { .. } => Failure::usage(format!("there is no group {group} in the cluster")),

@@ -20,7 +20,7 @@ use crate::cli::{Context, advice, outlook};
 
 /// `drachma status`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct StatusArgs {
+pub(crate) struct StatusArgs {
     /// Show the queue length of every role actor instead
     #[arg(long)]
     pub actors: bool,
@@ -36,7 +36,7 @@ const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If standard output fails. The exit status is 3 if a group has no quorum, or has stopped writing.
-pub async fn status(context: &Context, actors: bool) -> Outcome {
+pub(crate) async fn status(context: &Context, actors: bool) -> Outcome {
     let exit = match actors {
         true => {
             let admin = &context.admin();
@@ -50,7 +50,10 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
         && let Ok(own) = drachma_tls::Credentials::load(file)
         && let Some(expires) = own.due().map(drachma_tls::expiry)
     {
-        output::remark(format!("warning: {}: a certificate {expires}; see `drachma cert --help`", file.display()));
+        output::remark(format!(
+            "warning: {}: a certificate {expires}; see `drachma access cert --help`",
+            file.display()
+        ));
     }
     Ok(exit)
 }
@@ -91,11 +94,11 @@ async fn show_replicas(context: &Context) -> Outcome {
     if let Some((lowest, known)) = levels.min().zip(nodes.values().map(|status| status.known_level).max())
         && lowest < known
     {
-        output::remark(crate::cli::advice::unfinished(known));
+        output::remark(advice::unfinished_upgrade(known));
     }
     hints(context, &groups, &nodes).await.into_iter().for_each(output::remark);
     placement.and_then(|group| growth_hint(&group, nodes.keys().copied())).into_iter().for_each(output::remark);
-    advice::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
+    advice::print_hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {
         output::remark(format!(
             "warning: the placement group is down ({}); {}",
@@ -125,7 +128,7 @@ fn report_outages(groups: &[Group], reports: &Reports, format: Format) -> Exit {
     let mut exit = Exit::Done;
     for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
         let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why)));
-        exit = failure.hint(crate::cli::advice::RUNBOOK).report(format);
+        exit = failure.hint(advice::RUNBOOK).report(format);
     }
     exit
 }
@@ -147,8 +150,8 @@ async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeSt
     let hint = |node: NodeId| {
         let best = (0..spares.len()).min_by_key(|at| is_apart(node, spares[*at]));
         let how = match best.map(|at| spares.remove(at)) {
-            Some(spare) => format!("run `drachma member replace {node} {spare}`"),
-            None => format!("let a new node join, and run `drachma member replace {node} NEW`"),
+            Some(spare) => format!("run `drachma group member replace {node} {spare}`"),
+            None => format!("let a new node join, and run `drachma group member replace {node} NEW`"),
         };
         format!("hint: {node} is down. If it is lost for good, {how}")
     };
@@ -162,7 +165,7 @@ fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<St
     let new: Vec<String> = up.filter(|node| members.voter(*node).is_none()).map(|node| node.to_string()).collect();
     let (group, new) = (placement.id, new.get(..missing).filter(|_| missing > 0)?.join(","));
     Some(format!(
-        "hint: the placement group {group} survives no failure of a voter; run `drachma member add {group} {new}`"
+        "hint: the placement group {group} survives no failure of a voter; run `drachma group member add {group} {new}`"
     ))
 }
 
@@ -281,8 +284,8 @@ mod tests {
             growth_hint(&group, (1..=nodes).map(NodeId))
         };
         assert_eq!([hint(1, 2), hint(3, 9)], [None, None]);
-        assert!(hint(1, 9).unwrap().ends_with("run `drachma member add g0 n2,n3`"));
-        assert!(hint(2, 3).unwrap().ends_with("run `drachma member add g0 n3`"));
+        assert!(hint(1, 9).unwrap().ends_with("run `drachma group member add g0 n2,n3`"));
+        assert!(hint(2, 3).unwrap().ends_with("run `drachma group member add g0 n3`"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `drachma up` and `drachma down`: runs every node of the configuration as a process on this machine.
+//! `drachma up`: runs every node of the configuration as a process on this machine.
 
 use std::io;
 use std::net::TcpListener;
@@ -23,12 +23,11 @@ use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::startup::{READY, bring_up};
 use crate::cli::{block_on, data_dir, settings, users};
-use crate::commands::down::started_in;
 use crate::local::{DirectoryLock, LocalCluster, LocalOptions, Variant, data, http_port, ports};
 
 /// `drachma up`.
 #[derive(Args, Clone, Debug)]
-pub struct UpArgs {
+pub(crate) struct UpArgs {
     /// Return when the nodes are ready, and leave them running
     #[arg(long)]
     pub detach: bool,
@@ -57,7 +56,7 @@ pub struct UpArgs {
 ///
 /// # Errors
 /// Exit status 2 if the data or a node prevents the start, 3 if a group elects no leader.
-pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
+pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
     if !args.join.is_empty() {
         let settings = settings(globals)?;
         let data = data_dir(globals, &settings);
@@ -248,10 +247,10 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
 /// Other clusters are left alone, because a ledger's name can never change.
 async fn define_demo(cluster: &LocalCluster) -> bool {
     let settings = cluster.settings();
-    let has_money = settings.accounts() >= 2 && settings.initial_balance() >= 5;
+    let has_accounts = settings.accounts() > 0;
     // A restored cluster has the ledgers of its backup, and does not serve before it is filled.
     let is_sample = settings.name() == "sample" && !settings.is_restored();
-    let (true, Ok(name)) = (is_sample && has_money, "demo".parse()) else { return false };
+    let (true, Ok(name)) = (is_sample && has_accounts, "demo".parse()) else { return false };
     let Ok(client) = Client::connect(cluster.client_options(Some(READY))).await else { return false };
     Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
 }
@@ -261,14 +260,14 @@ fn first_steps(cluster: &LocalCluster, has_demo: bool, console: &str) -> Option<
     let (url, file) = (cluster.http_urls().into_iter().next()?, cluster.tls().owner_token());
     let here = std::env::current_dir().and_then(|here| here.canonicalize()).unwrap_or_default();
     let file = file.strip_prefix(here).unwrap_or(&file).display().to_string();
-    let is_plain = file.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    let quoted = if is_plain { file.clone() } else { format!("'{}'", file.replace('\'', r"'\''")) };
+    let quoted = crate::cli::text::quoted(&file);
     let token = format!("-H \"Authorization: Bearer $(cat {quoted})\"");
     let request = match has_demo {
         true => format!(
             "A first payment:\n  curl {url}/v1/transactions {token} \\\n    -H 'Idempotency-Key: first' -H 'Content-Type: \
-             application/json' \\\n    -d '{}'",
-            r#"{"transfers":[{"ledger":"demo","from":"~1","to":"~2","amount":"5"}]}"#
+             application/json' \\\n    -d '{},\n         {}'",
+            r#"{"create":[{"ledger":"demo","name":"bank","rule":"none"},{"ledger":"demo","name":"alice"}]"#,
+            r#""transfers":[{"ledger":"demo","from":"bank","to":"alice","amount":"5"}]}"#
         ),
         false => format!("A first request:\n  curl {url}/v1/whoami {token}"),
     };
@@ -341,22 +340,4 @@ fn announce(
     let how = if detached { format!("`drachma down{location}`") } else { "Ctrl-C".to_owned() };
     output::line(format!("{how} stops the nodes"))?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_data_directory_is_found_though_the_configuration_cannot_be_used() {
-        let scratch = tempfile::tempdir().unwrap();
-        let path = scratch.path().join("cluster.toml");
-        let found = |text: &str| {
-            std::fs::write(&path, text).unwrap();
-            started_in(&Globals { config: Some(path.clone()), ..Globals::default() })
-        };
-        assert_eq!(found("[cluster]\ndata_dir = \"here\"\nnmae = 1\n[[node]]\nid = 5\n").unwrap(), Path::new("here"));
-        let failure = found("[cluster\n").unwrap_err();
-        assert!(failure.hint.is_some_and(|hint| hint.contains("--data")));
-    }
 }

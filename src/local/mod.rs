@@ -1,7 +1,7 @@
 //! Runs the nodes of a configuration as processes on this machine.
 //!
 //! There are two modes. **Owned** nodes end with this process, in whatever way it ends (the system kills them).
-//! **Detached** nodes continue, and state files in the data directory record them, so that `stop`, `start` and `down`
+//! **Detached** nodes continue, and state files in the data directory record them, so that `node stop`, `node start` and `down`
 //! find them. A process id is trusted only while the process has the arguments of that node.
 
 pub mod data;

@@ -1,62 +1,22 @@
 //! Groups the commands in the top-level help.
 
 /// The commands by topic, in the order in which a new user needs them. Each command is in exactly one group.
-pub(super) const GROUPS: [(&str, &[&str]); 9] = [
-    ("Local cluster", &["up", "down", "start", "stop", "fail"]),
-    (
-        "Ledger",
-        &[
-            "account",
-            "transfer",
-            "balance",
-            "pending",
-            "lookup",
-            "transactions",
-            "txn",
-            "changes",
-            "webhook",
-            "ledger",
-            "trial-balance",
-            "report",
-            "export",
-        ],
-    ),
-    ("Keys", &["get", "put", "del", "append", "cas", "add", "scan", "mget", "mput", "swap"]),
-    (
-        "Inspect",
-        &[
-            "console",
-            "status",
-            "health",
-            "leader",
-            "ping",
-            "audit",
-            "in-doubt",
-            "performance",
-            "log",
-            "db",
-            "committed",
-            "whoami",
-        ],
-    ),
-    (
-        "Administer",
-        &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "access", "config"],
-    ),
-    ("Upgrade", &["rolling-restart", "upgrade"]),
-    ("Backup and recovery", &["backup", "restore", "recover", "disk"]),
-    ("Other", &["shell", "run", "completions", "man", "version"]),
-    (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("Get started", &["up", "down", "run", "shell", "console"]),
+    ("Money and keys", &["pay", "transfer", "balance", "account", "txn", "ledger", "changes", "kv"]),
+    ("Inspect", &["status", "leader", "db", "log", "performance"]),
+    ("Operate", &["cluster", "node", "group", "shard", "reshard", "access", "backup"]),
+    (TOOLS, &["bench", "chaos", "sim"]),
 ];
 /// The group of the commands that other executables run.
-pub(super) const TOOLS: &str = "Test tools";
+const TOOLS: &str = "Test tools";
 
-/// As many names as fit in 80 columns of `-h`.
-const NAMES_PER_ROW: usize = 6;
 /// The first steps. `tests/cluster/first_steps.rs` runs them.
-const EXAMPLE: &str = "  drachma up --single --detach         # start one node, whose accounts 1 to 9000 have 10 each
-  drachma transfer 1 2 5 --name first  # pay 5; a name never pays twice
-  drachma balance 2                    # prints 15";
+const EXAMPLE: &str = "  drachma up --single --detach                           # start one node
+  drachma ledger define EUR --scale 2                    # euros, with two decimals
+  drachma account create bank ada --ledger EUR --rule none
+  drachma pay bank ada 20.00 --ledger EUR --name top-up  # a name never pays twice
+  drachma balance ada --ledger EUR                       # prints 20.00";
 
 /// An extension of [`clap::Command`], so that `#[command(...)]` can call it.
 pub(super) trait GroupedHelp {
@@ -76,16 +36,12 @@ impl GroupedHelp for clap::Command {
             let (names, lines): (Vec<&str>, Vec<String>) = visible
                 .map(|command| {
                     let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
-                    (name, format!("  {literal}{name:14}{literal:#} {about}"))
+                    (name, format!("  {literal}{name:11}{literal:#} {about}"))
                 })
                 .unzip();
             if !names.is_empty() {
                 let note = if title == TOOLS { " (separate executables)" } else { "" };
-                // Wrapped here, because clap would not indent the rest.
-                for (title, row) in std::iter::once(title).chain(std::iter::repeat("")).zip(names.chunks(NAMES_PER_ROW))
-                {
-                    short.push(format!("  {title:20} {literal}{}{literal:#}{note}", row.join(" ")));
-                }
+                short.push(format!("  {title:15} {literal}{}{literal:#}{note}", names.join(" ")));
                 long.push(format!("{header}{title}{note}:{header:#}\n{}", lines.join("\n")));
             }
         }
@@ -107,17 +63,36 @@ impl GroupedHelp for clap::Command {
 mod tests {
     use clap::CommandFactory;
 
-    use super::Cli;
     use super::*;
+    use crate::program::Cli;
+
+    fn visible(command: &clap::Command) -> impl Iterator<Item = &clap::Command> {
+        command.get_subcommands().filter(|command| !command.is_hide_set())
+    }
+
+    #[test]
+    fn help_lists_at_most_30_commands() {
+        assert!(visible(&Cli::command()).count() <= 30, "make the new command a subcommand");
+    }
+
+    #[test]
+    fn no_command_has_an_alias() {
+        let cli = Cli::command();
+        let mut commands = vec![&cli];
+        while let Some(command) = commands.pop() {
+            assert_eq!(command.get_all_aliases().next(), None, "{command}");
+            commands.extend(command.get_subcommands());
+        }
+    }
 
     #[test]
     fn each_command_is_in_exactly_one_group() {
         let cli = Cli::command();
-        let mut commands: Vec<&str> = cli.get_subcommands().map(clap::Command::get_name).collect();
+        let mut commands: Vec<&str> = visible(&cli).map(clap::Command::get_name).collect();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         commands.sort_unstable();
         grouped.sort_unstable();
-        assert_eq!(grouped, commands, "GROUPS in src/cli/help.rs must name every command once");
+        assert_eq!(grouped, commands, "GROUPS in src/program/help.rs must name every command once");
     }
 
     #[test]
@@ -125,14 +100,14 @@ mod tests {
         let mut cli = Cli::command().term_width(100);
         let (short, long) = (cli.render_help().to_string(), cli.render_long_help().to_string());
         assert!(
-            short.contains("\n  Ledger               account transfer balance ") && short.contains("--endpoints"),
+            short.contains("\n  Money and keys  pay transfer balance ") && short.contains("--endpoints"),
             "{short}"
         );
-        assert!(long.contains("\nLedger:\n  account      ") && !long.contains("Shell:"), "{long}");
-        assert!(short.contains("Commands:\n  Local cluster        up "), "{short}");
-        assert!(long.contains("<COMMAND>\n\nLocal cluster:\n  up "), "{long}");
-        for command in Cli::command().get_subcommands() {
-            let line = format!("  {:14} {}", command.get_name(), command.get_about().unwrap());
+        assert!(long.contains("\nMoney and keys:\n  pay ") && !long.contains("Shell:"), "{long}");
+        assert!(short.contains("Commands:\n  Get started     up "), "{short}");
+        assert!(long.contains("<COMMAND>\n\nGet started:\n  up "), "{long}");
+        for command in visible(&Cli::command()) {
+            let line = format!("  {:11} {}", command.get_name(), command.get_about().unwrap());
             assert!(line.len() <= 82, "shorten this, and move the details to `after_help`: {line}");
             assert_eq!(long.lines().filter(|it| *it == line).count(), 1, "{line}\n{long}");
         }

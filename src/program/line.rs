@@ -21,7 +21,8 @@ pub(crate) enum Parsed {
 
 /// The end of a shell's help, which stays on the screen after the long list of commands.
 const FIRST_COMMANDS: &str = "Start with these, which need no arguments: db, status, leader, log, performance, bench, \
-                              reshard.\n`help COMMAND` explains a command.";
+                              reshard.\n`node fail n1` and `node start n1` kill and restart a node. \
+                              `help COMMAND` explains a command.";
 const BENCH_HELP: &str = "Without arguments, it briefly measures reads, and on a temporary cluster also transfers. With \
                           arguments, it runs the load generator; `bench --help` lists them.";
 
@@ -34,9 +35,7 @@ pub(crate) fn grammar(own: &[clap::Command]) -> clap::Command {
         .no_binary_name(true)
         .override_usage("COMMAND [ARGUMENT]... [OPTION]...")
         .subcommands(own)
-        .grouped_help()
-        // Without a file, `txn` opens a block.
-        .mut_subcommand("txn", |txn| txn.mut_arg("file", |file| file.required(false)));
+        .grouped_help();
     // Adds the global options to every command, for completion.
     grammar.build();
     grammar
@@ -130,25 +129,25 @@ mod tests {
     fn every_command_is_known_and_some_words_more() {
         let usual = Globals::default();
         assert!(matches!(parse("exit", &usual), Ok(Parsed::Own(_))));
-        assert!(matches!(parse("version", &usual), Ok(Parsed::Command(_))));
-        assert!(matches!(parse("txn", &usual), Ok(Parsed::Command(_))), "it opens a block");
+        assert!(matches!(parse("node ping", &usual), Ok(Parsed::Command(_))));
         assert_eq!(parse("frobnicate", &usual).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
         assert_eq!(parse("help transfer", &usual).unwrap_err().kind(), ErrorKind::DisplayHelp);
-        assert_eq!(parse("drachma version", &usual).unwrap_err().exit_code(), 2);
+        assert_eq!(parse("drachma status", &usual).unwrap_err().exit_code(), 2);
     }
 
     #[test]
     fn a_name_may_begin_with_a_hyphen_unless_it_looks_like_an_option() {
         for line in [
-            "transfer a b 1.00 --ledger EUR --name KEY",
-            "transfer capture KEY 1.00 --name KEY",
-            "transfer release KEY --name a",
-            "transfer reverse --name a KEY",
-            "lookup KEY --cancel",
-            "lookup --name KEY",
+            "pay a b 1.00 --ledger EUR --name KEY",
+            "txn capture KEY 1.00 --name KEY",
+            "txn release KEY --name a",
+            "txn reverse --name a KEY",
+            "txn cancel KEY",
+            "txn show KEY",
             "log all --txn KEY",
-            "restore backup --before KEY",
-            "run payments.csv --run-id KEY",
+            "backup restore backup --before KEY",
+            "run transfers.csv --run-id KEY",
+            "txn run payments.csv --run-id KEY",
         ] {
             let is_read = |key| parse(&line.replace("KEY", key), &Globals::default()).is_ok();
             assert!(["-Zq3_w", "-hZq3", "--Zq3", "_Zq3", "-7Zq3"].into_iter().all(is_read), "{line}");

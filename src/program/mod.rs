@@ -1,10 +1,11 @@
-//! Defines the command line, and dispatches each command.
+//! The grammar of the command line, and the dispatch to the top-level commands.
 
-mod ask;
 mod help;
 mod init;
 mod line;
-pub mod reference;
+pub mod moved;
+#[cfg(test)]
+mod tests;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,34 +13,25 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-pub(crate) use ask::Ask;
 pub(crate) use line::{Parsed, grammar, parse_line};
 
 use self::help::GroupedHelp;
+use crate::cli::action::{Action, Needs};
+use crate::cli::beside::become_program;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
-use crate::cli::parsing::{command_line, wants_json};
-use crate::cli::{self, ask, output};
-use crate::commands;
-use crate::commands::access::cert::CertArgs;
-use crate::commands::access::token::TokenArgs;
-use crate::commands::backup::BackupArgs;
-use crate::commands::changes::ChangesArgs;
-use crate::commands::cluster::config::ConfigCommand;
-use crate::commands::console::ConsoleArgs;
-use crate::commands::group::member::MemberCommand;
-use crate::commands::log::LogArgs;
-use crate::commands::node::manage::NodeCommand;
-use crate::commands::node::processes::TargetArgs;
-use crate::commands::node::serve::NodeArgs;
-use crate::commands::up::UpArgs;
-use crate::run::{self, RunArgs};
-use crate::shell::ShellArgs;
+use crate::cli::{ask, output, parsing, version};
+use crate::commands::{
+    access, account, backup, balance, changes, cluster, console, db, down, group, kv, leader, ledger, log, node, pay,
+    performance, reshard, shard, status, transfer, txn, up,
+};
+use crate::{run, shell};
 
 #[derive(Debug, Parser)]
 #[command(
     name = "drachma",
     version,
+    long_version = version::description(),
     about = "A sharded, replicated ledger and key-value store: moves money between accounts, atomically and exactly once",
     after_help = "`drachma help COMMAND` explains a command.\nExit status: 0 done; 1 rejected, or a \
                   check failed; 2 wrong usage or configuration; 3 unavailable, unknown, or the level was not met; 6 the name or id belongs \
@@ -61,90 +53,84 @@ pub(crate) enum Command {
         after_help = "The cluster is ready when every group has a leader. Its data directory keeps --single and --port, \
                             so later commands, including `up`, need neither."
     )]
-    Up(UpArgs),
+    Up(up::UpArgs),
     /// Stop all nodes that `up` started
     Down,
-    /// Shut nodes down gracefully (SIGTERM)
-    #[command(after_help = "Each node transfers its leaderships first.")]
-    Stop(TargetArgs),
-    /// Kill nodes (SIGKILL) to simulate a crash
-    Fail(TargetArgs),
-    /// Restart nodes, and wait until they have caught up
-    Start(TargetArgs),
-    /// Restart nodes one at a time, while the cluster serves
-    RollingRestart(commands::cluster::rolling_restart::RollingRestartArgs),
-    /// List, add, remove or replace replicas
-    #[command(subcommand)]
-    Member(MemberCommand),
-    /// Run a node in the foreground, or list, drain or remove nodes
-    #[command(after_help = commands::node::serve::FIRST_START)]
-    Node(NodeLine),
-    /// Run a file of transactions
+    /// Run a scenario file: sets of transfers, reads and node failures
     #[command(after_help = run::EXIT)]
-    Run(RunArgs),
+    Run(run::RunArgs),
     /// Run commands over one connection, interactively or from a script
-    Shell(ShellArgs),
-    #[command(flatten)]
-    Ask(Ask),
-    /// Deliver events to a URL, signed, in order and at least once
-    Webhook(Box<commands::changes::webhook::WebhookArgs>),
-    /// Back up a running cluster, or verify a backup
-    Backup(BackupArgs),
-    /// Fill a new cluster from a backup
-    #[command(
-        after_help = "Run it with --prepare to get the new cluster's configuration, start that cluster, and run it again."
-    )]
-    Restore(commands::backup::restore::RestoreArgs),
-    /// Build a new cluster from the disks that survive a lost majority
-    Recover(commands::backup::recover::RecoverArgs),
-    /// Check the data directory of a stopped node for damage
-    #[command(subcommand)]
-    Disk(commands::node::disk::DiskCommand),
-    /// Create, renew, revoke or show node and user certificates
-    Cert(CertArgs),
-    /// Create, list or revoke bearer tokens for the HTTP API
-    Token(TokenArgs),
-    /// Keep one list of users in the cluster
-    Access(commands::access::AccessArgs),
+    Shell(shell::ShellArgs),
     /// Open the web console, read-only, with your identity
     #[command(after_help = "It runs on this machine, so the cluster needs no HTTP port.")]
-    Console(ConsoleArgs),
-    /// Check a configuration, or export a running cluster's
+    Console(console::ConsoleArgs),
+    /// Pay a decimal amount between named accounts, exactly once
+    Pay(Box<pay::PayArgs>),
+    /// Move whole units between numbered accounts
+    Transfer(Box<transfer::TransferArgs>),
+    /// Show an account's balance
+    Balance(balance::BalanceArgs),
+    /// Create, freeze or close accounts; show their statements and holds
     #[command(subcommand)]
-    Config(ConfigCommand),
-    /// Search for bugs in simulated clusters under injected faults
-    Sim(Elsewhere),
-    /// Model-check a protocol exhaustively within bounds
-    Check(Elsewhere),
-    /// Run a fault-injection script on a throwaway or simulated cluster
-    Chaos(Elsewhere),
-    /// Check a recorded history for linearizability
-    Verify(Elsewhere),
+    Account(account::AccountCommand),
+    /// Run, find, cancel or reverse transactions; capture or release holds
+    #[command(subcommand)]
+    Txn(txn::TxnCommand),
+    /// Define ledgers, close periods, and make reports and exports
+    #[command(subcommand)]
+    Ledger(ledger::LedgerCommand),
+    /// Print all changes in order, or deliver them to a webhook
+    Changes(changes::ChangesArgs),
+    /// Read and write keys
+    #[command(subcommand)]
+    Kv(kv::KeyCommand),
+    /// Show every replica: role, log positions and health
+    Status(status::StatusArgs),
+    /// Show each group's leader, or transfer leadership
+    Leader(leader::LeaderArgs),
+    /// Compare keys and changed balances across replicas
+    Db(db::DbArgs),
+    /// Show the replicated log, or the transfers that replicas have applied
+    Log(log::LogArgs),
+    /// Show request rates and latencies since the last call
+    Performance,
+    /// Check health, audit the books, configure, restart or upgrade
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
+    /// Run a node; start, stop, fail, ping, drain or remove nodes
+    Node(node::NodeArgs),
+    /// List, add, remove or relocate groups, or change their members
+    #[command(subcommand)]
+    Group(group::GroupCommand),
+    /// List shards, or move them between groups online
+    #[command(subcommand)]
+    Shard(shard::ShardCommand),
+    /// Move accounts that pay each other into the same group
+    #[command(after_help = "Without a subcommand, it shows which accounts a plan would move, and changes nothing.")]
+    Reshard(reshard::ReshardArgs),
+    /// Manage users, and their tokens and certificates
+    Access(access::AccessArgs),
+    /// Write, verify or restore a backup; recover from a lost majority
+    Backup(backup::BackupArgs),
     /// Run a load test against a cluster
     Bench(Elsewhere),
+    /// Run a fault-injection script on a throwaway or simulated cluster
+    Chaos(Elsewhere),
+    /// Search for bugs in simulated clusters, models or recorded histories
+    Sim(SimArgs),
     /// Print shell completions
+    #[command(hide = true)]
     Completions {
         /// The shell
         shell: clap_complete::Shell,
     },
     /// Write a manual page for each command
+    #[command(hide = true)]
     Man {
         /// Where to write them; created if it is missing
         #[arg(value_parser = crate::cli::files::local())]
         directory: PathBuf,
     },
-    /// Print the version
-    Version,
-}
-
-/// `drachma node`: runs a node, unless it has a subcommand.
-#[derive(Args, Debug)]
-#[command(subcommand_negates_reqs = true, arg_required_else_help = true)]
-pub(crate) struct NodeLine {
-    #[command(subcommand)]
-    command: Option<NodeCommand>,
-    #[command(flatten)]
-    run: Option<NodeArgs>,
 }
 
 /// The arguments of a command that another program beside this one carries out.
@@ -156,85 +142,117 @@ pub(crate) struct Elsewhere {
     pub(crate) arguments: Vec<OsString>,
 }
 
+/// `drachma sim`. Another program runs it; its subcommands are listed here for `help` and for completion.
+#[derive(Args, Debug)]
+pub(crate) struct SimArgs {
+    #[command(subcommand)]
+    command: Option<SimCommand>,
+    #[command(flatten)]
+    rest: Elsewhere,
+}
+
+#[derive(Debug, Subcommand)]
+enum SimCommand {
+    /// Model-check a protocol exhaustively within bounds
+    Check(Elsewhere),
+    /// Check a recorded history for linearizability
+    Verify(Elsewhere),
+}
+
+impl Command {
+    /// Checks the arguments as far as that needs no cluster, and returns what the command does.
+    pub(crate) fn action(self) -> Result<Action, Failure> {
+        Ok(match self {
+            Command::Up(args) => Action::standalone(move |globals| up::up(args, globals)),
+            Command::Down => Action::standalone(down::down),
+            Command::Run(args) => Action::standalone(move |globals| run::run(&args, globals)),
+            Command::Shell(args) => Action::standalone(move |globals| shell::shell(&args, globals)),
+            Command::Console(args) => Action::standalone(move |globals| {
+                ask(globals, async |context| console::console(&args, context, globals).await)
+            }),
+            Command::Pay(args) => args.action()?,
+            Command::Transfer(args) => args.action()?,
+            Command::Balance(args) => args.action()?,
+            Command::Account(command) => command.action()?,
+            Command::Txn(command) => command.action()?,
+            Command::Ledger(command) => command.action()?,
+            Command::Changes(args) => args.action()?,
+            Command::Kv(command) => {
+                Action::connected(Needs::Data, async move |context, _| kv::keys(context, &command).await)
+            }
+            Command::Status(args) => {
+                Action::connected(Needs::Operator, async move |context, _| status::status(context, args.actors).await)
+            }
+            Command::Leader(args) => args.action(),
+            Command::Db(args) => {
+                Action::connected(Needs::OperatorAndData, async move |context, _| db::db(context, &args.target).await)
+            }
+            Command::Log(args) => args.action(),
+            Command::Performance => {
+                Action::connected(Needs::Operator, async |context, _| performance::performance(context).await)
+            }
+            Command::Cluster(command) => command.action(),
+            Command::Node(args) => args.action()?,
+            Command::Group(command) => Action::connected(Needs::Operator, async move |context, globals| {
+                group::group(context, &command, globals).await
+            }),
+            Command::Shard(command) => {
+                Action::connected(Needs::Operator, async move |context, _| shard::shard(context, &command).await)
+            }
+            Command::Reshard(args) => Action::connected(Needs::OperatorAndData, async move |context, _| {
+                reshard::reshard(context, &args).await
+            }),
+            Command::Access(args) => args.action()?,
+            Command::Backup(args) => Action::standalone(move |globals| backup::backup(args, globals)),
+            Command::Bench(args) => Action::standalone(move |_| bench(args.arguments)),
+            Command::Chaos(_) | Command::Sim(_) => {
+                Action::standalone(|_| become_program("drachma-verification", std::env::args_os().skip(1)))
+            }
+            Command::Completions { shell } => Action::standalone(move |_| completions(shell)),
+            Command::Man { directory } => Action::standalone(move |_| man(&directory)),
+        })
+    }
+}
+
+/// All commands with their arguments.
+pub fn command_tree() -> clap::Command {
+    Cli::command()
+}
+
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let cli: Cli = match command_line(None) {
+    let words: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    if let Err(failure) = moved::check(&words) {
+        return failure.report(parsing::error_format()).into();
+    }
+    let Cli { globals, command } = match parsing::command_line(None) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
     // A node handles its signals from the start.
     if std::process::id() == 1
-        && !matches!(cli.command, Command::Node(NodeLine { command: None, .. }))
+        && !matches!(command, Command::Node(node::NodeArgs { command: None, .. }))
         && let Some(status) = init::supervise()
     {
         return status;
     }
-    let globals = &cli.globals;
     drachma_actors::node::abort_on_panic();
-    let outcome = match cli.command {
-        Command::Run(args) => return run::main(&args, globals),
-        Command::Up(args) => commands::up::up(args, globals),
-        Command::Down => commands::down::down(globals),
-        Command::Stop(args) => commands::node::processes::stop(&args, globals),
-        Command::Fail(args) => commands::node::processes::fail(&args, globals),
-        Command::Start(args) => commands::node::processes::start(&args, globals),
-        Command::RollingRestart(args) => commands::cluster::rolling_restart::rolling_restart(&args, globals),
-        Command::Member(command) => commands::group::member::member(&command, globals),
-        Command::Node(NodeLine { command: Some(command), run: None }) => {
-            commands::group::member::node(&command, globals)
-        }
-        Command::Node(NodeLine { command: None, run: Some(args) }) => commands::node::serve::node(args, globals),
-        Command::Node(_) => {
-            Err(Failure::usage("options that run a node cannot be used with `list`, `drain` or `remove`"))
-        }
-        Command::Shell(args) => crate::shell::shell(&args, globals),
-        Command::Ask(Ask::Log(ref args @ LogArgs { offline: Some(ref directory), .. })) => {
-            commands::log::offline::log(directory, args, globals.output)
-        }
-        Command::Ask(Ask::Export(args)) if args.source.place.backup.is_some() => {
-            cli::block_on(commands::ledger::export::export(None, &args, globals.output))
-        }
-        Command::Ask(Ask::TrialBalance(args)) if args.source.place.backup.is_some() => {
-            cli::block_on(commands::ledger::trial_balance::trial_balance(None, &args, globals.output))
-        }
-        Command::Ask(Ask::Report(args)) if args.place.backup.is_some() => {
-            cli::block_on(commands::ledger::report::report(None, &args, globals))
-        }
-        Command::Ask(Ask::Changes(ref args @ ChangesArgs { backup: Some(ref url), .. })) => {
-            cli::block_on(commands::changes::of_backup(url, args, globals.output))
-        }
-        Command::Ask(asked) => {
-            asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
-        }
-        Command::Webhook(args) => commands::changes::webhook::webhook(&args, globals),
-        Command::Backup(args) => commands::backup::backup(args, globals),
-        Command::Restore(args) => commands::backup::restore::restore(&args, globals),
-        Command::Recover(args) => commands::backup::recover::recover(&args, globals),
-        Command::Disk(command) => commands::node::disk::disk(&command, globals.output),
-        Command::Cert(args) => commands::access::cert::cert(args, globals),
-        Command::Access(args) => commands::access::access(args, globals),
-        Command::Token(args) => commands::access::token::token(args, globals),
-        Command::Console(args) => {
-            ask(globals, async |context| commands::console::console(&args, context, globals).await)
-        }
-        Command::Config(ConfigCommand::Check) => commands::cluster::config::check(globals),
-        Command::Config(ConfigCommand::Export) => ask(globals, commands::cluster::config::export),
-        Command::Sim(_) | Command::Check(_) | Command::Chaos(_) | Command::Verify(_) => {
-            cli::beside::become_program("drachma-verification", std::env::args_os().skip(1))
-        }
-        // The load generator would not see them, and might load another cluster than the one they name.
-        Command::Bench(Elsewhere { arguments }) if std::env::args_os().skip(2).len() > arguments.len() => {
-            Err(Failure::usage("the options of `bench` belong at the end")
-                .hint("for example: `drachma bench run transfer --config cluster.toml`"))
-        }
-        Command::Bench(Elsewhere { arguments }) => cli::beside::become_program("drachma-bench", arguments),
-        Command::Completions { shell } => completions(shell),
-        Command::Man { directory } => man(&directory),
-        Command::Version => cli::version::version(globals),
-    };
+    let outcome = command.action().and_then(|action| match action {
+        Action::Standalone(run) => run(&globals),
+        Action::Connected(action) => ask(&globals, async |context| action.run(context, &globals).await),
+    });
     let exit = outcome.unwrap_or_else(|failure| failure.report(globals.output));
     drachma_actors::logging::flush();
     exit.into()
+}
+
+fn bench(arguments: Vec<OsString>) -> Outcome {
+    // The load generator would not see earlier options, and might load another cluster than the one they name.
+    if std::env::args_os().skip(2).len() > arguments.len() {
+        return Err(Failure::usage("the options of `bench` belong at the end")
+            .hint("for example: `drachma bench run transfer --config cluster.toml`"));
+    }
+    become_program("drachma-bench", arguments)
 }
 
 fn completions(shell: clap_complete::Shell) -> Outcome {
@@ -253,251 +271,4 @@ fn man(directory: &Path) -> Outcome {
         .and_then(|()| clap_mangen::generate_to(Cli::command().mut_subcommands(with_version), directory))
         .map_err(|error| Failure::usage(format!("cannot write to {}: {error}", directory.display())))?;
     Ok(Exit::Done)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::run::Deadline;
-    use drachma_protocol::model::Reason;
-
-    /// Parses a line, and checks it as far as that needs no cluster.
-    fn understand(line: &str) -> Result<(), Failure> {
-        match Cli::try_parse_from(std::iter::once("drachma").chain(line.split(' ')))?.command {
-            Command::Ask(ask) => ask.check(),
-            _ => Ok(()),
-        }
-    }
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn the_documented_words_are_understood() {
-        for line in [
-            "up --detach --fresh",
-            "up --fresh --yes",
-            "up --single --port 0",
-            "down",
-            "stop n1",
-            "fail n1,n2",
-            "start all",
-            "rolling-restart --binary new/drachma --dry-run",
-            "rolling-restart n1 n2,n3 --command restart-{node} --wait 1h --allow-downtime",
-            "start g1 --timeout 5s",
-            "recover --data a --data b --into new --suspense 1=9000 --yes",
-            "recover collect --data a --data b out",
-            "recover merge out --backup b --key k --output json",
-            "member replace-disk n1 --discard --timeout 5s",
-            "disk check data/n1",
-            "member list",
-            "member add g1 n4 n5 --dry-run",
-            "member add g1 n4,n5 --read-only",
-            "member add g1 n4 --witness --even --detach",
-            "member remove g1 n2 n3",
-            "member replace n3 n10",
-            "member cancel g1",
-            "group list",
-            "group add g4 n10 n11 --witness n12 --rate 64MiB --dry-run",
-            "group add g4 n10,n11,n12 --empty",
-            "group remove g2 --longest-pause 1s",
-            "group relocate g2 n7 n8 n9",
-            "group accept-loss g2 --yes",
-            "group resume g1",
-            "node sync n3 --from n5",
-            "log g1 --offline data/n1 --from 7 --limit 1",
-            "node list",
-            "node drain n3 n4 --to n10,n11",
-            "node remove n3",
-            "node --id n1 --format --data d",
-            "node --id n1 --die-with-parent 7",
-            "run a.csv b.csv --embedded --isolate-sets --clients 64 --deadline none --run-id x --expect f --step",
-            "status --actors --output json",
-            "health --ignore disk_low",
-            "health --may-stop n1,n4",
-            "leader",
-            "leader move g1 n2 --timeout 1s --output json",
-            "shard list --moving",
-            "shard move s1 s3,s5-s9 g2 --rate 64MiB --longest-pause 100ms --detach",
-            "shard pause s1 s2",
-            "shard cancel all",
-            "shard load shards.csv --dry-run",
-            "shard balance --without g3 --rate 500KiB/s",
-            "ping --endpoints 127.0.0.1:1,127.0.0.1:2",
-            "pending",
-            "pending 5",
-            "in-doubt",
-            "performance",
-            "audit",
-            "db",
-            "db g1",
-            "log n1 --from 5 --limit 10 --follow --txn ff",
-            "log all --txn ff --html page.html",
-            "committed all",
-            "account create 5 6 --ledger 2 --code 3 --rule none",
-            "account show 5",
-            "account list --all",
-            "balance 5 --level QUORUM",
-            "balance 5 6",
-            "transfer 1 2 3 --id ab --level ryw",
-            "transfer 1 2 3 --pending --expires 30s",
-            "transfer post ab 1 2 --amount 5 --id 7",
-            "transfer void ab 1 2",
-            "transfer list --account 7 --newest --limit 10 --from 5",
-            "transfer list --user-data-64 9 --code 3 --since 0 --until 2026-11-01",
-            "account create 5 --rule none --history",
-            "account close 5 --id 7",
-            "account open 5",
-            "account history 5 --newest",
-            "ledger define EUR --number 978 --scale 2",
-            "ledger list",
-            "trial-balance",
-            "trial-balance --ledger EUR",
-            "account create a b --ledger EUR --rule no-credit-balance --no-history",
-            "account list --ledger EUR --code 2",
-            "account statement a --ledger EUR --effective --since 2026-11-01",
-            "account move a,b g2 --ledger EUR",
-            "balance a ~5 --ledger EUR --at yesterday",
-            "pending a --ledger EUR",
-            "transfer a b 1.00 --ledger EUR --name n --reference r --metadata a=b --effective-at 2020-01-01",
-            "transfer capture h 1.00 2.00 --name c",
-            "transfer release h",
-            "transfer reverse p --reference r",
-            "transfer list --reference r --ledger EUR",
-            "lookup order-1 --cancel",
-            "lookup --name ab --cancel",
-            "log all --txn order-1",
-            "run a.csv --ledger EUR --column from=Payer --column ignore=3",
-            "changes --from yesterday --follow --ledger EUR --account a --code 3 --keys k/",
-            "changes --named --from now --follow --ledger EUR",
-            "webhook --url https://a.example/b --secret-file s --cursor-file c --ledger EUR --account a --from now",
-            "lookup ab",
-            "lookup ab --at 1 --cancel",
-            "lookup ab --key a/b",
-            "get a --level quorum --hex",
-            "put a b --id ab",
-            "put a -- -b",
-            "del a --id ab",
-            "append a b",
-            "cas a b c --id ab",
-            "cas a --absent c",
-            "add a -5 --id ab",
-            "scan a/b --to a/c --limit 1024",
-            "mget a b c",
-            "mput a b c d --id ab",
-            "swap a b --id ab",
-            "txn a.txn --id ab",
-            "shell --keep-going --session s --level any --output json",
-            "config check --config x.toml",
-            "bench run transfer --embedded --html a.html",
-            "backup s3://b/p --follow --key k --metrics 127.0.0.1:9200",
-            "backup verify b --key k",
-            "cert create --dir new",
-            "cert user a --role poster,operator --ledgers 1,2 --names all --keys all --days 30",
-            "token create shop --role poster --ledgers EUR,978 --names shop",
-            "token revoke 0123456789ab",
-            "console --port 8080 --no-open",
-            "cert show a.pem",
-            "cert join n10",
-            "cert renew n1 payments --days 30",
-            "node --id n1 --address a:1 --listen :: --metrics 0.0.0.0:9100 --http 0.0.0.0:7100",
-            "ping --identity a.pem",
-            "bench --help",
-            "sim --help",
-            "--output json check paxos --depth 5",
-            "chaos run a.toml --sim --seed 5",
-            "verify history.edn --timeout 1s",
-            "completions bash",
-            "man pages",
-            "version",
-        ] {
-            assert!(understand(line).is_ok(), "{line}: {:?}", understand(line));
-        }
-        for line in [
-            "",
-            "node",
-            "node --id x",
-            "stop",
-            "transfer 1 2 -3",
-            "transfer a b 3",
-            "transfer 1 2 3.00 --ledger 978",
-            "transfer a b 3.00 --ledger EUR --id 5",
-            "transfer 1 2",
-            "transfer 1 2 3 --expires 5s",
-            "transfer list",
-            "transfer list --pending 1 --account 2",
-            "transfer list --ledger 1",
-            "transfer list --code 1 --limit 0",
-            "up --yes",
-            "up --port 65536",
-            "up --single --join n2",
-            "rolling-restart --binary a --command b",
-            "recover g1",
-            "recover merge out --suspense EUR",
-            "recover merge out --suspense EUR=9000",
-            "ping --timeout 5",
-            "frobnicate",
-        ]
-        .into_iter()
-        .chain(["log n1 --html page.html", "log n1 --txn ff --follow --html page.html"])
-        .chain(["lookup ab --cancel", "lookup ab --at 1 --key a", "get", "put a", "add a b", "mput a", "swap a", "txn"])
-        .chain([
-            "ledger define 978 --number 978 --scale 2",
-            "ledger define EUR --number 978 --scale 39",
-            "ledger define EUR",
-        ])
-        .chain([
-            "account create a",
-            "account show ~5",
-            "account list --code 1",
-            "balance a --ledger 1",
-            "pending a/b --ledger EUR",
-        ])
-        .chain([
-            "lookup order-1 --at 1",
-            "lookup a/b",
-            "lookup",
-            "transfer list --reference r --code 1",
-            "txn a.txn --ledger EUR",
-        ])
-        .chain([
-            "changes --named --keys k",
-            "webhook --url ftp://a --secret-file s --cursor-file c",
-            "webhook --url http://a",
-        ])
-        .chain(["member add g1", "member add g1 n4 --witness --read-only", "member replace n1", "member remove n1"])
-        .chain(["group add g4", "group add n1 g4", "group relocate g1", "node drain", "node remove g1"])
-        .chain(["shard", "shard move s1", "shard move g2 s1", "shard move s2-s1 g2", "shard move s1 g2 --rate 0"])
-        .chain(["shard move s1 g2 --longest-pause 0s", "shard move s1 g2 --rate 5", "shard pause", "shard load"])
-        .chain(["scan a --limit 0", "scan a --limit 1025", "cas a", "cas a b c d", "put a b --id x"])
-        {
-            assert_eq!(understand(line).expect_err(line).exit, Exit::Usage, "{line}");
-        }
-    }
-
-    #[test]
-    fn every_reason_is_documented() {
-        for (reason, _) in Reason::ALL {
-            let is_there = include_str!("../docs/reference/errors.md").contains(&format!("`{reason}`"));
-            assert!(is_there, "docs/reference/errors.md does not mention `{reason}`");
-        }
-    }
-
-    #[test]
-    fn a_wrong_command_line_is_answered_as_it_asks() {
-        let wants = |line: &str| wants_json(line.split(' ').map(OsString::from));
-        assert!(wants("balance x --output json") && wants("--output=json frobnicate"));
-        assert!(!wants("balance x") && !wants("put a -- --output json") && !wants("--output table json"));
-    }
-
-    #[test]
-    fn a_deadline_is_a_duration_or_none() {
-        assert_eq!("none".parse(), Ok(Deadline(None)));
-        assert_eq!("2s".parse(), Ok(Deadline(Some(Duration::from_secs(2)))));
-        assert!("2".parse::<Deadline>().is_err());
-    }
 }

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use drachma_formats::literals::{LedgerWord, not_an_option, read};
-use drachma_formats::run_file::Mapping;
+use drachma_formats::literals::read;
 use drachma_formats::units;
 
 /// The meaning of the exit status.
@@ -16,7 +15,7 @@ pub const EXIT: &str = "Exit status: 0 all payments committed; 1 one was rejecte
 /// `drachma run`.
 #[derive(Args, Clone, Debug)]
 pub struct RunArgs {
-    /// Files of transactions, run one after another
+    /// Scenario files, with numbered accounts; `drachma txn run` imports payments with names
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Start a temporary cluster on free ports, and stop it after the run
@@ -32,19 +31,20 @@ pub struct RunArgs {
     /// while too few nodes are running]
     #[arg(long, value_name = "DURATION")]
     pub deadline: Option<Deadline>,
-    /// Run id. Repeating a run with the same id pays nothing twice, even if rows were reordered. Needed for payments
-    /// in a ledger with a name, unless the file has a column of ids [default: a new id]
-    #[arg(long, value_name = "ID", value_parser = not_an_option, allow_hyphen_values = true)]
+    /// Run id. Repeating a run under it pays only transfers that were added, and is refused if one was changed or
+    /// removed [default: a new id]
+    #[arg(long, value_name = "ID", value_parser = crate::import::run_id, allow_hyphen_values = true)]
     pub run_id: Option<String>,
-    /// Ledger of payments whose file has no ledger column. With a name, such as EUR, accounts are names and amounts are
-    /// decimal; with a number, both are whole numbers
-    #[arg(long, default_value = "1", value_parser = read::<LedgerWord>)]
-    pub ledger: LedgerWord,
-    /// Say which column is which, by header or number: `from=Payer`, `amount=3`, `metadata.memo=Memo`, `ignore=Notes`; may be
-    /// repeated
-    #[arg(long, value_name = "FIELD=HEADER")]
-    pub column: Vec<Mapping>,
-    /// Transfer type of payments whose file has no code column
+    /// Continue a run that has no manifest of its rows, and confirm that none of them has changed
+    #[arg(long, requires = "run_id")]
+    pub adopt: bool,
+    /// Ledger of transfers whose file has no ledger column
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u32>)]
+    pub ledger_number: u32,
+    /// The options of `txn run`, which are only read to point there
+    #[arg(long = "ledger", alias = "column", hide = true)]
+    pub import_options: Vec<String>,
+    /// Transfer type of transfers whose file has no code column
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u16>)]
     pub code: u16,
     /// Compare the results with the rows of this JSON file
@@ -53,7 +53,7 @@ pub struct RunArgs {
     /// Open the shell after each set; Enter continues
     #[arg(long)]
     pub step: bool,
-    /// Record all requests and responses in this file, for `drachma verify`
+    /// Record all requests and responses in this file, for `drachma sim verify`
     #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
     pub history: Option<PathBuf>,
 }

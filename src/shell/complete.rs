@@ -8,7 +8,6 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-use super::words;
 use crate::cli::text::quoted;
 
 /// The names of the levels.
@@ -76,8 +75,13 @@ impl Completion {
         let found = match open {
             Some(arg) => self.values(arg),
             None if options && partial.starts_with('-') => long_options(command),
-            None if command.has_subcommands() && position == 0 => Candidates::of(subcommands(command)),
-            None => positional(command, position).map_or_else(Candidates::default, |arg| self.values(arg)),
+            None => {
+                let mut found = positional(command, position).map_or_else(Candidates::default, |arg| self.values(arg));
+                if position == 0 {
+                    found.words.extend(subcommands(command).map(str::to_owned));
+                }
+                found
+            }
         };
         let words = found.words.into_iter().filter(|word| word.starts_with(partial)).collect();
         Candidates { words, files: found.files }
@@ -129,26 +133,21 @@ impl Completer for Completion {
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
         let line = line.get(..at).unwrap_or(line);
-        let (mut words, open) = words::read(line);
-        let is_new = open.is_none() && line.ends_with(char::is_whitespace) || words.is_empty();
-        let last = if is_new { None } else { words.pop() };
-        let (start, partial) = last.map_or((at, String::new()), |word| (word.start, word.text));
-        let before: Vec<String> = words.into_iter().map(|word| word.text).collect();
-        let Candidates { words, files } = self.candidates(&before, &partial);
+        // Only files may have blanks in their names, and their completion finds the beginning by itself.
+        let start = line.rfind([' ', '\t']).map_or(0, |blank| blank + 1);
+        let partial = line[start..].trim_start_matches(['"', '\'']);
+        let before: Vec<String> = shlex::Shlex::new(&line[..start]).collect();
+        let Candidates { words, files } = self.candidates(&before, partial);
         if files {
             return self.files.complete_path(line, at);
         }
         let only = words.len() == 1;
         let pair = |word: String| {
-            let replacement = if only { format!("{} ", option_or_quoted(&word)) } else { option_or_quoted(&word) };
+            let replacement = if only { format!("{} ", quoted(&word)) } else { quoted(&word) };
             Pair { display: word, replacement }
         };
         Ok((start, words.into_iter().map(pair).collect()))
     }
-}
-
-fn option_or_quoted(word: &str) -> String {
-    if word.starts_with('-') { word.to_owned() } else { quoted(word) }
 }
 
 impl Hinter for Completion {
@@ -164,7 +163,7 @@ mod tests {
     use crate::program;
 
     fn found(before: &str, partial: &str) -> Candidates {
-        let completion = Completion::new(cli::grammar(&[Command::new("exit")]), (&Settings::sample()).into());
+        let completion = Completion::new(program::grammar(&[Command::new("exit")]), (&Settings::sample()).into());
         let before: Vec<String> = before.split_whitespace().map(str::to_owned).collect();
         completion.candidates(&before, partial)
     }
@@ -172,8 +171,8 @@ mod tests {
     #[test]
     fn commands_and_options_are_completed() {
         assert_eq!(found("", "bal"), Candidates::of(["balance"]));
-        assert_eq!(found("", "ex"), Candidates::of(["export", "exit"]));
-        assert_eq!(found("transfer", "po"), Candidates::of(["post"]));
+        assert_eq!(found("", "ex"), Candidates::of(["exit"]));
+        assert_eq!(found("group member", "li"), Candidates::of(["list"]));
         assert_eq!(found("account", "cl"), Candidates::of(["close"]));
         assert_eq!(found("balance 5", "--lev"), Candidates::of(["--level"]));
         assert_eq!(found("balance 5", "--out"), Candidates::of(["--output"]), "global options, too");
@@ -184,8 +183,10 @@ mod tests {
     fn values_are_completed() {
         assert_eq!(found("balance 5 --level", "l"), Candidates::of(["linearizable"]));
         assert_eq!(found("balance 5 --output", ""), Candidates::of(["table", "json"]));
+        assert_eq!(found("log", "a"), Candidates::of(["all"]));
+        assert_eq!(found("log", "c"), Candidates::of(["committed"]));
         assert_eq!(found("db", "g"), Candidates::of(["g1", "g2", "g3"]));
-        assert_eq!(found("stop", "a"), Candidates::of(["all"]));
+        assert_eq!(found("node stop", "a"), Candidates::of(["all"]));
         assert_eq!(found("leader move", ""), Candidates::of(["g1", "g2", "g3"]));
         assert_eq!(found("leader move g1", "n1"), Candidates::of(["n1"]));
         assert_eq!(found("balance", ""), Candidates::default());
@@ -193,9 +194,9 @@ mod tests {
 
     #[test]
     fn files_are_left_to_their_own_completion() {
-        for before in ["txn", "run", "run a", "balance 1 --session", "balance 1 --config"] {
+        for before in ["txn run", "run", "run a", "balance 1 --session", "balance 1 --config"] {
             assert!(found(before, "x").files, "{before}");
         }
-        assert!(!found("put", "x").files);
+        assert!(!found("kv put", "x").files);
     }
 }

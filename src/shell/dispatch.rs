@@ -7,16 +7,16 @@ use tokio::process;
 
 use super::PausedRun;
 use super::bench::bench;
+use crate::cli::action::Action;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::level::LevelArgs;
 use crate::cli::{Context, configured, identity, output, present, timeout};
-use crate::commands::node::processes;
+use crate::commands::cluster::ClusterCommand;
+use crate::commands::node::{NodeArgs, NodeCommand, processes};
 use crate::commands::reshard;
-use crate::commands::txn::run::{self, TxnArgs};
 use crate::local::LocalCluster;
-use crate::named::request::Request;
-use crate::program::{Ask, Command, Parsed, parse_line};
+use crate::program::{Command, Parsed, moved, parse_line};
 
 /// How to execute lines.
 pub(super) struct Dispatcher {
@@ -36,8 +36,6 @@ pub(super) enum Said {
     Done(Exit),
     /// Handle a word of the shell's own.
     Own(String),
-    /// Read the block after `txn` without a file.
-    Block(Box<TxnArgs>),
 }
 
 impl Dispatcher {
@@ -51,6 +49,7 @@ impl Dispatcher {
     /// # Errors
     /// Exit status 2 if they are not a command, else that of the command.
     pub(super) async fn carry_out(&mut self, words: &[String], run: Option<PausedRun<'_>>) -> Result<Said, Failure> {
+        moved::check(words)?;
         let (globals, command) = match parse_line(&self.grammar, words, &self.globals) {
             Ok(Parsed::Command(parsed)) => *parsed,
             Ok(Parsed::Own(word)) => return Ok(Said::Own(word)),
@@ -63,14 +62,9 @@ impl Dispatcher {
         let run = run.filter(|_| globals.same_cluster(&self.globals));
         let outcome = match (command, run) {
             (Command::Shell(_), _) => Err(Failure::usage("this is already a shell")),
-            (Command::Ask(Ask::Txn(args)), _) if args.file.is_none() => return Ok(Said::Block(args)),
-            (Command::Ask(Ask::Reshard(args)), Some(run)) if args.command.is_none() => {
+            (Command::Reshard(args), Some(run)) if args.command.is_none() => {
                 let options = run.reshard_options;
                 self.ask(&globals, async |context| reshard::preview_run(context, run.scenario, options).await).await
-            }
-            (Command::Ask(ask), _) => {
-                ask.check()?;
-                self.ask(&globals, async |context| ask.carry_out(context, &globals).await).await
             }
             (Command::Bench(args), run) if args.arguments.is_empty() => {
                 self.ask(&globals, async |context| bench(context, run.as_ref()).await).await
@@ -81,18 +75,14 @@ impl Dispatcher {
                 self.connection = None;
                 control_embedded(cluster, &command, &globals).await
             }
-            _ => self.process(this_program()?.args(globals.arguments()).args(words)).await,
+            (command, _) => match command.action()? {
+                Action::Connected(action) => {
+                    self.ask(&globals, async |context| action.run(context, &globals).await).await
+                }
+                Action::Standalone(_) => self.process(this_program()?.args(globals.arguments()).args(words)).await,
+            },
         };
         outcome.map(Said::Done)
-    }
-
-    /// Executes a transaction that was entered line by line.
-    ///
-    /// # Errors
-    /// See [`run::transactions`].
-    pub(super) async fn transact(&mut self, transaction: Request, at: &LevelArgs) -> Outcome {
-        let globals = self.globals.clone();
-        self.ask(&globals, async |context| run::transactions(context, vec![transaction], at).await).await
     }
 
     /// Uses the session's connection unless the line names another cluster. The user can interrupt it.
@@ -172,8 +162,10 @@ fn load_generator(globals: &Globals, arguments: &[OsString]) -> Result<process::
 /// Whether a command starts or stops the nodes in the data directory.
 fn controls_nodes(command: &Command) -> bool {
     match command {
-        Command::Fail(_) | Command::Stop(_) | Command::Start(_) => true,
-        Command::Up(_) | Command::Down | Command::RollingRestart(_) => true,
+        Command::Node(args) => {
+            matches!(args.command, Some(NodeCommand::Fail(_) | NodeCommand::Stop(_) | NodeCommand::Start(_)))
+        }
+        Command::Up(_) | Command::Down | Command::Cluster(ClusterCommand::RollingRestart(_)) => true,
         Command::Run(args) => args.embedded,
         _ => false,
     }
@@ -182,11 +174,17 @@ fn controls_nodes(command: &Command) -> bool {
 /// Executes such a command on the nodes of this process, which no other process can control.
 async fn control_embedded(cluster: &mut LocalCluster, command: &Command, globals: &Globals) -> Outcome {
     match command {
-        Command::Fail(args) => processes::fail_in(cluster, args, globals),
-        Command::Stop(args) => processes::stop_in(cluster, args, globals),
-        Command::Start(args) => processes::start_in(cluster, args, globals).await,
+        Command::Node(NodeArgs { command: Some(NodeCommand::Fail(args)), .. }) => {
+            processes::fail_in(cluster, args, globals)
+        }
+        Command::Node(NodeArgs { command: Some(NodeCommand::Stop(args)), .. }) => {
+            processes::stop_in(cluster, args, globals)
+        }
+        Command::Node(NodeArgs { command: Some(NodeCommand::Start(args)), .. }) => {
+            processes::start_in(cluster, args, globals).await
+        }
         _ => Err(Failure::usage("this command does not work on the cluster of `run --embedded`")
-            .hint("`fail n1`, `stop n1` and `start n1` control its nodes, and `exit` ends it")),
+            .hint("`node fail n1`, `node stop n1` and `node start n1` control its nodes, and `exit` ends it")),
     }
 }
 

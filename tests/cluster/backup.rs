@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::disks::{Mounted, mount};
 use super::supervised::has_namespaces;
 use crate::support::company::Company;
+use crate::support::raw::hold;
 use crate::support::{PATIENCE, Rig, Running, configuration, skip, text, transfer, until};
 
 impl Rig {
@@ -128,9 +129,8 @@ fn files_with_books_are_private(rig: &Rig) {
     let nested = ["new", "new/b", "new/b/founding", "new/b/changes", "new/b/changes/000000000001"];
     for (line, paths) in [
         ("backup new/b", &nested[..]),
-        ("export out", &["out", "out/transfers.csv", "out/export.json"]),
+        ("ledger export out", &["out", "out/transfers.csv", "out/export.json"]),
         ("transfer 1 2 1 --id ff --session session", &["session"]),
-        ("log all --txn ff --html page.html", &["page.html"]),
         ("reshard export plan", &["plan"]),
         ("run rows.csv --run-id r --history history", &["history"]),
     ] {
@@ -148,12 +148,12 @@ fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     rig.scratch.file("key", &"0f".repeat(32));
     rig.scratch.file("wrong", &"f0".repeat(32));
     rig.pay_across(1..101);
-    rig.says(0, "put greeting hello");
-    rig.says(0, "transfer 500 1500 3 --pending");
+    rig.says(0, "kv put greeting hello");
+    rig.must_commit(hold(transfer(1 << 100, 500, 1500, 3)));
     rig.says(1, "transfer 501 1501 11");
     rig.says(0, "ledger define EUR --number 978 --scale 2");
     rig.says(0, "account create a b --ledger EUR --rule none");
-    rig.says(0, "transfer a b 1.00 --ledger EUR --name order-1");
+    rig.says(0, "pay a b 1.00 --ledger EUR --name order-1");
     rig.says(0, "backup b --key key");
     let leader = rig.await_leader(GroupId(1), None);
     rig.cluster.kill(leader).unwrap();
@@ -262,10 +262,10 @@ fn a_full_store_keeps_what_it_has(rig: &Rig) {
 #[test]
 fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     let rig = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
-    rig.says(0, "mput a 1 b 2 c 3");
+    rig.says(0, "kv mput a 1 b 2 c 3");
     rig.says(0, "backup b");
-    rig.says(0, "del a");
-    rig.says(0, "put b 4");
+    rig.says(0, "kv del a");
+    rig.says(0, "kv put b 4");
     rig.says(0, "backup b");
     // The last check has compared the scanned keys with the cluster's.
     let verified = rig.backup_json("verify b");
@@ -276,8 +276,8 @@ fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
 
     let from: ChangeCursor = periods.last().unwrap()["from"].as_str().unwrap().parse().unwrap();
     let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
-    rig.expect(2, &format!("restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
-    rig.says(0, &format!("restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
+    rig.expect(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
+    rig.says(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
     a_restore_outlasts_its_own_death_and_that_of_a_leader(&rig);
 }
 
@@ -285,14 +285,15 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
     old.pay_across(1..101);
     old.says(0, "backup b");
     old.scratch.file("shape.toml", &configuration(4, &[&[1, 2, 3], &[4]]));
-    let words = ["--config", "shape.toml", "restore", "b", "--without-keys", "--prepare", "new.toml"];
+    let words = ["--config", "shape.toml", "backup", "restore", "b", "--without-keys", "--prepare", "new.toml"];
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let mut new = Rig::start("backup-restored", &fs::read_to_string(old.scratch.0.join("new.toml")).unwrap());
 
     // Without g2, no run can finish.
     new.cluster.kill(NodeId(4)).unwrap();
-    let (leader, line) = (new.leader(1), format!("restore {} --without-keys --timeout 30s", old.scratch.path("b")));
+    let (leader, line) =
+        (new.leader(1), format!("backup restore {} --without-keys --timeout 30s", old.scratch.path("b")));
     let applied = || match new.ask(leader, 1, OperatorCall::Shards(NoArguments {})) {
         OperatorAnswer::Shards(page) => page.applied,
         other => panic!("{other:?}"),
@@ -314,8 +315,8 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
     for line in ["balance 1", "balance 1100"] {
         assert_eq!(new.says(0, line), old.says(0, line));
     }
-    new.expect(1, "get b", "does not exist");
-    new.says(0, "audit");
+    new.expect(1, "kv get b", "does not exist");
+    new.says(0, "cluster audit");
 }
 
 #[test]

@@ -46,21 +46,23 @@ pub(super) fn has_line(said: &str, words: &[&str]) -> bool {
 fn a_dead_node_is_replaced_from_a_spare_without_a_command() {
     let mut rig = start("a_dead_node_is_replaced_from_a_spare_without_a_command", "abcac");
     let load = patient(&mut rig);
-    rig.says(0, "placement set report_every=200ms dead_after=3s up_for=0s");
+    rig.says(0, "cluster placement set report_every=200ms dead_after=3s up_for=0s");
     rig.says(0, "node mark n4 --spare");
     load.wait_committed(100);
     rig.cluster.kill(NodeId(3)).unwrap();
     // The only spare is in the zone of n1.
     let why = "n3 is dead and is not replaced: with spare n4, a majority of g0 would be in zone a";
-    rig.await_output("placement", |said| said.contains(why));
-    rig.await_output("health", |said| has_line(said, &["node_dead", why]));
-    rig.await_output("status", |said| said.contains(why) && said.contains("`drachma member replace n3 n5`"));
+    rig.await_output("cluster placement", |said| said.contains(why));
+    rig.await_output("cluster health", |said| has_line(said, &["node_dead", why]));
+    rig.await_output("status", |said| said.contains(why) && said.contains("`drachma group member replace n3 n5`"));
     rig.says(0, "node mark n5 --spare");
     let members = |said: &str| !said.contains("n3") && said.matches("n5").count() >= 2;
-    rig.await_output("events", |said| has_line(said, &["replace", "done", "placer", "n3 silent for", "spare n5"]));
-    rig.await_output("member list", members);
+    rig.await_output("cluster events", |said| {
+        has_line(said, &["replace", "done", "placer", "n3 silent for", "spare n5"])
+    });
+    rig.await_output("group member list", members);
     // From here on a stalled test machine must not look like another death.
-    rig.says(0, "placement set repair=off dead_after=10m");
+    rig.says(0, "cluster placement set repair=off dead_after=10m");
     // Only n2 and the spare are left to form the majorities.
     rig.cluster.kill(NodeId(1)).unwrap();
     load.wait_committed(100);
@@ -75,19 +77,21 @@ fn a_skewed_load_is_advised_on_and_then_balanced() {
     rig.await_output("leader move g1 n1", |said| said.contains("ballot"));
     rig.await_output("leader move g2 n1", |said| said.contains("ballot"));
     let load = Load::start(&mut rig, Plan { clients: 8, deadline: PATIENCE, is_local: true, ..Plan::default() });
-    rig.says(0, "placement set report_every=500ms skew_for=1s busy_above=0 up_for=0s");
-    let said = rig.await_output("placement", |said| has_line(said, &["Advice: drachma shard move s", " g2"]));
+    rig.says(0, "cluster placement set report_every=500ms skew_for=1s busy_above=0 up_for=0s");
+    let said = rig.await_output("cluster placement", |said| has_line(said, &["Advice: drachma shard move s", " g2"]));
     assert!(has_line(&said, &["g1 is ", " % busy, ", " x mean"]), "{said}");
     rig.await_output("status", |said| said.contains("drachma shard move s"));
     assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 8, g2 1", "advice moves nothing");
 
-    rig.says(0, "placement set balance=on");
+    rig.says(0, "cluster placement set balance=on");
     let is_relieved = |_: &str| {
         (3..=7).any(|count| rig.columns("group list", &["group", "shards"]).ends_with(&format!("g2 {count}")))
     };
-    rig.await_output("events", |said| has_line(said, &["balance", "done", "placer", "x mean"]) && is_relieved(said));
-    rig.says(0, "placement set balance=off");
-    let said = rig.await_output("events", |said| said.contains("done") && !said.contains("running"));
+    rig.await_output("cluster events", |said| {
+        has_line(said, &["balance", "done", "placer", "x mean"]) && is_relieved(said)
+    });
+    rig.says(0, "cluster placement set balance=off");
+    let said = rig.await_output("cluster events", |said| said.contains("done") && !said.contains("running"));
     assert!(!said.contains("leads"), "`leader move` has exempted both groups:\n{said}");
     rig.finish(load, 6);
 }
@@ -95,15 +99,15 @@ fn a_skewed_load_is_advised_on_and_then_balanced() {
 #[test]
 fn p11_p14_operators_need_force_to_fill_a_disk_or_a_zone() {
     let rig = start("p11_p14_operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
-    let said = rig.says(1, "member replace n3 n4");
+    let said = rig.says(1, "group member replace n3 n4");
     assert!(said.contains("would be in zone a") && !said.contains("Copying") && !said.contains("cancelled"), "{said}");
-    rig.expect(1, "member replace n3 n4 --direct", "would be in zone a");
+    rig.expect(1, "group member replace n3 n4 --direct", "would be in zone a");
     rig.expect(1, "group add g3 n1 n2 n5 --empty", "a majority of g3 would be in zone a");
-    rig.says(0, "placement set disk_limit=0 disk_cancel=100");
+    rig.says(0, "cluster placement set disk_limit=0 disk_cancel=100");
     rig.expect(1, "shard move s0 g2", "disk_limit is 0 %");
     assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 8, g2 1");
     rig.says(0, "shard move s0 g2 --force");
-    rig.says(0, "member replace n3 n4 --force");
-    rig.await_output("placement", |said| said.contains("A majority of g1 is in zone a"));
-    rig.await_output("health", |said| has_line(said, &["zone_majority", "g2"]));
+    rig.says(0, "group member replace n3 n4 --force");
+    rig.await_output("cluster placement", |said| said.contains("A majority of g1 is in zone a"));
+    rig.await_output("cluster health", |said| has_line(said, &["zone_majority", "g2"]));
 }

@@ -143,7 +143,7 @@ fn payments_by_name() {
     assert_eq!((&*total.balance.to_string(), total.accounts), ("0.00", accounts.len() as u64));
     assert_eq!(total.debits.units.narrow(), Some(accounts.iter().map(|it| it.raw.debits_posted).sum()));
     reports(&desk, &accounts);
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
 }
 
 /// Reports and sorted lists agree with the accounts, after all shards have moved.
@@ -190,7 +190,7 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
             assert_eq!(found.available.to_string(), expected, "{account}");
         }
     }
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
     for group in rig.groups() {
         let (leader, mut bundled) = (rig.await_leader(group, None), BTreeSet::new());
         for entry in rig.entries(leader, group) {

@@ -53,9 +53,9 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
     assert!(bytes("group list", "group") > limit);
     let shard = bytes("shard move s0 g2 --dry-run", "shard");
     assert!((800_000..1_200_000).contains(&shard), "an eighth of the rows, and those of its partners: {shard}");
-    let list = |rig: &Rig| rig.says(0, "transfer list --account 12 --limit 1000 --output json");
+    let list = |rig: &Rig| rig.posted_at(12);
     let before = list(&rig);
-    assert!(before.lines().count() >= 75, "{before}");
+    assert!(before.len() >= 75, "{before:?}");
 
     // One replica misses the moves.
     let leader = rig.await_leader(G1, None);
@@ -81,6 +81,6 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
         assert_eq!(list(&rig), before);
         let answers = rig.block_on(rig.client.transfers(&sent, Some(PATIENCE)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed && answer.replayed));
-        rig.expect(0, "audit", "clean");
+        rig.expect(0, "cluster audit", "clean");
     }
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use drachma::local::{LocalCluster, LocalOptions};
+use drachma_client::{Client, Operation, Pend, Span, Status, Transaction, TransferId};
 use drachma_config::Settings;
 use serde_json::Value;
 
-use crate::support::{Scratch, drachma, text, until};
+use crate::support::raw::{alone, capture, hold, release};
+use crate::support::{PATIENCE, Scratch, drachma, text, transfer, until};
 
 /// A cluster started by `up`; dropping it runs `down`.
 struct Up {
@@ -41,6 +43,16 @@ impl Up {
             words.extend(["--timeout", "30s"]);
         }
         drachma(&words)
+    }
+
+    /// Commits a raw transaction, which only the Rust client can send.
+    #[track_caller]
+    fn commit(&self, transaction: Transaction) {
+        let data = std::path::PathBuf::from(&self.data);
+        let cluster = LocalCluster::attach(Settings::load(Some(&data.join("cluster.toml"))).unwrap(), data).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let client = runtime.block_on(Client::connect(cluster.client_options(Some(PATIENCE)))).unwrap();
+        assert_eq!(runtime.block_on(client.transact(&transaction, None)).status, Status::Committed);
     }
 
     /// The standard output of a command, which must end with this status.
@@ -120,30 +132,26 @@ fn shows_its_state(up: &Up) {
     assert_eq!(set(&leaders, "group"), names("g", 3));
     let table = up.table(0, "leader");
     assert!(leaders.iter().all(|row| table.contains(row["leader"].as_str().unwrap())), "{table}");
-    let ping = up.rows(9, "ping");
+    let ping = up.rows(9, "node ping");
     let processes: BTreeSet<u64> = ping.iter().map(|row| row["process"].as_u64().unwrap()).collect();
     assert_eq!((set(&ping, "node"), set(&ping, "state")), (names("n", 9), ["up".to_owned()].into()));
     assert_eq!(processes.len(), 9, "each node is a process: {ping:?}");
     assert!(ping.iter().all(|row| row["round_trip_us"].is_u64() && row["address"].is_string()), "{ping:?}");
-    up.rows(0, "pending");
-    up.rows(0, "in-doubt");
+    up.rows(0, "account holds --ledger 1");
+    up.rows(0, "txn in-doubt");
 }
 
 /// A wrong request is an error and not an empty list.
 fn says_what_cannot_be_listed(up: &Up) {
     for (line, status, part) in [
-        ("account history 1", 1, "account 1 was created without --history"),
-        ("account history 9001", 1, "account 9001 does not exist"),
-        ("transfer list --account 9001", 1, "account 9001 does not exist"),
-        ("transfer list --pending 9001", 1, "account 9001 does not exist"),
-        ("pending 9001", 1, "account 9001 does not exist"),
-        ("lookup a1 --at 9001", 1, "account 9001 does not exist"),
-        ("lookup a1 --at 9001 --cancel", 1, "account 9001 does not exist"),
-        ("transfer list --user-data-64 0", 2, "user data 0 means none"),
-        ("transfer list --account 1 --since 2026-11-02 --until 2026-11-01", 2, "--since must be before --until"),
+        ("account statement ~9001 --ledger 1", 1, "has no account ~9001"),
+        ("account holds ~9001 --ledger 1", 1, "has no account ~9001"),
+        ("txn show --id a1 --account 9001", 1, "account 9001 does not exist"),
+        ("txn cancel --id a1 --account 9001", 1, "account 9001 does not exist"),
+        ("account statement ~1 --ledger 1 --since 2026-11-02 --until 2026-11-01", 2, "before"),
         ("log all --txn dead", 1, "is not in these logs"),
         ("log n1 --from 1000000", 1, "no log has entries from slot 1000000 on"),
-        ("scan b/2 --to b/1", 2, "the range is empty"),
+        ("kv scan b/2 --to b/1", 2, "the range is empty"),
     ] {
         let output = up.run(&format!("{line} --output json"));
         let said = text(&output.stderr);
@@ -151,28 +159,34 @@ fn says_what_cannot_be_listed(up: &Up) {
         assert_eq!((output.status.code(), &error["exit_status"]), (Some(status), &status.into()), "{line}: {said}");
         assert!(error["error"].as_str().unwrap().contains(part) && output.stdout.is_empty(), "{line}: {said}");
     }
-    up.rows(0, "transfer list --pending 1");
+    up.rows(0, "account holds ~1 --ledger 1");
 }
 
 /// A reserved amount is still in the posted balance, but cannot be spent.
 fn shows_what_is_available(up: &Up) {
-    up.rows(1, "transfer 500 501 4 --pending --expires 1h --id c1");
-    up.rows(1, "transfer 500 3500 1 --pending --id c2");
+    let within = transfer(0xc1, 500, 501, 4);
+    let across = transfer(0xc2, 500, 3500, 1);
+    up.commit(alone(Operation::Pend(Pend { transfer: within, timeout: Some(Span::from_millis(3_600_000)) })));
+    up.commit(alone(hold(across)));
     let balance = up.run("balance 500");
     assert_eq!((text(&balance.stdout), balance.status.code()), ("10\n".to_owned(), Some(0)), "one plain number");
-    assert!(text(&balance.stderr).starts_with("available: 5; `drachma pending 500`"), "{}", text(&balance.stderr));
+    assert!(
+        text(&balance.stderr).starts_with("available: 5; `drachma account holds '~500' --ledger 1`"),
+        "{}",
+        text(&balance.stderr)
+    );
     let of = |line: &str| (up.rows(1, line)[0]["balance"].clone(), up.rows(1, line)[0]["available"].clone());
     assert_eq!(of("balance 500"), ("10".into(), "5".into()));
     assert_eq!(of("account show 501"), ("10".into(), "10".into()), "what comes in is not there yet");
-    let ids = |rows: &[Value]| rows.iter().map(|row| row["id"].as_str().unwrap()[30..].to_owned()).collect::<Vec<_>>();
-    let all = up.rows(2, "pending");
-    assert_eq!(ids(&all), ["c1", "c2"]);
+    let payees = |rows: &[Value]| rows.iter().map(|row| row["to"].clone()).collect::<Vec<_>>();
+    let all = up.rows(2, "account holds --ledger 1");
+    assert_eq!(payees(&all), ["~501", "~3500"]);
     assert!(all[0]["expires_at"].is_string() && all[1]["expires_at"].is_null(), "{all:?}");
-    assert_eq!(ids(&up.rows(1, "pending 3500")), ["c2"]);
-    up.rows(1, "transfer void c1 500 501");
-    up.rows(1, "transfer void c2 500 3500");
+    assert_eq!(payees(&up.rows(1, "account holds ~3500 --ledger 1")), ["~3500"]);
+    up.commit(alone(release(0xc3, within)));
+    up.commit(alone(release(0xc4, across)));
     assert_eq!(of("balance 500"), ("10".into(), "10".into()));
-    up.rows(0, "pending");
+    up.rows(0, "account holds --ledger 1");
 }
 
 /// For a script that pays salaries and checks the exit status.
@@ -202,7 +216,14 @@ fn ends_with_its_reader(up: &Up) {
     };
     let told = run("transfer 8999 9000 1 --id f1");
     assert!(told.contains("committed"), "{told}");
-    for list in ["status", "account list", "transfer list --account 9000", "db", "audit", "audit --output json"] {
+    for list in [
+        "status",
+        "account list --ledger 1",
+        "account statement ~9000 --ledger 1",
+        "db",
+        "cluster audit",
+        "cluster audit --output json",
+    ] {
         assert_eq!(run(list), "", "{list}");
     }
     run("log g3 --follow");
@@ -238,7 +259,7 @@ fn moves_money(up: &Up) {
     let across = up.table(0, "transfer 1 3001 4 --id a2 --level quorum");
     assert!(across.contains("committed") && across.contains("00a2"), "{across}");
     let rejected = up.json(1, "transfer 2 6001 100 --id a3");
-    assert_eq!((&rejected[0]["outcome"], &rejected[0]["reason"]), (&"rejected".into(), &"exceeds_credits".into()));
+    assert_eq!((&rejected[0]["outcome"], &rejected[0]["code"]), (&"rejected".into(), &"exceeds_credits".into()));
     assert!(up.table(1, "transfer 2 6001 100 --id a3").contains("exceeds_credits"));
     assert_eq!(up.table(0, "balance 1"), "3\n");
     let several = up.rows(2, "balance 3001 1");
@@ -249,17 +270,19 @@ fn moves_money(up: &Up) {
     assert_eq!(up.rows(1, "balance 3001")[0]["balance"], "14");
     assert_eq!(up.table(1, "balance 9001"), "");
 
-    assert_eq!(up.rows(1, "lookup a2 --at 1")[0]["outcome"], "committed");
-    let unknown = up.json(1, "lookup a9 --at 1");
+    assert_eq!(up.rows(1, "txn show --id a2 --account 1")[0]["outcome"], "committed");
+    let unknown = up.json(1, "txn show --id a9 --account 1");
     assert_eq!(unknown[0]["outcome"], "not_found");
-    assert_eq!(up.json(1, "lookup a9 --at 1 --cancel")[0]["reason"], "cancelled");
+    assert_eq!(up.json(0, "txn cancel --id a9 --account 1")[0]["code"], "cancelled");
     assert!(up.table(1, "transfer 1 2 1 --id a9").contains("cancelled"));
-    assert!(up.table(0, "lookup a2 --at 1 --cancel").contains("committed"));
+    assert!(up.table(1, "txn cancel --id a2 --account 1").contains("committed"));
     // At any other account the id is unknown: a cancel there would seem to show that no money had moved.
-    for line in ["lookup a2 --at 3001", "lookup a2 --at 3001 --cancel", "lookup a2 --at 6001 --cancel"] {
+    for line in
+        ["txn show --id a2 --account 3001", "txn cancel --id a2 --account 3001", "txn cancel --id a2 --account 6001"]
+    {
         let refused = up.run(line);
         let said = text(&refused.stderr);
-        assert!(said.contains("has committed") && said.contains("--at 1"), "{line}: {said}");
+        assert!(said.contains("has committed") && said.contains("--account 1"), "{line}: {said}");
         assert_eq!(refused.status.code(), Some(2), "{line}");
     }
 }
@@ -270,40 +293,34 @@ fn finds_ids(up: &Up) {
         let told = |row: &Value| {
             ["debit", "credit", "amount", "outcome"].map(|name| row[name].as_str().unwrap_or_default().to_owned())
         };
-        up.json(status, &format!("lookup {id}")).iter().map(told).collect::<Vec<_>>()
+        up.json(status, &format!("txn show --id {id}")).iter().map(told).collect::<Vec<_>>()
     };
     assert_eq!(found(0, "a1"), [["1", "2", "3", "committed"]]);
     assert_eq!(found(0, "a2"), [["1", "3001", "4", "committed"]], "both groups have it");
     assert_eq!(found(1, "a3"), [["2", "", "", "rejected"]]);
     assert_eq!(found(1, "a9"), [["1", "", "", "rejected"]], "cancelled");
     assert_eq!(found(1, "aa"), [["", "", "", "not_found"]]);
-    for (id, debit) in [("d1", 500), ("d2", 3500)] {
-        up.rows(1, &format!("transfer {debit} 501 2 --pending --id {id}"));
-        assert_eq!(found(0, id), [[&debit.to_string(), "501", "2", "pending"]]);
+    for (id, debit) in [(0xd1, 500), (0xd2, 3500)] {
+        up.commit(alone(hold(transfer(id, debit, 501, 2))));
+        assert_eq!(found(0, &format!("{id:x}")), [[&debit.to_string(), "501", "2", "pending"]]);
     }
-    up.rows(1, "transfer void d1 500 501");
-    up.rows(1, "transfer post d2 3500 501 --amount 1 --id d3");
+    up.commit(alone(release(0xd5, transfer(0xd1, 500, 501, 2))));
+    up.commit(alone(capture(0xd3, transfer(0xd2, 3500, 501, 2), Some(1))));
     assert_eq!((found(0, "d1")[0][3].as_str(), found(0, "d2")[0][3].as_str()), ("voided", "posted"));
     assert_eq!(found(0, "d3"), [["3500", "501", "1", "committed"]]);
     // A payment and its fee in one transaction: neither has an id that the user knows.
-    let file = up.scratch.0.join("fee.txn");
-    let transfer = |credit, amount| {
-        format!("[[operations]]\ntransfer = {{ debit = 500, credit = {credit}, amount = {amount} }}\n")
-    };
-    std::fs::write(&file, transfer(3500, 3) + &transfer(501, 1)).unwrap();
-    up.table(0, &format!("txn {} --id d4", file.display()));
+    let transfers = [transfer(0, 500, 3500, 3), transfer(0, 500, 501, 1)];
+    up.commit(Transaction::new(TransferId(0xd4), Vec::new(), transfers.map(Operation::Transfer).into()));
     let mut both = found(0, "d4");
     both.sort();
     assert_eq!(both, [["500", "3500", "3", "committed"], ["500", "501", "1", "committed"]]);
-    let statement = up.rows(2, "transfer list --account 500");
-    assert!(statement.iter().all(|row| row["transaction"].as_str().unwrap().ends_with("d4")), "{statement:?}");
 }
 
 fn shows_what_was_moved(up: &Up) {
     // A follower learns a little later that an entry is chosen; the audit waits for that.
-    let audit = up.rows(1, "audit");
+    let audit = up.rows(1, "cluster audit");
     assert_eq!((&audit[0]["verdict"], &audit[0]["replicas"]), (&"clean".into(), &9.into()), "{audit:?}");
-    assert!(up.table(0, "audit").contains("clean"));
+    assert!(up.table(0, "cluster audit").contains("clean"));
 
     let db = up.rows(3, "db");
     assert_eq!((&db[0]["account"], &db[0]["replicas"]["n2"]), (&"1".into(), &"3".into()), "{db:?}");
@@ -313,11 +330,11 @@ fn shows_what_was_moved(up: &Up) {
     assert_eq!(table.lines().count(), 3, "{table}");
 
     for node in 4..=6 {
-        let rows = up.rows(1, &format!("committed n{node}"));
+        let rows = up.rows(1, &format!("log committed n{node}"));
         assert_eq!((&rows[0]["sides"], &rows[0]["amount"]), (&"credit".into(), &"4".into()), "{rows:?}");
     }
-    assert_eq!(up.rows(6, "committed g1")[0]["id"], "000000000000000000000000000000a1");
-    assert!(up.table(0, "committed n1").contains("00a2"));
+    assert_eq!(up.rows(6, "log committed g1")[0]["id"], "000000000000000000000000000000a1");
+    assert!(up.table(0, "log committed n1").contains("00a2"));
 
     let words = |rows: &[Value]| rows.iter().map(|row| row["record"].as_str().unwrap().to_owned()).collect::<Vec<_>>();
     let log = up.rows(4, "log n1 --txn a1");
@@ -331,16 +348,11 @@ fn shows_what_was_moved(up: &Up) {
     assert!(table.contains(", Start>") && table.contains(", Update, 1, 7>") && table.contains(", Commit>"), "{table}");
 
     // The path of a transfer across two groups, from the logs of both, in a bundle or alone.
-    let path = up.scratch.0.join("a2.html");
-    up.table(0, &format!("log all --txn a2 --html {}", path.display()));
-    let page = std::fs::read_to_string(path).unwrap();
-    assert!(
-        page.contains(r#"["groups","g1, g2"]"#)
-            && page.contains(r#""verdict":["committed","#)
-            && page.contains("4 from 1 to 3001"),
-        "{page:.20000}"
-    );
-    up.table(1, "log all --txn dead --html nothing.html");
+    let records = up.json(0, "log all --txn a2");
+    for group in ["g1", "g2"] {
+        assert!(records.iter().any(|row| row["group"] == group && row["record"] == "commit"), "{records:?}");
+    }
+    up.table(1, "log all --txn dead");
 
     let performance = up.json(0, "performance");
     let count: u64 = performance.iter().map(|row| row["count"].as_u64().unwrap()).sum();
@@ -351,18 +363,17 @@ fn shows_what_was_moved(up: &Up) {
 fn keeps_accounts(up: &Up) {
     let exists = up.json(1, "account create 5 --code 2");
     assert_eq!(exists[0]["result"], "exists_different", "{exists:?}");
-    assert_eq!(up.json(1, "account create 5 --user-data-64 8")[0]["result"], "exists_different");
+    assert_eq!(up.json(1, "account create 5 --rule none")[0]["result"], "exists_different");
     assert_eq!(up.rows(1, "account create 5")[0]["result"], "exists");
     assert_eq!(up.json(1, "account create 9001")[0]["result"], "outside_all_ranges");
     let said = text(&up.run("account create 9001").stderr);
     assert!(said.contains("9001 is outside the configured ranges (1-9000); see [placement]"), "{said}");
     let shown = up.rows(1, "account show 1");
-    assert_eq!((&shown[0]["debits_posted"], &shown[0]["credits_posted"]), (&"7".into(), &"10".into()), "{shown:?}");
-    assert_eq!(shown[0]["flags"][0], "debits_must_not_exceed_credits");
-    assert!(up.table(0, "account show 1").contains("debits_must_not_exceed_credits"));
+    assert_eq!((&shown[0]["debits"], &shown[0]["credits"]), (&"7".into(), &"10".into()), "{shown:?}");
+    assert_eq!(shown[0]["rule"], "no_overdraft");
+    assert!(up.table(0, "account show 1").contains("no_overdraft"));
     assert_eq!(up.table(1, "account show 9001"), "");
-    up.rows(9000, "account list");
-    up.rows(9066, "account list --all");
+    up.rows(9000, "account list --ledger 1");
 }
 
 fn moves_a_leader(up: &Up) {
@@ -385,31 +396,31 @@ fn moves_a_leader(up: &Up) {
     assert!(text(&again.stderr).contains(&format!("{next} already leads g1")));
     // A node that is down cannot take over, and the leader continues.
     let third = ["n1", "n2", "n3"].into_iter().find(|node| *node != next && moved["from"] != **node).unwrap();
-    up.table(0, &format!("fail {third}"));
+    up.table(0, &format!("node fail {third}"));
     let output = up.run(&format!("leader move g1 {third}"));
     assert_eq!(output.status.code(), Some(3), "{}", text(&output.stdout));
     assert!(text(&output.stderr).contains(&format!("{next} leads g1")), "{}", text(&output.stderr));
-    up.table(0, &format!("start {third}"));
+    up.table(0, &format!("node start {third}"));
 }
 
 fn stops_and_starts_nodes(up: &Up) {
     let leader = up.rows(3, "leader")[1]["leader"].as_str().unwrap().to_owned();
-    up.table(0, &format!("stop {leader}"));
+    up.table(0, &format!("node stop {leader}"));
     // The others elect another leader; the client waits for it.
     assert_eq!(up.rows(1, "transfer 3001 3002 1 --id b1")[0]["outcome"], "committed");
     until("the others notice that it is down", || {
         up.rows(9, "status").iter().any(|row| row["node"] == *leader && row["state"] == "down")
     });
-    assert_eq!(up.json(3, "ping").iter().filter(|row| row["state"] == "down").count(), 1);
+    assert_eq!(up.json(3, "node ping").iter().filter(|row| row["state"] == "down").count(), 1);
     assert_ne!(up.rows(3, "leader")[1]["leader"], *leader);
     let db = up.json(0, "db g2");
     assert!(db.iter().all(|row| row["replicas"][leader.as_str()] == "down"), "{db:?}");
-    assert_eq!(up.json(3, "audit --timeout 1s")[0]["verdict"], "incomplete");
-    up.table(0, &format!("start {leader}"));
-    assert_eq!(set(&up.rows(9, "ping"), "state"), ["up".to_owned()].into());
-    assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
+    assert_eq!(up.json(3, "cluster audit --timeout 1s")[0]["verdict"], "incomplete");
+    up.table(0, &format!("node start {leader}"));
+    assert_eq!(set(&up.rows(9, "node ping"), "state"), ["up".to_owned()].into());
+    assert_eq!(up.rows(1, "cluster audit")[0]["verdict"], "clean");
     // A whole group.
-    up.table(0, "fail g3");
+    up.table(0, "node fail g3");
     until("the transfer is unavailable", || {
         // It is unknown if g1 takes more than that second to say so.
         let outcome = &up.json(3, "transfer 1 6001 1 --id b2 --timeout 1s")[0]["outcome"];
@@ -417,34 +428,34 @@ fn stops_and_starts_nodes(up: &Up) {
         outcome == "unavailable"
     });
     up.json(3, "leader");
-    up.table(0, "start g3");
+    up.table(0, "node start g3");
     up.rows(3, "leader");
 }
 
 fn replaces_a_disk(up: &Up) {
     let directory = std::path::Path::new(&up.data).join("n2");
-    up.table(0, "fail n2");
+    up.table(0, "node fail n2");
     std::fs::remove_dir_all(&directory).unwrap();
-    let refused = up.run("start n2");
+    let refused = up.run("node start n2");
     assert_eq!(refused.status.code(), Some(2));
-    assert!(text(&refused.stderr).contains("drachma member replace-disk n2"), "{}", text(&refused.stderr));
-    let row = &up.rows(1, "member replace-disk n2")[0];
+    assert!(text(&refused.stderr).contains("drachma group member replace-disk n2"), "{}", text(&refused.stderr));
+    let row = &up.rows(1, "group member replace-disk n2")[0];
     assert_eq!((&row["state"], &row["replica"]), (&"admitted".into(), &"r4".into()), "{row}");
-    assert_eq!(up.rows(1, "member replace-disk n2")[0]["state"], "already a member");
-    assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
+    assert_eq!(up.rows(1, "group member replace-disk n2")[0]["state"], "already a member");
+    assert_eq!(up.rows(1, "cluster audit")[0]["verdict"], "clean");
     // The data of a node that is down is only discarded with the option for it.
-    up.table(0, "fail n2");
+    up.table(0, "node fail n2");
     for copy in ["identity", "twins/identity"] {
         std::fs::write(directory.join(copy), "something else").unwrap();
     }
-    let refused = up.run("member replace-disk n2");
+    let refused = up.run("group member replace-disk n2");
     assert_eq!(refused.status.code(), Some(2));
     assert!(text(&refused.stderr).contains("--discard"), "{}", text(&refused.stderr));
-    assert_eq!(up.rows(1, "member replace-disk n2 --discard")[0]["replica"], "r5");
+    assert_eq!(up.rows(1, "group member replace-disk n2 --discard")[0]["replica"], "r5");
     assert!(directory.with_file_name("n2.discarded-1").join("identity").exists());
-    assert_eq!(up.rows(1, "audit")[0]["verdict"], "clean");
-    assert_eq!(up.run("member replace-disk n77").status.code(), Some(2));
-    assert_eq!(up.run("member replace-disk n2 --discard").status.code(), Some(2), "it runs");
+    assert_eq!(up.rows(1, "cluster audit")[0]["verdict"], "clean");
+    assert_eq!(up.run("group member replace-disk n77").status.code(), Some(2));
+    assert_eq!(up.run("group member replace-disk n2 --discard").status.code(), Some(2), "it runs");
 }
 
 fn goes_down_and_comes_back(up: &Up) {
@@ -454,7 +465,7 @@ fn goes_down_and_comes_back(up: &Up) {
     let stopped = up.rows(9, "down");
     std::fs::write(&up.config, good).unwrap();
     assert_eq!(set(&stopped, "node"), names("n", 9));
-    assert_eq!(up.run("ping --timeout 100ms").status.code(), Some(3));
+    assert_eq!(up.run("node ping --timeout 100ms").status.code(), Some(3));
     assert_eq!(up.run("down").status.code(), Some(3), "nothing runs");
     let started = up.rows(1, "up --detach");
     assert!(started[0]["state"].as_str().unwrap().contains("existing cluster"), "{started:?}");

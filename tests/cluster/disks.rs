@@ -113,10 +113,10 @@ fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
     // The transfer that g2 has forgotten stops a backup, until a recovery gives it its other side (hazard B32).
     rig.expect(1, "backup stuck", "unreadable_change");
     rig.cluster.stop_all().unwrap();
-    rig.says(0, "recover collect --data data/n1 --data data/n2 out --yes");
-    rig.expect(1, "recover merge out --yes", "--went-back");
-    rig.expect(2, "recover merge out --went-back g3 --yes", "no replica of g3");
-    rig.expect(0, "recover merge out --went-back g2 --yes", "went back in time");
+    rig.says(0, "backup recover collect --data data/n1 --data data/n2 out --yes");
+    rig.expect(1, "backup recover merge out --yes", "--went-back");
+    rig.expect(2, "backup recover merge out --went-back g3 --yes", "no replica of g3");
+    rig.expect(0, "backup recover merge out --went-back g2 --yes", "went back in time");
     let changes = rig.says(0, "changes --backup out/backup --account 56 --output json");
     assert!(changes.contains(r#""amount":"4""#), "{changes}");
 }
@@ -153,11 +153,11 @@ fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     rig.cluster.format_all().unwrap();
     rig.start_all();
     rig.expect(1, "shard move s0 g2", "too little free disk space");
-    rig.says(0, "member add g1 n2 --even --detach");
+    rig.says(0, "group member add g1 n2 --even --detach");
     until("the learner says what it lacks", || shows(&rig, "more disk space"));
     rig.expect(0, "transfer 1 51 1", "committed");
 
     assert!(mount("remount,size=2g", &directory));
-    rig.says(0, "member add g1 n2 --even");
+    rig.says(0, "group member add g1 n2 --even");
     rig.says(0, "shard move s0 g2");
 }

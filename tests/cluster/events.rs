@@ -19,7 +19,7 @@ fn apart(name: &str) -> Rig {
         .replace("299999, group = \"g2", "299999, group = \"g4");
     let rig = Rig::start(name, &text);
     let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
-    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
     rig
 }
 
@@ -32,7 +32,8 @@ impl Rig {
 
     #[track_caller]
     fn await_event(&self, number: u64, field: &str, part: &str) {
-        let is_so = || self.first(&format!("events show {number}"))[field].as_str().is_some_and(|it| it.contains(part));
+        let is_so =
+            || self.first(&format!("cluster events show {number}"))[field].as_str().is_some_and(|it| it.contains(part));
         self.until(&format!("the {field} of event {number} has `{part}`"), is_so);
     }
 
@@ -47,33 +48,36 @@ fn events_on_other_groups_run_together_and_the_rest_in_order() {
     rig.expect(0, "shard move s0 g2 --rate 1KiB --detach --reason testing", "Event 1 continues");
     rig.expect(0, "shard move s0 g2 --rate 1KiB --detach", "Following event 1");
     rig.expect(0, &format!("shard move {} g4", rig.shard_of(3)), "moved");
-    rig.expect(0, "member add g2 n3 --read-only --detach", "Event 3 continues after event 1");
-    rig.expect(0, "events", "s0 to g2; testing; copying s0 to g2");
-    assert_eq!(rig.columns("events", &["id", "kind", "state"]), "1 move running, 2 move done, 3 relocate waiting");
+    rig.expect(0, "group member add g2 n3 --read-only --detach", "Event 3 continues after event 1");
+    rig.expect(0, "cluster events", "s0 to g2; testing; copying s0 to g2");
+    assert_eq!(
+        rig.columns("cluster events", &["id", "kind", "state"]),
+        "1 move running, 2 move done, 3 relocate waiting"
+    );
     rig.expect(0, "status", "Event 1 (move) is running, 0/1 steps: s0 to g2");
 
     // A paused event holds up no other.
-    rig.expect(0, "events pause 1", "paused");
+    rig.expect(0, "cluster events pause 1", "paused");
     rig.await_event(3, "state", "done");
     rig.await_event(1, "detail", "the move of s0 is paused");
-    rig.says(0, "events resume 1");
+    rig.says(0, "cluster events resume 1");
     rig.await_event(1, "detail", "copying s0");
-    rig.says(0, "events cancel 1");
+    rig.says(0, "cluster events cancel 1");
     rig.await_event(1, "state", "cancelled");
     assert_eq!(rig.owners()[0], 1);
-    rig.expect(1, "events resume 1", "it is too late: event 1 is cancelled");
-    rig.expect(2, "events show 4", "there is no event 4");
+    rig.expect(1, "cluster events resume 1", "it is too late: event 1 is cancelled");
+    rig.expect(2, "cluster events show 4", "there is no event 4");
 
-    let (first, newest) = (rig.first("placement --version 1"), rig.first("placement"));
+    let (first, newest) = (rig.first("cluster placement --version 1"), rig.first("cluster placement"));
     assert_eq!((&first["configuration"], &first["newest"]), (&Value::from(1), &newest["configuration"]));
     assert_ne!(first["groups"][3]["shards"], newest["groups"][3]["shards"]);
-    rig.expect(2, "placement --version 99", "there is no configuration 99");
-    rig.expect(2, "placement set balance=maybe", "balance must be one of off, advise, on");
+    rig.expect(2, "cluster placement --version 99", "there is no configuration 99");
+    rig.expect(2, "cluster placement set balance=maybe", "balance must be one of off, advise, on");
     rig.expect(2, "node mark n9 --spare", "there is no node n9");
     rig.says(0, "node mark n4 n5 --spare");
     rig.says(0, "node mark n4 --clear");
-    rig.expect(0, "placement", "Spares: n5 (in use)");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster placement", "Spares: n5 (in use)");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -91,37 +95,37 @@ fn an_event_outlives_its_command_and_the_leader_of_the_placement_group() {
     // The last repetition sets the pace, and that of `following` may come at any time.
     rig.until("the event is done", || {
         rig.cli(&["shard", "move", "s0", &target_of_s0(&rig), "--detach"]);
-        rig.first("events show 1")["state"] == "done"
+        rig.first("cluster events show 1")["state"] == "done"
     });
     let said = text(&following.wait_with_output().unwrap().stderr);
     assert!(said.contains("g1 was removed") || said.contains("g1 was already removed"), "{said}");
     assert!(!rig.owners().contains(&1));
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 /// The group to which event 1 moves s0.
 fn target_of_s0(rig: &Rig) -> String {
-    let steps = rig.says(0, "events show 1");
+    let steps = rig.says(0, "cluster events show 1");
     steps.split("move s0 from g1 to ").nth(1).unwrap()[..2].to_owned()
 }
 
 #[test]
 fn p16_a_step_whose_target_dies_is_cancelled_and_says_so() {
     let mut rig = apart("events-dead");
-    rig.says(0, "placement set repair=off");
+    rig.says(0, "cluster placement set repair=off");
     let moving = rig.spawn("shard move s0 g3 --rate 1KiB");
     rig.await_event(1, "detail", "copying");
-    rig.says(0, "events cancel 1");
+    rig.says(0, "cluster events cancel 1");
     assert!(text(&moving.wait_with_output().unwrap().stderr).contains("event 1 was cancelled"));
 
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.says(0, "shard move s0 g2 --detach");
     rig.await_event(2, "detail", "no response from g2");
-    rig.says(0, "placement set dead_after=1s");
+    rig.says(0, "cluster placement set dead_after=1s");
     rig.await_event(2, "state", "failed");
-    rig.expect(0, "events", "gave up: no response from g2, the target of s0");
+    rig.expect(0, "cluster events", "gave up: no response from g2, the target of s0");
     rig.start_all();
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -129,33 +133,33 @@ fn a_second_reset_counts_a_node_that_has_missed_the_first() {
     let text = configuration(4, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = [\"n4\"]\n");
     let mut rig = Rig::start("events-lost-twice", &text);
     rig.cluster.kill(NodeId(4)).unwrap();
-    rig.expect(0, "placement reset --yes", "g1000 is the placement group now");
+    rig.expect(0, "cluster placement reset --yes", "g1000 is the placement group now");
     rig.expect(0, "group relocate g1000 n3", "changed");
     rig.start_all();
     rig.cluster.kill(NodeId(3)).unwrap();
-    rig.expect(0, "placement reset --yes", "g1001 is the placement group now");
+    rig.expect(0, "cluster placement reset --yes", "g1001 is the placement group now");
     rig.expect(0, "shard move s0 g2", "moved");
 }
 
 #[test]
 fn without_the_placement_group_changes_run_directly_and_a_reset_replaces_it() {
     let mut rig = apart("events-lost");
-    rig.expect(1, "placement reset --yes", "the placement group g0 is not lost");
-    rig.says(0, "placement set balance=off");
+    rig.expect(1, "cluster placement reset --yes", "the placement group g0 is not lost");
+    rig.says(0, "cluster placement set balance=off");
     rig.cluster.kill_all(&[NodeId(4), NodeId(5)]).unwrap();
     until("g0 has no leader", || rig.block_on(rig.client.leader(G0, Duration::from_secs(1))).is_none());
     rig.expect(3, "shard move s0 g2", "add --direct");
     rig.expect(0, "shard move s0 g2 --direct", "moved");
-    rig.expect(0, "member add g1 n3 --read-only --direct", "changed");
+    rig.expect(0, "group member add g1 n3 --read-only --direct", "changed");
     rig.expect(0, "group add g5 n2 --empty --direct", "g5 was created");
 
-    rig.expect(0, "placement reset --yes", "g1000 is the placement group now");
-    rig.expect(0, "placement", "balance: advise");
+    rig.expect(0, "cluster placement reset --yes", "g1000 is the placement group now");
+    rig.expect(0, "cluster placement", "balance: advise");
     rig.expect(0, "group remove g5", "g5 was removed");
-    assert_eq!(rig.columns("events", &["kind", "state"]), "scale-down done");
+    assert_eq!(rig.columns("cluster events", &["kind", "state"]), "scale-down done");
     rig.start_all();
     rig.says(0, "node sync n4 --from n1");
     rig.says(0, "node sync n5 --from n1");
     rig.expect(0, "shard move s0 g1", "moved");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }

@@ -88,20 +88,16 @@ pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
 fn the_example_in_the_help_works_beside_another_cluster() {
     let (desk, other) = (Desk::new("example"), Desk::new("other"));
     let help = text(&desk.0.run(&["--help"]).stdout);
-    let example: Vec<&str> = help.lines().take(8).filter_map(|line| line.strip_prefix("  drachma ")).collect();
-    let Some([(up, _), (transfer, _), (balance, expected)]) = example
-        .iter()
-        .map(|line| line.split_once("# "))
-        .collect::<Option<Vec<_>>>()
-        .and_then(|it| <[_; 3]>::try_from(it).ok())
-    else {
-        panic!("{help}")
-    };
+    let lines = help.lines().take(10).filter_map(|line| line.strip_prefix("  drachma "));
+    let example: Vec<(&str, &str)> = lines.map(|line| line.split_once("# ").unwrap_or((line, ""))).collect();
+    let [(up, _), (define, _), (create, _), (pay, _), (balance, expected)] = example[..] else { panic!("{help}") };
     assert!(desk.says(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
     let [port] = other.up("--single --port 0")[..] else { panic!("one node") };
-    desk.says(transfer);
+    for line in [define, create, pay, pay] {
+        desk.says(line);
+    }
     assert_eq!(format!("prints {}", desk.says(balance).trim()), expected);
-    assert_eq!(other.says(balance), "10\n");
+    other.refuses(balance, 2, "no ledger is named EUR");
     assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
 }
 
@@ -140,11 +136,11 @@ fn commands_that_start_and_stop_a_cluster_take_turns() {
     ended.sort();
     assert_eq!(ended.each_ref().map(|(status, _)| *status), [0, 2, 2], "{ended:?}");
     assert!(ended[1..].iter().all(|(_, said)| said.contains("n1 is already running")), "{ended:?}");
-    desk.says("put a b");
+    desk.says("kv put a b");
 
     // In either order, no node is left that `down` cannot find.
-    desk.says("stop n1");
-    assert_eq!(desk.race(["down", "start n1"])[0].0, 0);
+    desk.says("node stop n1");
+    assert_eq!(desk.race(["down", "node start n1"])[0].0, 0);
     assert!(TcpStream::connect(("127.0.0.1", port + 1)).is_err());
     let [(started, _), (stopped, _)] = desk.race([up.as_str(), "down"]);
     assert_eq!((started, TcpStream::connect(("127.0.0.1", port + 1)).is_ok()), (0, stopped != 0));
@@ -157,8 +153,8 @@ fn a_directory_keeps_single_and_port_until_it_is_fresh() {
     let config = |name: &str| format!("[cluster]\nname = '{name}'\nbase_port = {}\n[tls]\n{nodes}", port + 3);
     desk.0.file("cluster.toml", &config("shop"));
     assert_eq!(desk.up(&format!("--single --port {port}")), [port]);
-    desk.says("put a b");
-    for line in ["stop n1", "start all", "health", "audit", "config check", "down"] {
+    desk.says("kv put a b");
+    for line in ["node stop n1", "node start all", "cluster health", "cluster audit", "cluster config check", "down"] {
         desk.says(line);
     }
     assert_eq!(desk.up(""), [port]);
@@ -167,11 +163,11 @@ fn a_directory_keeps_single_and_port_until_it_is_fresh() {
 
     // Another cluster's configuration is not changed, though it has the same data directory.
     desk.0.file("remote.toml", &config("remote"));
-    desk.refuses("stop n4 --config remote.toml", 2, "there is no node n4 in remote.toml\n");
+    desk.refuses("node stop n4 --config remote.toml", 2, "there is no node n4 in remote.toml\n");
 
     desk.says("down");
     assert_eq!(desk.up(&format!("--port {}", port + 4)), [port + 4]);
-    assert!(desk.says("get a").contains('b'));
+    assert!(desk.says("kv get a").contains('b'));
     desk.says("down");
     assert_eq!(desk.up("--fresh --yes"), [port + 2, port + 1, port]);
     desk.says("down");
@@ -218,26 +214,26 @@ fn the_usual_mistakes_say_what_to_do() {
     desk.says("ledger define EUR --number 978 --scale 2");
     desk.says("ledger define Points --number 7 --scale 0");
 
-    desk.says("token create shop --role poster --ledgers EUR,840 --names shop");
-    desk.says("cert user till --role poster --ledgers Points,EUR --names till");
+    desk.says("access token create shop --role poster --ledgers EUR,840 --names shop");
+    desk.says("access cert user till --role poster --ledgers Points,EUR --names till");
     let access = || std::fs::read_to_string(desk.0.path("data/tls/access.toml")).unwrap();
     let before = access();
     assert!(before.contains("ledgers = [978, 840]") && before.contains("ledgers = [7, 978]"), "{before}");
 
-    for command in ["token create", "cert user"] {
+    for command in ["access token create", "access cert user"] {
         desk.refuses(&format!("{command} other --role reader --ledgers 978"), 2, "`--names all` allows every name");
     }
     let suggestion = "no ledger is named eur; did you mean EUR?";
-    desk.refuses("token create other --role poster --ledgers eur --names all", 2, suggestion);
-    desk.refuses("transfer a b 1.00 --ledger eur", 2, suggestion);
+    desk.refuses("access token create other --role poster --ledgers eur --names all", 2, suggestion);
+    desk.refuses("pay a b 1.00 --ledger eur --name n", 2, suggestion);
     desk.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
     desk.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
     assert!(desk.get(port, "/v1/ledgers/eur").contains(suggestion));
     desk.says("backup copy");
-    desk.refuses("trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
+    desk.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
     desk.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
-    desk.refuses("recover merge copy --suspense EUR=1", 2, "a stopped cluster cannot look up names");
-    assert!(text(&desk.0.run(&Desk::words("trial-balance")).stderr).contains("ledger 1 only"));
+    desk.refuses("backup recover merge copy --suspense EUR=1", 2, "a stopped cluster cannot look up names");
+    assert!(text(&desk.0.run(&Desk::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
 
     // With an identity, and without one.
     for desk in [&desk, &Desk::new("elsewhere")] {
@@ -254,11 +250,23 @@ fn the_usual_mistakes_say_what_to_do() {
     assert!(problem["code"] == "wrong_cluster" && problem["title"] == "Wrong port", "{problem}");
 
     desk.says("down");
-    let words =
-        ["token", "create", "other", "--role", "poster", "--ledgers", "EUR", "--names", "all", "--timeout", "100ms"];
+    let words = [
+        "access",
+        "token",
+        "create",
+        "other",
+        "--role",
+        "poster",
+        "--ledgers",
+        "EUR",
+        "--names",
+        "all",
+        "--timeout",
+        "100ms",
+    ];
     desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "A number, such as 978, needs none"]);
     assert_eq!(access(), before);
-    desk.says("token create other --role poster --ledgers 978 --names all");
+    desk.says("access token create other --role poster --ledgers 978 --names all");
 }
 
 #[test]

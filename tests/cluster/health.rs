@@ -1,4 +1,4 @@
-//! Every fault is reported: by `health`, by `status`, in the log, and by an alert.
+//! Every fault is reported: by `cluster health`, by `status`, in the log, and by an alert.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 /// The disk of the machine that runs the tests may be nearly full.
-const HEALTH: &str = "health --ignore disk_low";
+const HEALTH: &str = "cluster health --ignore disk_low";
 
 /// Three nodes with replicas of two groups, which serve metrics.
 struct Watched {
@@ -187,18 +187,18 @@ impl Drop for Watched {
 #[test]
 fn lost_redundancy_and_a_lost_majority_are_reported() {
     let mut watched = Watched::start("health-nodes", false).unwrap();
-    watched.awaits(0, "health --may-stop n2", "yes: no group depends on n2");
-    watched.awaits(1, "health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
-    watched.awaits(2, "health --may-stop n9", "there is no node n9");
+    watched.awaits(0, "cluster health --may-stop n2", "yes: no group depends on n2");
+    watched.awaits(1, "cluster health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
+    watched.awaits(2, "cluster health --may-stop n9", "there is no node n9");
     watched.awaits(1, "transfer 1 2 11", "exceeds_credits");
     let counted = r#"drachma_outcomes_total{outcome="rejected",reason="exceeds_credits"} 1"#;
     assert!([N1, N2, N3].iter().any(|node| watched.page(*node, "/metrics").1.contains(counted)));
 
     watched.local.kill(N3).unwrap();
     watched.awaits(1, HEALTH, "2 of 3 voters, without n3");
-    watched.awaits(1, "health --may-stop n2", "still_needed");
-    watched.awaits(1, "health --may-stop n1,n2", "stop fewer of its nodes");
-    watched.awaits(0, "health --may-stop n3", "yes");
+    watched.awaits(1, "cluster health --may-stop n2", "still_needed");
+    watched.awaits(1, "cluster health --may-stop n1,n2", "stop fewer of its nodes");
+    watched.awaits(0, "cluster health --may-stop n3", "yes");
     watched.awaits(0, "status", "hint: n3 is down");
     let leader = watched.leader();
     watched.reports(leader, "member_down", "DrachmaMemberDown");
@@ -243,7 +243,7 @@ fn a_link_that_is_broken_one_way_is_reported() {
     watched.local.start(N3).unwrap();
     watched.reports(N2, "link_down", "DrachmaLinkDown");
     watched.awaits(1, HEALTH, "cannot reach n3");
-    watched.awaits(1, "health --may-stop n1", "still_needed");
+    watched.awaits(1, "cluster health --may-stop n1", "still_needed");
     assert!(watched.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
     watched.cut(N2, &[]);
     watched.awaits(0, HEALTH, "healthy");
@@ -253,12 +253,12 @@ fn a_link_that_is_broken_one_way_is_reported() {
 fn a_disk_that_is_small_or_hangs_is_reported_although_the_cluster_is_idle() {
     let Some(watched) = Watched::start("health-disk", true) else { return };
     watched.reports(N3, "disk_low", "DrachmaDiskLow");
-    watched.awaits(1, "health", "disk nearly full");
+    watched.awaits(1, "cluster health", "disk nearly full");
 
     assert!(watched.disk.as_ref().unwrap().run("fsfreeze", "--freeze"));
     watched.reports(N3, "disk_stalled", "DrachmaDiskStalled");
     watched.awaits(0, "status", "the disk has not responded");
-    watched.awaits(1, "health --may-stop n1", "without n1, n3");
+    watched.awaits(1, "cluster health --may-stop n1", "without n1, n3");
     assert_eq!(watched.page(N3, "/ready").0, 503);
     watched.awaits(0, "transfer 1 1001 1 --id 1", "committed");
 

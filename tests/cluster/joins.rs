@@ -45,13 +45,14 @@ fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
     let (seed, address) = (rig.address(N1), rig.address(N3));
     rig.cluster.kill(N3).unwrap();
     let join = |id| vec!["node", "--id", id, "--join", &seed, "--address", &address, "--timeout", "30s"];
-    let ways = ["`--id n3 --format`", "`drachma member replace-disk n3`", "`drachma member replace n3 n10`"];
+    let ways =
+        ["`--id n3 --format`", "`drachma group member replace-disk n3`", "`drachma group member replace n3 n10`"];
     machine.refused(&join("n10"), 2, &ways);
     let formatted = machine.run(&[join("n3"), vec!["--format"]].concat());
     assert!(formatted.status.success(), "{formatted:?}");
     let _node = Running(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
-    assert!(run(&rig, "member replace-disk n3").contains("admitted"));
+    assert!(run(&rig, "group member replace-disk n3").contains("admitted"));
 }
 
 fn three(name: &str, more: &str) -> Rig {
@@ -94,7 +95,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     let node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
     rig.restart(N3);
     until("n3 knows n10", || rig.map_of(N3).node(N10).is_some());
-    run(&rig, "member replace n3 n10");
+    run(&rig, "group member replace n3 n10");
     until("n3 has deleted its replicas", || replicas(&data::directory(rig.cluster.data(), N3)) == 0);
     let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
     assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
@@ -114,7 +115,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &second], 2, &["add --format"]);
     assert!(machine.run(&["node", "--id", "n10", "--join", &seed, "--format"]).status.success());
     let _node = start_elsewhere(&machine, &[]);
-    assert_eq!(run(&rig, "member replace-disk n10").matches("admitted").count(), 3);
+    assert_eq!(run(&rig, "group member replace-disk n10").matches("admitted").count(), 3);
 }
 
 #[test]
@@ -122,22 +123,22 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     let (rig, machine, (_ports, [address, _])) = (three("join-tls", TLS), Scratch::new("join-tls-n10"), addresses());
     let seed = rig.address(N1);
     machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &address], 2, &["requires TLS"]);
-    run(&rig, "cert join n10 --zone rack-7");
+    run(&rig, "access cert join n10 --zone rack-7");
     let (owner, file) = (rig.identity("owner").display().to_string(), machine.0.join("n10.pem"));
     let as_owner = ["node", "--id", "n10", "--join", &seed, "--address", &address, "--identity", &owner];
-    machine.refused(&as_owner, 2, &["drachma cert join n10"]);
+    machine.refused(&as_owner, 2, &["drachma access cert join n10"]);
     std::fs::rename(rig.identity("n10"), &file).unwrap();
     drop(start_elsewhere(&machine, &["--join", "--identity", "n10.pem", "--address", &address]));
     std::fs::remove_file(file).unwrap();
     let mut node = start_elsewhere(&machine, &[]);
     // The owner reaches it, so it has the cluster's users.
-    run(&rig, "member add g1 n10 --read-only");
+    run(&rig, "group member add g1 n10 --read-only");
     until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
     until("n10 has kept the zone of its join file", || rig.map_of(N1).zone(N10) == Some("rack-7"));
     let OperatorAnswer::Founding(founding) = rig.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else { panic!() };
     assert_eq!(founding.access, "", "only nodes get the users");
 
-    run(&rig, "member remove g1 n10");
+    run(&rig, "group member remove g1 n10");
     run(&rig, "node remove n10");
     assert_eq!(node.0.wait().unwrap().code(), Some(2));
     machine.refused(&["node", "--id", "n10"], 2, &["n10 was removed from its cluster"]);
@@ -182,11 +183,11 @@ fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
     add_node(&mut rig, N10);
     rig.assert_serves(1);
     let (old, directory) = (incarnation(&mut rig, 1, N3), data::directory(rig.cluster.data(), N3));
-    run(&rig, "member replace n3 n10");
+    run(&rig, "group member replace n3 n10");
     until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 3);
     assert_eq!(replicas(&directory), 0);
     rig.assert_serves(2);
-    run(&rig, "member replace n10 n3");
+    run(&rig, "group member replace n10 n3");
     assert_ne!(incarnation(&mut rig, 1, N3), old);
     rig.restart(N3);
     rig.cluster.kill(N1).unwrap();
@@ -202,7 +203,7 @@ fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
     rig.cluster.kill(N3).unwrap();
     let (directory, copy) = (data::directory(rig.cluster.data(), N3), rig.scratch.0.join("copy"));
     super::members::copy_all(&directory, &copy);
-    run(&rig, "member replace n3 n10");
+    run(&rig, "group member replace n3 n10");
     rig.restart(N3);
     until("n3 has deleted its replicas", || replicas(&directory) == 0);
 
@@ -291,11 +292,11 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     run("up --detach");
     assert_eq!(run("up --join n2 n3 --zone b").matches("joined").count(), 2);
     run("group add g3 n2 --empty --timeout 30s");
-    run("stop n2");
-    run("start n2");
+    run("node stop n2");
+    run("node start n2");
     assert_eq!(run("down").matches("stopped").count(), 3);
     assert!(run("up --detach").contains("3 nodes, 3 groups"));
-    let exported = run("config export");
+    let exported = run("cluster config export");
     assert!(exported.contains("id = \"g3\"\nnodes = [\"n2\"]") && exported.contains("id = \"n3\""), "{exported}");
     assert_eq!(exported.matches("zone = \"b\"").count(), 2, "{exported}");
     let refusal = |line: &str| {
@@ -305,7 +306,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     };
 
     // The seeds include the nodes that have joined. Nothing here formats or starts a node that has joined elsewhere.
-    run("cert join n10");
+    run("access cert join n10");
     let (data, machine, (_reserved, [address, _])) = (scratch.0.join("data"), Scratch::new("up-join-n10"), addresses());
     let identity = data.join("tls/n10.pem");
     let file = std::fs::read_to_string(&identity).unwrap();
@@ -314,9 +315,9 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     // Two of the three are in one zone.
     run("group relocate g3 n2 n3 n10 --force --timeout 30s");
     // The first answer may be `admitted`, if the change of members is not yet on enough disks.
-    until("n10 is a member", || run("member replace-disk n10").contains("already a member"));
+    until("n10 is a member", || run("group member replace-disk n10").contains("already a member"));
     assert!(!data.join("n10").exists());
-    assert!(refusal("fail n10").contains("n10 has joined on another machine"));
+    assert!(refusal("node fail n10").contains("n10 has joined on another machine"));
     drop(tenth);
 
     run("down");

@@ -171,7 +171,7 @@ fn shape(groups: usize) -> String {
 /// The commands that replay the stream agree with the cluster's report, and know effective dates.
 fn check_commands(rig: &Rig, journal: &[Entry]) {
     for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
-        let line = format!("report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
+        let line = format!("ledger report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
         // Progress and the remark on the open period may follow, on standard error.
         let (live, saved) = (rig.says(0, &line), rig.says(0, &format!("{line} --backup saved")));
         let figures = live.split_once("These figures are not final").map_or(live.as_str(), |(figures, _)| figures);
@@ -180,14 +180,14 @@ fn check_commands(rig: &Rig, journal: &[Entry]) {
     let label = "Frais\u{a0}bancaires";
     let chart = json!({"lines": [{"label": label, "type": "expense", "match": "*"}]});
     rig.scratch.file("french.json", &chart.to_string());
-    rig.expect(0, "report --ledger USD --as jsonl --backup saved --chart french.json", label);
+    rig.expect(0, "ledger report --ledger USD --as jsonl --backup saved --chart french.json", label);
     let legs = || journal.iter().filter(|entry| entry.month < 12).flat_map(|entry| &entry.legs);
     let total = format!(",{0},{0},0.00\n", decimal(legs().map(|leg| leg.2).sum()));
     for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
-        let line = format!("trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
+        let line = format!("ledger trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
         rig.expect(0, &line, "imported later");
         rig.expect(0, &format!("{line} --effective"), &total);
-        let line = format!("export year-{index} --at 2020-01-01 --effective --output json{source}");
+        let line = format!("ledger export year-{index} --at 2020-01-01 --effective --output json{source}");
         rig.expect(0, &line, &format!("\"transfers\":{},", legs().count()));
     }
 }
@@ -211,9 +211,9 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     check_commands(&rig, &journal);
 
     let (saved, shape) = (rig.scratch.path("saved"), rig.scratch.file("shape.toml", &shape(2)));
-    let output = rig.scratch.run(&["--config", &shape, "restore", &saved, "--prepare", "new.toml"]);
+    let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
     assert!(output.status.success(), "{output:?}");
     let restored = Rig::start("journal_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
-    restored.says(0, &format!("restore {saved}"));
+    restored.says(0, &format!("backup restore {saved}"));
     assert_eq!(of_drachma(&restored), expected, "after a restore");
 }

@@ -64,13 +64,13 @@ fn level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups() {
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     assert!(text(&done.stdout).contains("\"outcome\":\"accepted\""), "{done:?}");
     let warned = text(&done.stderr);
-    assert!(warned.contains("a failover may lose it") && warned.contains("drachma lookup"), "{warned}");
+    assert!(warned.contains("a failover may lose it") && warned.contains("drachma txn show --id"), "{warned}");
     let over = rig.cli(&["transfer", "1", "3001", "1", "--level", "eventual"]);
     assert_eq!(over.status.code(), Some(2), "{over:?}");
     assert!(text(&over.stderr).contains("within one group"), "{over:?}");
     let refused = rig.block_on(rig.client.session().transfer(transfer(9, 1, 3001, 1), Level::Any, None));
     assert_eq!(refused.err(), Some(LevelError::SeveralGroups));
-    let settled = rig.cli(&["lookup", "a1", "--at", "1", "--cancel"]);
+    let settled = rig.cli(&["txn", "cancel", "--id", "a1", "--account", "1"]);
     assert!(text(&settled.stdout).contains("committed"), "{settled:?}");
 }
 
@@ -189,9 +189,9 @@ fn a_session_is_kept_in_a_file_and_is_its_own_clusters() {
         let read = rig.cli(&["balance", account, "--session", &path]);
         assert_eq!((read.status.code(), text(&read.stdout).trim()), (Some(0), balance), "{read:?}");
     }
-    let put = rig.cli(&["put", "a/1", "x", "--session", &path]);
+    let put = rig.cli(&["kv", "put", "a/1", "x", "--session", &path]);
     assert_eq!(put.status.code(), Some(0), "{put:?}");
-    let got = rig.cli(&["get", "a/1", "--session", &path, "--level", "ryw"]);
+    let got = rig.cli(&["kv", "get", "a/1", "--session", &path, "--level", "ryw"]);
     assert_eq!(text(&got.stdout).trim(), "x", "{got:?}");
     let token: SessionToken = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
     assert_eq!(token.cluster(), rig.cluster.settings().cluster_id());

@@ -184,7 +184,7 @@ fn an_operator_behind_a_load_balancer_reaches_every_node() {
         Outside::run(&rig, "an_operator_behind_a_load_balancer_reaches_every_node", "owner", &[N1, N2, N3]);
         return;
     };
-    for line in ["transfer 1 1001 1 --id 1", "leader move g1 n3", "leader move g1 n2", "ping"] {
+    for line in ["transfer 1 1001 1 --id 1", "leader move g1 n3", "leader move g1 n2", "node ping"] {
         until(line, || outside.cli(line).0);
     }
 }
@@ -208,5 +208,5 @@ fn a_node_that_only_the_others_reach_is_not_called_down() {
             rows().any(|row| row.contains("unreachable from here")) && !rows().any(|row| row.contains("down"))
         });
     };
-    ["status", "member list", "ping", "node list", "health"].into_iter().for_each(check);
+    ["status", "group member list", "node ping", "node list", "cluster health"].into_iter().for_each(check);
 }

@@ -39,7 +39,8 @@ fn has_told(rig: &Rig, node: NodeId, event: &str) -> bool {
 }
 
 fn replace_disk(rig: &Rig, node: NodeId) {
-    let output = rig.cli(&["member", "replace-disk", &node.to_string(), "--timeout", "60s", "--output", "json"]);
+    let output =
+        rig.cli(&["group", "member", "replace-disk", &node.to_string(), "--timeout", "60s", "--output", "json"]);
     let said = text(&output.stdout) + &text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert!(said.contains(r#""state":"admitted""#), "{said}");
@@ -110,7 +111,7 @@ fn every_disk_of_a_group_is_lost_once_and_nothing_else() {
         rig.cluster.start(node).unwrap();
         rig.runtime.block_on(rig.cluster.wait_ready(node, crate::support::PATIENCE)).unwrap();
         replace_disk(&rig, node);
-        let again = rig.cli(&["member", "replace-disk", &node.to_string(), "--timeout", "60s"]);
+        let again = rig.cli(&["group", "member", "replace-disk", &node.to_string(), "--timeout", "60s"]);
         assert!(text(&again.stdout).contains("already a member"), "{}", text(&again.stderr));
         load.wait_committed(200);
     }

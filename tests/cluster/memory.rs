@@ -105,7 +105,7 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
         |rig: &Rig, id, operations| rig.block_on(send(rig, id, operations, PATIENCE)).unwrap() == Status::Committed;
     assert!(commits(&rig, 10, vec![hold(1), hold(2), put::<1>(1)]));
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
-    let problems = |rig: &Rig| text(&rig.cli(&["health"]).stdout);
+    let problems = |rig: &Rig| text(&rig.cli(&["cluster", "health"]).stdout);
     let (mut next, mut refused, mut most, began) = (1 << 20, 0, 0, Instant::now());
     let (mut done, mut is_warned) = (Vec::new(), false);
     // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their deadline.

@@ -11,7 +11,9 @@ use drachma_protocol::model::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::http::api::assert_has;
 use crate::support::load::{assert_no_errors, outcomes, patient};
+use crate::support::raw::{capture, hold, with_code};
 use crate::support::{PATIENCE, Rig, text, transfer};
 
 const G1: GroupId = GroupId(1);
@@ -80,9 +82,9 @@ fn shards_move_away_and_back_under_load_and_survive_a_restart() {
     rig.verify(&outcomes(&answers));
     (expected[2], expected[30]) = (2, 3);
     assert_eq!(rig.owners(), expected);
-    assert_eq!(rig.says(0, "account list --output json").lines().count(), 9000);
+    assert_eq!(rig.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
     let committed = answers.iter().filter(|it| it.status == Status::Committed).count();
-    assert_eq!(rig.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
+    assert_eq!(rig.count_posted(with_code(1)), committed);
 }
 
 #[test]
@@ -93,7 +95,7 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     load.wait_committed(500);
     // At this rate, s0 takes minutes.
     let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
-    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
     rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
         rig.await_copying();
@@ -113,7 +115,7 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let answers = load.stop();
     assert_no_errors(&answers);
     assert_eq!(rig.owners()[..6], [2, 2, 2, 2, 2, 1]);
-    (0..8).for_each(|number| rig.expect(0, &format!("get {part}/{number}"), &value));
+    (0..8).for_each(|number| rig.expect(0, &format!("kv get {part}/{number}"), &value));
     rig.verify(&outcomes(&answers));
 }
 
@@ -139,7 +141,7 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     assert_eq!(rig.block_on(rig.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
     let (token, (_, cursor)) = (session.token(), page(&rig, &rig.client, None, 2));
     let key = part_in_s0(&rig);
-    rig.says(0, &format!("add {key} 40"));
+    rig.says(0, &format!("kv add {key} 40"));
     // Each has to find out about the move by itself.
     let clients: [Client; 8] = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
 
@@ -161,16 +163,16 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     let done = rig.block_on(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
     assert_eq!(done.answer.status, Status::Committed);
     // The log of g3 has none of the transfers that brought account 2 to 15.
-    rig.says(0, &format!("add {key} 2 --level all"));
+    rig.says(0, &format!("kv add {key} 2 --level all"));
     rig.expect(0, "log n7", "Update, 2, 19>");
     rig.expect(0, "log n7", &format!("Update, {key}, 42>"));
-    rig.expect(0, "audit", "clean");
-    assert_eq!(rig.says(0, "committed n1 --output json").lines().count(), 1);
+    rig.expect(0, "cluster audit", "clean");
+    assert_eq!(rig.says(0, "log committed n1 --output json").lines().count(), 1);
 
     rig.says(0, "shard move s0 g1");
     assert_eq!(balance(), 19);
     assert_eq!(page(&rig, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 
     rig.says(0, "shard move s0 g2");
     rig.kill_all(G1);
@@ -183,20 +185,22 @@ fn the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move
     let rig = Rig::by_range("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
     let session = format!("--session {}", rig.cluster.data().join("session").display());
     (1..=5).for_each(|id| rig.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed"));
-    rig.expect(1, "lookup 6 --at 1 --cancel", "cancelled");
-    rig.expect(0, "transfer 1 2000 3 --id 7 --pending", "committed");
-    let first = rig.says(0, "transfer list --account 1 --limit 2");
+    rig.expect(0, "txn cancel --id 6 --account 1", "cancelled");
+    let held = transfer(7, 1, 2000, 3);
+    rig.must_commit(hold(held));
+    let first = rig.says(0, "account statement ~1 --ledger 1 --limit 2");
     let cursor = first.trim_end().rsplit_once("--from ").unwrap().1;
 
     rig.says(0, "shard move s0 g3");
     assert_eq!(rig.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
     rig.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
     rig.expect(1, "transfer 1 2 1 --id 6", "cancelled");
-    let rest = rig.columns(&format!("transfer list --account 1 --from {cursor}"), &["id"]);
-    assert_eq!(Vec::from_iter(rest.split(", ").map(|id| id.trim_start_matches('0'))), ["3", "4", "5"]);
-    rig.expect(0, "transfer post 7 1 2000", "committed");
+    let rest = rig.says(0, &format!("account statement ~1 --ledger 1 --from {cursor} --output json"));
+    let entries = serde_json::json!({"data": [{"balance": "7"}, {"balance": "6"}, {"balance": "5"}]});
+    assert_has(&serde_json::from_str(&rest).unwrap(), &entries);
+    rig.must_commit(capture(8, held, None));
     assert_eq!(rig.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -205,7 +209,7 @@ fn removing_a_group_can_be_interrupted_and_repeated() {
     let load = patient(&mut rig);
     // At this rate, s0 takes minutes.
     let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
-    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
     let removing = rig.spawn("group remove g1 --rate 1KiB");
     rig.await_copying();
     rig.expect(0, "performance", "g1: s0 to g");
@@ -249,10 +253,10 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     rig.start_all();
     rig.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
     rig.expect(0, "shard cancel s0-s1", "cancelled");
-    rig.until("the event has ended", || rig.says(0, "events").contains("failed"));
+    rig.until("the event has ended", || rig.says(0, "cluster events").contains("failed"));
     assert_eq!(rig.owners(), founding);
     rig.expect(0, "shard move s0,s1 g3", "moved");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -273,7 +277,7 @@ fn a_file_and_balance_place_shards_and_a_full_group_takes_none() {
     assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 2]);
     rig.says(0, "shard balance");
     assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 1]);
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 /// Two groups of one node, with three shards of 100 accounts each.

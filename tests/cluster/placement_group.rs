@@ -5,7 +5,7 @@ use drachma_protocol::ids::NodeId;
 use crate::support::{Rig, configuration, text, until};
 
 /// The disk of the machine that runs the tests may be nearly full.
-const HEALTH: &str = "health --ignore disk_low";
+const HEALTH: &str = "cluster health --ignore disk_low";
 
 /// Two groups on n1 alone, and g0 on the other three nodes.
 fn apart(name: &str) -> Rig {
@@ -18,9 +18,9 @@ fn is_healthy(rig: &Rig) -> bool {
     rig.cli(&HEALTH.split(' ').collect::<Vec<_>>()).status.success()
 }
 
-/// The nodes of g0, as `member list` shows them.
+/// The nodes of g0, as `group member list` shows them.
 fn members(rig: &Rig) -> Vec<String> {
-    let list = rig.says(0, "member list");
+    let list = rig.says(0, "group member list");
     list.lines().filter_map(|line| Some(line.strip_prefix("g0 ")?.split_whitespace().next()?.to_owned())).collect()
 }
 
@@ -37,7 +37,7 @@ fn without_the_placement_group_requests_are_served_and_only_health_fails() {
     assert_eq!(members(&rig), ["n2", "n3", "n4"]);
     rig.expect(2, "group remove g0", "g0 is the placement group");
     rig.expect(2, "shard move s0 g0", "g0");
-    rig.expect(1, "health --may-stop n2,n3", "g0");
+    rig.expect(1, "cluster health --may-stop n2,n3", "g0");
 
     rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
     rig.assert_serves(1);

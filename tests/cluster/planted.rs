@@ -1,4 +1,4 @@
-//! `drachma audit` finds transfers that one replica has lost, duplicated or changed, and names them. It raises no false alarm.
+//! `drachma cluster audit` finds transfers that one replica has lost, duplicated or changed, and names them. It raises no false alarm.
 
 use std::future::poll_fn;
 use std::path::Path;
@@ -80,7 +80,7 @@ fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
     // With the next entry a replica records that these are chosen; otherwise its leader would correct them.
     let next = rig.block_on(rig.client.transfer(transfer(78, 3050, 3150, 1), None));
     assert_eq!(next.status, Status::Committed, "{next:?}");
-    let clean = rig.cli(&["audit"]);
+    let clean = rig.cli(&["cluster", "audit"]);
     assert_eq!(clean.status.code(), Some(0), "{}{}", text(&clean.stdout), text(&clean.stderr));
 
     let leader = rig.await_leader(GROUP, None);
@@ -90,9 +90,9 @@ fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
     assert_eq!(changed, 1, "the batch is in one entry");
     rig.start_node(victim);
 
-    let table = rig.cli(&["audit"]);
+    let table = rig.cli(&["cluster", "audit"]);
     assert_eq!(table.status.code(), Some(1), "{}{}", text(&table.stdout), text(&table.stderr));
-    let json = rig.cli(&["audit", "--output", "json"]);
+    let json = rig.cli(&["cluster", "audit", "--output", "json"]);
     assert_eq!(json.status.code(), Some(1));
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!((&report["verdict"], &report["replicas"]), (&"violated".into(), &9.into()), "{report}");

@@ -1,4 +1,4 @@
-//! `drachma recover` on real processes. `examples/recover.sh` covers several groups under load.
+//! `drachma backup recover` on real processes. `examples/recover.sh` covers several groups under load.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,12 +23,12 @@ fn summary(directory: &Path) -> serde_json::Value {
 fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     let mut rig = Rig::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
     let (kept, lost) = ("transfer 1 2 3 --id a1", "transfer 1 2 4 --id a2");
-    let (old_id, recover) = (rig.cluster.settings().cluster_id(), "recover --data data/n3 --into new");
+    let (old_id, recover) = (rig.cluster.settings().cluster_id(), "backup recover --data data/n3 --into new");
     let cursor = |rig: &Rig| ChangeCursor::before(old_id, rig.block_on(rig.client.cut(None, Some(PATIENCE))).unwrap());
     rig.says(0, kept);
     // A follower only learns with the next entry that this one is chosen.
     let early = cursor(&rig);
-    rig.says(0, "put greeting hello");
+    rig.says(0, "kv put greeting hello");
     rig.settled();
     rig.expect(2, &format!("{recover} --yes"), "stop all nodes");
     rig.cluster.stop(&NODES[2..]).unwrap();
@@ -43,13 +43,13 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     rig.expect(2, recover, "--yes");
     assert!(files() == before && !new.exists(), "a refusal changes nothing");
 
-    rig.says(0, "recover collect --data data new --yes");
+    rig.says(0, "backup recover collect --data data new --yes");
     assert!(files().into_iter().filter(|(path, _)| !path.ends_with("collected")).eq(before));
     for start in ["node --id n3", "up --detach"] {
         let words = Vec::from_iter(["--config", "data/cluster.toml"].into_iter().chain(start.split(' ')));
         rig.scratch.refused(&words, 2, &["must not start again", "docs/guides/recover.md"]);
     }
-    rig.expect(2, "recover merge new", "NOT COLLECTED: n1, n2");
+    rig.expect(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
     let whole = std::fs::read(new.join("n3.salvage")).unwrap();
     let (rest, length) = whole.split_last_chunk().unwrap();
     let head = rest.len() - u64::from_be_bytes(*length) as usize;
@@ -58,7 +58,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
         let mut bytes = whole.clone();
         places.step_by(32).for_each(|place| bytes[place] ^= 1);
         std::fs::write(new.join("n3.salvage"), bytes).unwrap();
-        rig.expect(1, "recover merge new --yes", "n3.salvage is ");
+        rig.expect(1, "backup recover merge new --yes", "n3.salvage is ");
     }
     assert!(!new.join("backup").exists());
 
@@ -71,7 +71,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     assert!(summary(&new)["resend_from_us"].is_u64());
     let done = content(&new);
     rig.expect(0, &format!("{recover} --yes"), "the result of the earlier run");
-    rig.expect(2, "recover merge new --yes", "an earlier merge");
+    rig.expect(2, "backup recover merge new --yes", "an earlier merge");
     rig.expect(2, &format!("{recover} --yes --suspense 1=5"), "other data or options");
     std::fs::rename(new.join("data"), new.join("moved")).unwrap();
     rig.says(0, &format!("{recover} --yes"));
@@ -81,8 +81,8 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     let old = rig.start_recovered(&new);
     assert!(rig.block_on(Client::connect(old.client_options(Some(Duration::from_millis(500))))).is_err());
     assert_eq!(rig.says(0, "balance 2"), "13\n");
-    rig.expect(0, "get greeting", "hello");
-    for line in [kept, lost, lost, "audit"] {
+    rig.expect(0, "kv get greeting", "hello");
+    for line in [kept, lost, lost, "cluster audit"] {
         rig.says(0, line);
     }
     assert_eq!(rig.says(0, "balance 2"), "17\n");
@@ -101,8 +101,12 @@ fn b18_a_recovery_keeps_everything_before_an_entry_that_panics() {
     rig.cluster.stop(&NODES[..1]).unwrap();
     let slot = poison(&rig);
 
-    rig.expect(0, "recover collect --data data/n1 out --yes", &format!("slot {slot} of g1 on n1 cannot be applied"));
-    rig.says(0, "recover merge out --backup earlier --yes");
+    rig.expect(
+        0,
+        "backup recover collect --data data/n1 out --yes",
+        &format!("slot {slot} of g1 on n1 cannot be applied"),
+    );
+    rig.says(0, "backup recover merge out --backup earlier --yes");
     let groups = &summary(&rig.scratch.0.join("out"))["groups"];
     assert!(groups[0]["stopped_at"] == slot.0 && groups[1]["state"] == "healthy", "{groups}");
     let changes = rig.says(0, "changes --backup out/backup --output json");
@@ -134,12 +138,12 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     let directory = data::directory(rig.cluster.data(), NODES[0]);
     until("the rows are in files", || std::fs::read_dir(directory.join("history")).unwrap().count() >= 3);
     // Enough for one snapshot, and not for a second.
-    (0..18).for_each(|_| _ = rig.says(0, &format!("put padding {}", "x".repeat(60_000))));
+    (0..18).for_each(|_| _ = rig.says(0, &format!("kv put padding {}", "x".repeat(60_000))));
     until("the log begins at a snapshot", || rig.replica(NODES[0], 1).start.0 > 0);
     pay(&rig, 81..91);
     // The hole also takes the entry that only the damaged record shows as chosen.
-    rig.says(0, "put marker before");
-    rig.says(0, "put marker amid-the-log");
+    rig.says(0, "kv put marker before");
+    rig.says(0, "kv put marker amid-the-log");
     pay(&rig, 91..96);
     // A retry, whose first outcome is in the files.
     pay(&rig, 5..6);
@@ -150,10 +154,10 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     let mut runs = 0;
     let mut collect = || {
         runs += 1;
-        (format!("out{runs}"), rig.says(0, &format!("recover collect --data data/n1 out{runs} --yes")))
+        (format!("out{runs}"), rig.says(0, &format!("backup recover collect --data data/n1 out{runs} --yes")))
     };
     let payments = |out: &str, options: &str| {
-        rig.says(0, &format!("recover merge {out}{options} --yes"));
+        rig.says(0, &format!("backup recover merge {out}{options} --yes"));
         let changes = rig.says(0, &format!("changes --backup {out}/backup --output json"));
         (1..=100u128).filter(|id| changes.contains(&format!("\"{:032x}\"", 1000 + id * 77 % 211))).count()
     };
@@ -175,7 +179,11 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     let [(out, said)] = &lost[..] else { panic!("one of {history:?} has the rows: {lost:?}") };
     assert!(history.len() >= 3 && said.contains("needs a damaged row"), "{said}");
     for options in ["", " --backup early"] {
-        rig.expect(2, &format!("recover merge {out}{options} --yes"), "rows of g1 are lost, and no backup has them");
+        rig.expect(
+            2,
+            &format!("backup recover merge {out}{options} --yes"),
+            "rows of g1 are lost, and no backup has them",
+        );
     }
     assert_eq!(payments(out, " --backup late"), 95, "everything before the retry");
     let report = summary(&rig.scratch.0.join(out));
@@ -183,7 +191,7 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
 
     // Without the dates of the index, the backup must reach the snapshot.
     history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
-    rig.expect(2, &format!("recover merge {} --backup late --yes", collect().0), "no backup has them");
+    rig.expect(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
     history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
 
     let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");

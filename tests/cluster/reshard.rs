@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use super::moves::page;
 use super::shell::{ended, objects, told};
 use crate::support::load::{Load, Plan, assert_no_errors, outcomes};
+use crate::support::raw::{capture, hold, with_code};
 use crate::support::{PATIENCE, Rig, text, transfer, until};
 
 const G1: GroupId = GroupId(1);
@@ -82,8 +83,7 @@ impl Before {
         transfer(10_003, 1, 2000, 3)
     }
 
-    /// Its id is hexadecimal on the command line.
-    fn held_by_command() -> Transfer {
+    fn second_hold() -> Transfer {
         transfer(0xa000, 1, 2000, 1)
     }
 
@@ -99,10 +99,10 @@ impl Before {
             rig.block_on(rig.client.pend(Pend { transfer: Before::held(), timeout: None }, None)).status,
             Status::Committed
         );
-        rig.says(0, "transfer 1 2000 1 --id a000 --pending");
+        rig.must_commit(hold(Before::second_hold()));
         let clients = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
         rig.expect(0, "balance 1 --session session", "9");
-        let listed = rig.says(0, "transfer list --account 1 --limit 2");
+        let listed = rig.says(0, "account statement ~1 --ledger 1 --limit 2");
         let printed = listed.split_once("--from ").unwrap().1.trim().to_owned();
         Before { token: session.token(), cursor: page(rig, &rig.client, None, 2).1, clients, printed }
     }
@@ -131,10 +131,13 @@ impl Before {
         assert_eq!(rig.columns("balance 1 --session session", &["balance", "available"]), "6 5");
         let retry = format!("transfer 1 2000 1 --id {:x}", Before::paid().id.0);
         assert_eq!(rig.columns(&retry, &["outcome", "replayed"]), "committed true");
-        let next = rig.columns(&format!("transfer list --account 1 --limit 1 --from {printed}"), &["group", "id"]);
-        assert_eq!(next, format!("g2 {:032x}", 3));
-        rig.says(0, "transfer post a000 1 2000 --id a001");
-        let posted = Transfer { id: TransferId(0xa001), ..Before::held_by_command() };
+        let entries = |options: &str| {
+            let said = rig.says(0, &format!("account statement ~1 --ledger 1 {options} --output json"));
+            serde_json::from_str::<serde_json::Value>(&said).unwrap()["data"].as_array().unwrap().clone()
+        };
+        assert_eq!(entries(&format!("--limit 1 --from {printed}")), entries("--limit 3")[2..]);
+        rig.must_commit(capture(0xa001, Before::second_hold(), None));
+        let posted = Transfer { id: TransferId(0xa001), ..Before::second_hold() };
         [Before::paid(), Transfer { id: post.id, ..Before::held() }, posted]
     }
 }
@@ -168,9 +171,9 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     sent.extend(before.check(&rig).map(|transfer| (transfer, Status::Committed)));
     rig.verify(&sent);
     assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 2700, g2 3300, g3 3000");
-    assert_eq!(rig.says(0, "account list --output json").lines().count(), 9000);
+    assert_eq!(rig.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
     let committed = sent.iter().filter(|(_, status)| *status == Status::Committed).count();
-    assert_eq!(rig.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
+    assert_eq!(rig.count_posted(with_code(1)), committed);
 }
 
 /// Three groups of one node, each with two shards of 100 accounts.
@@ -214,15 +217,15 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
     assert_eq!(rig.columns("reshard plan plan", &["moves", "sampled", "across_now"]), "0 540 0.0");
 
     rig.says(0, "account move 1,201,401 g3");
-    assert_eq!(rig.columns("transfer list --account 1 --limit 100", &["amount"]).split(", ").count(), 40);
+    assert_eq!(rig.posted_at(1).len(), 40);
     rig.expect(0, "transfer 1 201 5 --id 7 --level all", "committed");
-    rig.expect(0, "lookup 7 --at 1", "committed");
-    rig.expect(0, "lookup 7", "committed");
+    rig.expect(0, "txn show --id 7 --account 1", "committed");
+    rig.expect(0, "txn show --id 7", "committed");
     assert_eq!(rig.columns("balance 1 201", &["account", "balance"]), "1 9995, 201 10005");
     rig.expect(0, "db n3", "10005");
     assert!(!rig.says(0, "db n2").contains("10005"));
     rig.expect(0, "log n3", "Update, 201, 10005>");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
     rig.expect(0, "group add g4 n1 --dry-run", "drachma reshard plan");
 }
 
@@ -253,7 +256,7 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
     (1..10).for_each(|number| assert_eq!(pay(&rig, &payer, number), (Status::Committed, false)));
     others.iter().for_each(|node| rig.start_node(*node));
     assert_eq!(rig.columns("balance 1 201", &["account", "balance"]), "1 9990, 201 10010");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -266,8 +269,8 @@ fn p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_mov
         rig.write("plan", lines(1..=150, groups));
         let mut moving = rig.spawn("reshard apply plan --timeout 30s");
         until("the accounts have moved", || {
-            let audit = rig.spawn("audit --timeout 30s");
-            assert_eq!((count("account list"), count("transfer list --code 1 --limit 1000")), (600, 200));
+            let audit = rig.spawn("cluster audit --timeout 30s");
+            assert_eq!((count("account list --ledger 1"), rig.count_posted(with_code(1))), (600, 200));
             ended(&audit.wait_with_output().unwrap(), 0);
             moving.try_wait().unwrap().is_some()
         });
@@ -313,7 +316,7 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
     let said = rig.says(1, "reshard apply plan");
     assert!(said.contains("g2 has no room for it") && said.contains("1 account moved, 100 skipped"), "{said}");
     assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 197, g2 201, g3 202");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -343,12 +346,12 @@ fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
     rig.expect(0, "reshard cancel", "cancelled");
     let (out, _) = ended(&resumed.wait_with_output().unwrap(), 1);
     assert!(out.contains("not_moved  cancelled by an operator"), "{out}");
-    assert_eq!(rig.columns("events", &["kind", "state"]), "reshard failed");
+    assert_eq!(rig.columns("cluster events", &["kind", "state"]), "reshard failed");
 
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.expect(3, "reshard apply plan", "g2 has no leader");
     rig.start_all();
     rig.expect(0, "reshard apply plan", "1 account moved");
     assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 199, g2 201, g3 200");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
 }

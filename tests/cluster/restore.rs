@@ -16,15 +16,15 @@ const PAYMENTS: [(i32, &str); 8] = [
     (0, "transfer 1 1001 3 --id a1"),
     (0, "transfer 2 3 4 --id a2"),
     (1, "transfer 4 1002 99 --id a3"),
-    (0, "transfer bank alice 50.00 --ledger EUR --name top-up"),
-    (1, "transfer alice bank 99.00 --ledger EUR --name too-much"),
-    (0, "transfer alice bank 5.00 --ledger EUR --pending --name auth"),
-    (1, "transfer alice bank 1.00 --ledger EUR --name cancelled"),
-    (0, "put greeting hello --id a4"),
+    (0, "pay bank alice 50.00 --ledger EUR --name top-up"),
+    (1, "pay alice bank 99.00 --ledger EUR --name too-much"),
+    (0, "pay alice bank 5.00 --ledger EUR --hold forever --name auth"),
+    (1, "pay alice bank 1.00 --ledger EUR --name cancelled"),
+    (0, "kv put greeting hello --id a4"),
 ];
 
 const READS: [&str; 6] =
-    ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "get greeting"];
+    ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "kv get greeting"];
 
 /// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
 fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
@@ -62,7 +62,7 @@ fn every_option_finds_its_cut(old: &Rig, url: &str) {
         (format!("--cursor {before}"), 1),
         (format!("--cursor {after}"), 0),
     ] {
-        let said = old.says(0, &format!("restore {url} {options} --prepare cut.toml --output json"));
+        let said = old.says(0, &format!("backup restore {url} {options} --prepare cut.toml --output json"));
         let report = super::shell::objects(said.lines().next().unwrap()).remove(0);
         assert_eq!(
             report["transactions"].to_string().trim_matches('"'),
@@ -77,7 +77,7 @@ fn every_option_finds_its_cut(old: &Rig, url: &str) {
         (format!("--cursor {beyond}"), "ends before this cursor"),
         (format!("--cursor {:032x}-{:016x}", 1, 1), "another cluster"),
     ] {
-        old.expect(2, &format!("restore {url} {options} --prepare cut.toml"), part);
+        old.expect(2, &format!("backup restore {url} {options} --prepare cut.toml"), part);
     }
 }
 
@@ -92,21 +92,21 @@ fn b15_b16_three_groups_are_restored_into_two() {
     ] {
         old.says(0, line);
     }
-    old.cli(&["lookup", "--name", "cancelled", "--cancel", "--timeout", "30s"]);
+    old.says(0, "txn cancel cancelled");
     PAYMENTS.iter().for_each(|(status, line)| drop(old.says(*status, line)));
     let before = READS.map(|line| old.says(0, line));
-    let late = "transfer alice bank 7.00 --ledger EUR --name late";
+    let late = "pay alice bank 7.00 --ledger EUR --name late";
     old.says(0, late);
     let path = |name: &str| old.scratch.0.join(name).display().to_string();
     let (url, shape, prepared) = (path("backup"), path("two.toml"), path("new.toml"));
     old.says(0, &format!("backup {url}"));
 
-    old.expect(2, &format!("restore {url}"), "not created for a restore");
-    old.expect(2, &format!("restore {url} --at 2001-01-01"), "no change before this date");
-    old.expect(2, &format!("restore {url} --before never"), "no transaction `never`");
+    old.expect(2, &format!("backup restore {url}"), "not created for a restore");
+    old.expect(2, &format!("backup restore {url} --at 2001-01-01"), "no change before this date");
+    old.expect(2, &format!("backup restore {url} --before never"), "no transaction `never`");
     every_option_finds_its_cut(&old, &url);
     std::fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
-    let words = ["--config", &shape, "restore", &url, "--before", "late", "--prepare", &prepared];
+    let words = ["--config", &shape, "backup", "restore", &url, "--before", "late", "--prepare", &prepared];
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
@@ -115,28 +115,36 @@ fn b15_b16_three_groups_are_restored_into_two() {
     let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
     assert_eq!(ancestor, old.cluster.settings().cluster_id());
     assert_ne!(ancestor, new.cluster.settings().cluster_id());
-    for line in
-        ["audit", "changes", "balance 1", "transfer 1 2 1", "account list", "get a", "backup none", "upgrade finish"]
-    {
+    for line in [
+        "cluster audit",
+        "changes",
+        "balance 1",
+        "transfer 1 2 1",
+        "account list --ledger 1",
+        "kv get a",
+        "backup none",
+        "cluster upgrade finish",
+    ] {
         new.expect(3, line, "restore of this cluster is unfinished");
     }
     let data = new.cluster.data().display().to_string();
-    let output =
-        crate::support::command(&old.scratch.0, &["--config", &shape, "--data", &data, "audit"]).output().unwrap();
+    let output = crate::support::command(&old.scratch.0, &["--config", &shape, "--data", &data, "cluster", "audit"])
+        .output()
+        .unwrap();
     assert!(crate::support::text(&output.stderr).contains("has a restored cluster"), "{output:?}");
     interrupted(&mut new, &url, cut);
-    new.expect(3, "audit", "restore of this cluster is unfinished");
-    new.says(0, &format!("restore {url}"));
-    new.expect(2, &format!("restore {url}"), "already restored");
+    new.expect(3, "cluster audit", "restore of this cluster is unfinished");
+    new.says(0, &format!("backup restore {url}"));
+    new.expect(2, &format!("backup restore {url}"), "already restored");
 
     PAYMENTS.iter().for_each(|(status, line)| drop(new.says(*status, line)));
     new.expect(1, PAYMENTS[6].1, "cancelled");
     assert_eq!(READS.map(|line| new.says(0, line)), before, "nothing is lost, and no retry pays again");
-    for line in [late, late, "transfer release auth"] {
+    for line in [late, late, "txn release auth --name auth-end"] {
         new.says(0, line);
     }
     new.expect(0, "balance alice --ledger EUR", "43.00");
-    new.says(0, "audit");
+    new.says(0, "cluster audit");
 
     let open = |at| new.block_on(new.client.changes(ChangeCursor::before(ancestor, at), ChangeFilter::ALL, None));
     assert!(open(cut).is_ok());
@@ -165,7 +173,7 @@ fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut(
     old.expect(2, &format!("backup verify {url}"), "use a newer release");
     let shape = old.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
     let prepare = |status: i32, cut: &[&str]| {
-        let words = ["--config", shape.as_str(), "restore", url.as_str(), "--prepare", prepared.as_str()];
+        let words = ["--config", shape.as_str(), "backup", "restore", url.as_str(), "--prepare", prepared.as_str()];
         let output = old.scratch.run(&[&words[..], cut].concat());
         assert_eq!(output.status.code(), Some(status), "{output:?}");
         crate::support::text(&output.stderr)
@@ -176,7 +184,7 @@ fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut(
     assert!(prepare(0, &["--cursor", cursor]).contains("reads the backup only up to"));
 
     let new = Rig::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
-    new.expect(0, &format!("restore {url}"), "reads the backup only up to");
+    new.expect(0, &format!("backup restore {url}"), "reads the backup only up to");
     new.says(6, "transfer 1 2 1 --id a1");
     new.says(0, "transfer 1 2 1 --id a2");
 }

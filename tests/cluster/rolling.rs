@@ -1,4 +1,4 @@
-//! `drachma rolling-restart` under load, on the nodes of `drachma up` and with an operator's command.
+//! `drachma cluster rolling-restart` under load, on the nodes of `drachma up` and with an operator's command.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -46,7 +46,7 @@ impl Up {
     /// The nodes that a successful run lists.
     #[track_caller]
     fn restart(&self, words: &[&str]) -> Vec<String> {
-        let (rows, _) = self.run(0, &[&["rolling-restart"][..], words].concat());
+        let (rows, _) = self.run(0, &[&["cluster", "rolling-restart"][..], words].concat());
         rows.iter().map(|row| row["node"].as_str().unwrap().to_owned()).collect()
     }
 
@@ -54,7 +54,7 @@ impl Up {
     #[track_caller]
     fn refused(&self, status: i32, words: &[&str], part: &str, changed: &[u16]) {
         let before = self.pids();
-        let (_, said) = self.run(status, &[&["rolling-restart"][..], words].concat());
+        let (_, said) = self.run(status, &[&["cluster", "rolling-restart"][..], words].concat());
         assert!(said.contains(part), "{words:?}: no `{part}` in: {said}");
         assert_eq!(self.changed(&before), changed, "{words:?}: {said}");
     }
@@ -99,7 +99,7 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
     assert_eq!(up.restart(&["--dry-run"]), ["n1", "n2", "n3", "n4"]);
     assert!(up.changed(&before).is_empty());
 
-    let (rows, _) = up.run(0, &["rolling-restart"]);
+    let (rows, _) = up.run(0, &["cluster", "rolling-restart"]);
     assert_eq!(up.changed(&before), [1, 2, 3, 4]);
     assert!(rows.iter().any(|row| row["transferred"].is_array()), "{rows:?}");
 
@@ -121,7 +121,7 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
 
     load.wait_committed(50);
     assert_no_errors(&load.stop());
-    up.run(0, &["audit"]);
+    up.run(0, &["cluster", "audit"]);
 }
 
 #[test]
@@ -139,13 +139,13 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
     let up = Up::start("rolling-old", 1, &[&[1], &[1]]);
     let new = up.script("new", &format!("DRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\""));
     up.restart(&["--allow-downtime", "--binary", &new]);
-    up.run(0, &["upgrade", "finish"]);
+    up.run(0, &["cluster", "upgrade", "finish"]);
     up.refused(2, &["--allow-downtime"], "this program is too old", &[]);
 
     up.run(0, &["up", "--join", "n2"]);
     for change in [
-        "member replace n1 n2",
-        "member add g1 n2 --read-only",
+        "group member replace n1 n2",
+        "group member add g1 n2 --read-only",
         "group add g9 n2",
         "group relocate g1 n2",
         "node drain n1 --to n2",
@@ -169,13 +169,13 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
 fn a_node_is_found_by_its_lock_if_no_pid_file_names_it() {
     let up = Up::start("rolling-lock", 3, &[&[1, 2, 3], &[1, 2, 3]]);
     up.scratch.file("data/n2.pid", "1\n");
-    up.run(0, &["stop", "n2"]);
+    up.run(0, &["node", "stop", "n2"]);
 
     let mut node = command(&up.scratch.0, &["node", "--id", "n2"]);
     let mut by_hand = Running(node.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut lines = BufReader::new(by_hand.0.stdout.as_mut().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("ready n2")), "the previous process still runs");
-    let (_, said) = up.run(2, &["member", "replace-disk", "n2", "--discard"]);
+    let (_, said) = up.run(2, &["group", "member", "replace-disk", "n2", "--discard"]);
     assert!(said.contains("n2 is running"), "{said}");
     assert!(!up.scratch.0.join("data/n2.discarded-1").exists());
 }

@@ -65,8 +65,8 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
     let file = scratch.file("node.csv", "1,F(n12),\n");
     assert_refused(&["--embedded", &file], &format!("{file}:1:3: expected a node of the configuration"));
     assert_refused(&["--embedded", &scratch.path("absent.csv")], "absent.csv: No such file");
-    let file = scratch.file("twice.csv", "1,\"VOID(1, 1, 2) + VOID(1, 1, 2)\",\n");
-    let said = format!("{file}:1:4: `VOID(1, 1, 2) + VOID(1, 1, 2)`: expected each pending transfer once");
+    let file = scratch.file("chain.csv", "1,\"VOID(1, 1, 2) + VOID(1, 1, 2)\",\n");
+    let said = format!("{file}:1:4: expected no chains in a scenario");
     assert_refused(&["--embedded", &file], &said);
     let file = scratch.file("columns.csv", "from,to,note,amount\n1,2,3,4\n");
     assert_refused(&["--embedded", &file], &format!("{file}:1:9: expected a column of payments"));
@@ -277,48 +277,13 @@ fn an_interrupted_run_prints_its_summary_and_stops_its_nodes() {
 }
 
 #[test]
-fn pending_transfers_and_chains_are_rows_like_others() {
-    let output = run(&["--embedded", "--deadline", "20s", &sample("phases.csv")]);
-    assert_exit(&output, 0);
-    let lines = lines(&output);
-    let rows: Vec<&Value> =
-        lines.iter().filter(|line| line["outcome"].is_string() && line["row"].is_string()).collect();
-    let told: Vec<(&str, &str, &str)> = rows
-        .iter()
-        .map(|row| {
-            let word = |name: &str| row[name].as_str().unwrap_or("");
-            (word("kind"), word("outcome"), word("reason"))
-        })
-        .collect();
-    let expected = [
-        ("pend", "committed", ""),
-        ("post", "committed", ""),
-        ("void", "rejected", "pending_already_posted"),
-        ("balance", "ok", ""),
-        ("chain", "committed", ""),
-        ("chain", "rejected", "exceeds_credits"),
-        ("balance", "ok", ""),
-        ("pend", "committed", ""),
-        ("chain", "committed", ""),
-        ("balance", "ok", ""),
-    ];
-    assert_eq!(told, expected);
-    let values: Vec<&Value> = rows.iter().map(|row| &row["value"]).filter(|value| !value.is_null()).collect();
-    assert_eq!(values, ["13", "10", "9"]);
-    assert_eq!(rows[4]["groups"], serde_json::json!([1, 2, 3]));
-    let audit = &lines.last().expect("a summary")["audit"];
-    assert_eq!((&audit["verdict"], &audit["acknowledged"]), (&"clean".into(), &5.into()), "{audit}");
-}
-
-#[test]
-fn pending_transfers_and_chains_have_levels() {
-    let scratch = Scratch::new("phases");
-    let rows = "1,\"PEND(1, 1, 2, 1, 30s, all)\",\n,\"VOID(1, 1, 2, session)\",\n\
-        ,\"(1, 2, 1) + (2, 3001, 1, any)\",\n,\"(1, 2, 1) + (2, 3, 1, any)\",\n";
+fn transfers_have_levels() {
+    let scratch = Scratch::new("levels");
+    let rows = "(1, 2, 1, all)\n(1, 2, 1, session)\n(2, 3001, 1, any)\n(2, 3, 1, any)\n";
     let output = run(&["--embedded", "--deadline", "20s", &scratch.file("levels.csv", rows)]);
     assert_exit(&output, 0);
     let lines = lines(&output);
-    let rows = of_kind(&lines, &["pend", "void", "chain"]);
+    let rows = of_kind(&lines, &["transfer"]);
     let outcomes: Vec<&str> = rows.iter().map(|row| row["outcome"].as_str().unwrap_or("")).collect();
     assert_eq!(outcomes, ["committed", "committed", "rejected", "accepted"]);
     assert_eq!((&rows[0]["level_met"], &rows[2]["reason"]), (&true.into(), &"several_groups".into()));
@@ -360,11 +325,11 @@ fn step(rows: &str, options: &[&str], commands: &str) -> Output {
 
 #[test]
 fn the_shell_of_a_run_controls_its_nodes_and_bench_avoids_its_accounts() {
-    let commands = "fail n1,n2\nbench\nstart g1\ndown\n# no next\ntxn\ntransfer 1 2 3\n\ncommit\ndb\n";
+    let commands = "node fail n1,n2\nbench\nnode start g1\ndown\n# no next\ntransfer 1 2 3\ndb\n";
     let output = step("1,(1),\n2,(2),\n,(9000),\n", &[], commands);
     assert_exit(&output, 0);
     let lines = lines(&output);
-    assert_eq!(statuses(&lines), [0, 0, 0, 2, 0, 0, 0, 0, 0, 0], "{}", stderr(&output));
+    assert_eq!(statuses(&lines), [0, 0, 0, 2, 0, 0, 0], "{}", stderr(&output));
     assert!(stderr(&output).contains("g1 is left out"), "{}", stderr(&output));
     assert_eq!(of_kind(&lines, &["transfer across groups"])[0]["count"], 80);
     let changed: Vec<&Value> = of_kind(&lines, &["balances"]).iter().map(|line| &line["account"]).collect();
@@ -391,8 +356,10 @@ fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
     let scratch = Scratch::new("outage");
     let file = scratch.file("pay.csv", "1,2,1\n1001,1002,1\n");
     rig.cluster.kill(NodeId(2)).unwrap();
+    // Under a new run id it starts even if its manifest belongs to the stopped group.
+    rig.expect(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
     rig.expect(3, &format!("run {file} --run-id january --deadline 2s"), "repeat the run with --run-id january");
-    rig.says(3, "ping");
+    rig.says(3, "node ping");
     rig.start_node(NodeId(2));
     rig.expect(0, &format!("run {file} --run-id january --deadline 60s"), "2 committed");
     rig.expect(2, &format!("run {file} --history {file}"), "would overwrite");

@@ -21,7 +21,7 @@ storage = { segment_bytes = 1048576, scrub_every = "1s" }
 chaos = { allowed = true, small_tables = true }
 "#;
 /// The disk of the machine that runs the tests may be nearly full.
-const HEALTH: &str = "health --ignore disk_low";
+const HEALTH: &str = "cluster health --ignore disk_low";
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn directory(rig: &Rig, node: NodeId) -> PathBuf {
@@ -109,21 +109,23 @@ fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced
     pay(&rig, true);
 
     rig.await_output(HEALTH, |said| has_line(said, &["disk_failing", "n1"]));
-    rig.says(0, "placement set report_every=200ms up_for=0s");
+    rig.says(0, "cluster placement set report_every=200ms up_for=0s");
     rig.await_output("status", |said| said.contains("n1 has a failing disk and is not replaced: there is no spare"));
     rig.says(0, "node mark n4 --spare");
-    rig.await_output("events", |said| has_line(said, &["replace", "done", "n1 has a failing disk", "spare n4"]));
+    rig.await_output("cluster events", |said| {
+        has_line(said, &["replace", "done", "n1 has a failing disk", "spare n4"])
+    });
     pay(&rig, true);
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
     assert_eq!(NODES.map(|node| rig.pid(node)), processes, "no process has ended");
 
     // The check of a stopped node.
-    let check = format!("disk check {}", directory(&rig, NODES[1]).display());
+    let check = format!("node disk check {}", directory(&rig, NODES[1]).display());
     rig.expect(2, &check, "a running node checks its files itself");
-    rig.expect(2, &format!("disk check {}", rig.cluster.data().display()), "not a data directory");
+    rig.expect(2, &format!("node disk check {}", rig.cluster.data().display()), "not a data directory");
     rig.cluster.kill_all(&rig.nodes()).unwrap();
     for node in rig.nodes() {
-        rig.expect(0, &format!("disk check {}", directory(&rig, node).display()), "no damage in");
+        rig.expect(0, &format!("node disk check {}", directory(&rig, node).display()), "no damage in");
     }
     let members = [NODES[1], NODES[2], NodeId(4)];
     let (rows, twin) = (history(&rig, members[0]), directory(&rig, members[0]).join("twins/map"));

@@ -53,11 +53,10 @@ fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
     lines_and_options(&rig, &home);
     errors(&rig, &home);
     errors_as_json(&rig, &home);
-    blocks(&rig, &home);
     values_over_several_lines(&rig, &home);
     sessions(&rig, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
-    ended(&told(&rig, &home, &[], b"audit\n"), 0);
+    ended(&told(&rig, &home, &[], b"cluster audit\n"), 0);
 }
 
 fn bench_and_reshard_change_nothing(rig: &Rig, home: &Scratch) {
@@ -67,7 +66,7 @@ fn bench_and_reshard_change_nothing(rig: &Rig, home: &Scratch) {
 }
 
 fn lines_and_options(rig: &Rig, home: &Scratch) {
-    let lines = b"# a comment, and a blank line\n\nput s/1 'a b' --id a1\nget s/1\n  get s/1 --output table\n\
+    let lines = b"# a comment, and a blank line\n\nkv put s/1 'a b' --id a1\nkv get s/1\n  get s/1 --output table\n\
         transfer 1 3001 2\nversion\nexit\nfrobnicate\n";
     let (out, err) = ended(&told(rig, home, &["--output", "json"], lines), 0);
     // Each line ends with a report.
@@ -87,73 +86,66 @@ fn errors(rig: &Rig, home: &Scratch) {
     // Wrong words, a rejection, a missing key: each has its status and line number, and nothing after it is executed.
     for (line, status, part) in [
         ("frobnicate", 2, "line 2: error: unrecognized subcommand 'frobnicate'"),
-        ("put 'a", 2, "line 2: error: missing closing quote '"),
-        ("put a", 2, "line 2: error: the following required arguments"),
+        ("kv put 'a", 2, "line 2: error: missing closing quote '"),
+        ("kv put a", 2, "line 2: error: the following required arguments"),
         ("shell", 2, "line 2: error: this is already a shell"),
         ("transfer 1 3001 1000000", 1, "line 2: error: ended with exit status 1"),
-        ("get no/such/key", 1, "line 2: error: key no/such/key does not exist"),
-        ("txn missing.txn", 2, "line 2: error: missing.txn: No such file"),
-        ("config check --config missing.toml", 2, "line 2: error: ended with exit status 2"),
+        ("kv get no/such/key", 1, "line 2: error: key no/such/key does not exist"),
+        ("txn run missing.csv", 2, "line 2: error: missing.csv: No such file"),
+        ("cluster config check --config missing.toml", 2, "line 2: error: ended with exit status 2"),
         ("balance 1 --endpoints 127.0.0.1:1 --timeout 300ms", 3, "line 2: error: "),
     ] {
-        let lines = format!("put e/1 before\n{line}\nput e/2 after\n");
+        let lines = format!("kv put e/1 before\n{line}\nkv put e/2 after\n");
         let (out, err) = ended(&told(rig, home, &[], lines.as_bytes()), status);
         assert!(err.contains(part) && !out.contains("e/2"), "{line}: {out}{err}");
-        ended(&told(rig, home, &[], b"get e/2\n"), 1);
+        ended(&told(rig, home, &[], b"kv get e/2\n"), 1);
     }
-    let lines = b"get no/such/key\nfrobnicate\n\xff\nput e/3 after\nget e/3\n";
+    let lines = b"kv get no/such/key\nfrobnicate\n\xff\nkv put e/3 after\nkv get e/3\n";
     let (out, err) = ended(&told(rig, home, &["--keep-going"], lines), 1);
     assert!(out.ends_with("after\n"), "{out}");
     for part in ["line 1: error: key ", "line 2: error: unrec", "line 3: error: the line is not UTF-8"] {
         assert!(err.contains(part), "{err}");
     }
-    let long = [b"put e/4 ", "x".repeat(1 << 20).as_bytes(), b"\nget e/3\n"].concat();
+    let long = [b"kv put e/4 ", "x".repeat(1 << 20).as_bytes(), b"\nkv get e/3\n"].concat();
     let (out, err) = ended(&told(rig, home, &["--keep-going"], &long), 2);
     assert!(err.contains("line 1: error: the line has more than 1048576 bytes") && out == "after\n", "{out}{err}");
 }
 
-/// No inner line of a value runs as a command, or ends a transaction.
+/// No inner line of a value runs as a command.
 fn values_over_several_lines(rig: &Rig, home: &Scratch) {
     for (lines, value) in [
-        ("put v/1 \"a\nput v/0 ran\nb\"", "a\nput v/0 ran\nb"),
-        ("put v/1 'a\n\n# \"\nput v/0 ran\n'", "a\n\n# \"\nput v/0 ran\n"),
-        ("put v/1 $'a\\'\nput v/0 ran\n'", "a'\nput v/0 ran\n"),
-        ("put \\\nv/1 joined", "joined"),
-        ("txn\nput v/1 \"a\nabort\nput v/0 ran\n\"\ncommit", "a\nabort\nput v/0 ran\n"),
-        (
-            "txn\n[[operations]] # it's\n[operations.put]\nkey = 'v/1'\nvalue = '''b\nabort\nput v/0 ran\n'''\ncommit",
-            "b\nabort\nput v/0 ran\n",
-        ),
+        ("kv put v/1 \"a\nkv put v/0 ran\nb\"", "a\nkv put v/0 ran\nb"),
+        ("kv put v/1 'a\n\n# \"\nkv put v/0 ran\n'", "a\n\n# \"\nkv put v/0 ran\n"),
+        ("kv put \\\nv/1 joined", "joined"),
     ] {
-        let (out, _) = ended(&told(rig, home, &["--keep-going"], format!("{lines}\nget v/1\n").as_bytes()), 0);
+        let (out, _) = ended(&told(rig, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()), 0);
         assert!(out.ends_with(&format!("\n{value}\n")), "{lines}: {out}");
     }
-    let long = format!("put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
+    let long = format!("kv put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
     let (_, err) = ended(&told(rig, home, &["--keep-going"], long.as_bytes()), 2);
     assert!(err.contains("line 1: error: the line has more") && err.contains("line 6: error: unrec"), "{err}");
-    for lines in [&b"put v/1 \"a\nput v/0 ran\n"[..], b"put v/1 \"a\n\xff\nput v/0 ran\n\"\n"] {
+    for lines in [&b"kv put v/1 \"a\nkv put v/0 ran\n"[..], b"kv put v/1 \"a\n\xff\nkv put v/0 ran\n\"\n"] {
         ended(&told(rig, home, &["--keep-going"], lines), 2);
     }
-    ended(&told(rig, home, &[], b"get v/0\n"), 1);
+    ended(&told(rig, home, &[], b"kv get v/0\n"), 1);
 }
 
 /// Errors as JSON: the line, the problem, and what to do.
 fn errors_as_json(rig: &Rig, home: &Scratch) {
     let lines =
-        b"get no/such/key\nbalance x\nput $'\\377'\nbalance 9001\nconfig check --config none.toml\ntransfer 1 2 999\n\
-        txn\nput a\ncommit\nget a --endpoints 127.0.0.1:1 --timeout 300ms\n";
+        b"kv get no/such/key\nbalance x\nkv put $'\\377'\nbalance 9001\ncluster config check --config none.toml\ntransfer 1 2 999\n\
+        kv put a\nkv get a --endpoints 127.0.0.1:1 --timeout 300ms\n";
     let (out, err) = ended(&told(rig, home, &["--keep-going", "--output", "json"], lines), 1);
     let errors = objects(&err);
     for (line, status, part) in [
         (1, 1, "key no/such/key does not exist"),
         (2, 2, "invalid value 'x'"),
-        (3, 2, "is not UTF-8"),
+        (3, 2, "is not supported"),
         (4, 1, "account 9001 does not exist"),
         (5, 2, "ended with exit status 2"),
         (6, 1, "ended with exit status 1"),
-        (8, 2, "the following required arguments"),
-        (9, 2, "error in its line 8: `put a`"),
-        (10, 3, "no node responded"),
+        (7, 2, "the following required arguments"),
+        (8, 3, "no node responded"),
     ] {
         let found = errors.iter().find(|error| error["line"] == line).unwrap_or_else(|| panic!("{line}: {err}"));
         assert_eq!(found["exit_status"], status, "{found}");
@@ -163,47 +155,15 @@ fn errors_as_json(rig: &Rig, home: &Scratch) {
     }
 }
 
-fn blocks(rig: &Rig, home: &Scratch) {
-    let lines = b"txn --id b1\nabsent b/1\nput b/1 one\nadd n/1 5\ntransfer 2 6001 1\ncommit\nget b/1\n\
-        txn\nput b/1 two\nabort\nget b/1\n\
-        txn\n[[operations]]\nappend = { key = \"b/1\", value = \"+\" }\n[[operations]]\nget = \"n/1\"\nend\n";
-    let (out, _) = ended(&told(rig, home, &["--output", "json"], lines), 0);
-    let mut rows = objects(&out);
-    rows.retain(|row| row["exit_status"].is_null());
-    assert_eq!((&rows[0]["id"], &rows[0]["outcome"]), (&format!("{:032x}", 0xb1).into(), &"committed".into()), "{out}");
-    let values: Vec<&Value> = rows.iter().filter(|row| row["key"] == "b/1").map(|row| &row["value"]).collect();
-    assert!(values.starts_with(&[&"one".into(), &"one".into()]), "a block that was dropped has done nothing: {out}");
-    ended(&told(rig, home, &[], b"get b/1\n"), 0);
-    // Again under its id, and under a different one.
-    let again = b"txn --id b1\nabsent b/1\nput b/1 one\nadd n/1 5\ntransfer 2 6001 1\nend\n";
-    let again = objects(&ended(&told(rig, home, &["--output", "json"], again), 0).0);
-    assert!(again.iter().any(|row| row["replayed"] == true), "{again:?}");
-    let other = b"txn\nabsent b/1\nput b/1 three\nend\n";
-    assert!(ended(&told(rig, home, &[], other), 1).1.contains("line 4: error: ended with exit status 1"));
-    // An invalid or incomplete transaction is never executed in part.
-    for (lines, part) in [
-        ("txn\nput b/2 x\nput b/2\ncommit\nget b/1\n", "line 3: error: the following required"),
-        ("txn\n[[operations]]\nput = { key = \"b/2\" }\ncommit\n", "line 3: error: missing field `value`"),
-        ("get b/1\ntxn\nput b/2 x\n", "line 2: error: the transaction that starts here has no `commit`"),
-        ("txn\nend\n", "line 2: error: expected a condition or an operation"),
-    ] {
-        for options in [&[][..], &["--keep-going"]] {
-            let (_, err) = ended(&told(rig, home, options, lines.as_bytes()), 2);
-            assert!(err.contains(part), "{lines}: {err}");
-            ended(&told(rig, home, &[], b"get b/2\n"), 1);
-        }
-    }
-}
-
 /// A session token for all commands, kept for the next session.
 fn sessions(rig: &Rig, home: &Scratch) {
     let file = home.0.join("token");
     let token = || std::fs::read_to_string(&file).unwrap();
-    ended(&told(rig, home, &["--session", "token"], b"put t/1 x\nget t/1\n"), 0);
+    ended(&told(rig, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
     let first = token();
-    ended(&told(rig, home, &["--session", "token"], b"txn\nput t/1 y\nend\nget t/1\n"), 0);
+    ended(&told(rig, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
     assert_ne!(token(), first, "the session continues");
-    let (out, err) = ended(&told(rig, home, &["--level", "any"], b"get t/1 --level quorum\nget t/1\n"), 0);
+    let (out, err) = ended(&told(rig, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
     assert!(out.starts_with("y\n") && err.contains(" old") || err.contains("unknown"), "{out}{err}");
 }
 
@@ -222,13 +182,13 @@ fn a_session_outlives_its_nodes() {
             told.push(char::from(byte[0]));
         }
     };
-    answer("put o/1 before\n", "committed");
+    answer("kv put o/1 before\n", "committed");
     for node in rig.nodes() {
         rig.cluster.kill(node).unwrap();
     }
     rig.start_all();
-    answer("get o/1\n", "before\n");
-    answer("put o/1 after\n", "committed");
+    answer("kv get o/1\n", "before\n");
+    answer("kv put o/1 after\n", "committed");
     drop(keys);
     assert_eq!(child.wait().unwrap().code(), Some(0));
     rig.verify(&[]);
@@ -317,32 +277,22 @@ fn a_person_edits_lines_drops_them_and_finds_them_again() {
         hand.sees("drachma> ");
         if visit == 1 {
             // A cancelled line, a completed one, and a wrong one, after which the session continues.
-            hand.types("put h/1 dropped\u{3}");
+            hand.types("kv put h/1 dropped\u{3}");
             hand.sees("drachma> ");
             hand.types("vers\t\r");
             hand.sees("format levels");
             hand.types("frobnicate\r");
             hand.sees("unrecognized subcommand");
             hand.sees("drachma> ");
-            // After a typing error in a transaction, the rest of it is not executed.
-            for line in ["txn\r", "put h/3 x\r", "ptu h/4 x\r"] {
-                hand.types(line);
-                hand.sees("txn> ");
-            }
-            hand.types("commit\r");
-            hand.sees(": `ptu h/4 x`");
-            hand.types("get h/3\r");
-            hand.sees("key h/3 does not exist");
-            hand.sees("drachma> ");
-            hand.types("get h/1\r");
+            hand.types("kv get h/1\r");
             hand.sees("key h/1 does not exist");
-            hand.types("put h/2 typed\r");
+            hand.types("kv put h/2 typed\r");
             hand.sees("committed");
         } else {
             // The line before the last one of the previous session.
             hand.types("\u{1b}[A\u{1b}[A\r");
             hand.sees("key h/1 does not exist");
-            hand.types("get h/2\r");
+            hand.types("kv get h/2\r");
             hand.sees("typed\r\n");
         }
         hand.sees("drachma> ");

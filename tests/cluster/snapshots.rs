@@ -232,7 +232,7 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     let nodes = rig.members(G1);
     rig.says(0, "transfer 1 2 3 --id a1");
     // The leader waits longest for its snapshot.
-    (0..30).for_each(|_| _ = rig.says(0, &format!("put padding {}", "x".repeat(60_000))));
+    (0..30).for_each(|_| _ = rig.says(0, &format!("kv put padding {}", "x".repeat(60_000))));
     until("all logs begin at a snapshot", || nodes.iter().all(|node| rig.replica(*node, 1).start.0 > 0));
     rig.cluster.stop(&nodes).unwrap();
     let mut small = Vec::new();
@@ -256,7 +256,7 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     rig.start_all();
     rig.says(0, "transfer 1 2 3 --id a1");
     assert_eq!(rig.says(0, "balance 2"), "13\n");
-    rig.expect(0, "audit", "clean");
+    rig.expect(0, "cluster audit", "clean");
     for node in &nodes {
         until("a new snapshot replaces the damaged one", || rig.replica(*node, 1).damage.repaired == 1);
     }
@@ -269,7 +269,7 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
         [twin_of(&path), path].iter().for_each(|path| std::fs::write(path, "lost").unwrap());
     }
     nodes.iter().for_each(|node| rig.cluster.start(*node).unwrap());
-    rig.await_output("health", |said| has_line(said, &["data_lost", "g1", "the snapshot"]));
+    rig.await_output("cluster health", |said| has_line(said, &["data_lost", "g1", "the snapshot"]));
 }
 
 #[test]

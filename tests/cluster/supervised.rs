@@ -38,7 +38,7 @@ impl Site {
         }
         site.scratch.file("cluster.toml", &site.fill(&config));
         if more.contains(TLS) {
-            site.run("cert create");
+            site.run("access cert create");
         }
         nodes.iter().for_each(|node| drop(site.run(&format!("node --id n{node} --format --timeout 10ms"))));
         fs::create_dir(site.scratch.0.join("elsewhere")).unwrap();
@@ -148,16 +148,16 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
         (output.status.code(), text(&output.stderr))
     };
     let levels = || {
-        let rows = site.run("upgrade status --output json --timeout 30s");
+        let rows = site.run("cluster upgrade status --output json --timeout 30s");
         let rows = rows.lines().map(|row| serde_json::from_str::<serde_json::Value>(row).unwrap());
         let groups = rows.filter(|row| row["group"].is_string());
         groups.map(|row| row["level"].as_u64().unwrap()).collect::<BTreeSet<_>>()
     };
     let (_n1, n2, n3) = (new("n1"), new("n2"), site.node("n3"));
     site.pay(1, "");
-    let (status, said) = says("upgrade finish");
+    let (status, said) = says("cluster upgrade finish");
     assert!(status == Some(1) && said.contains(&format!("format level {NEXT} is unknown to n3")), "{said}");
-    assert!(says("status").1.contains("`drachma upgrade finish`"));
+    assert!(says("status").1.contains("`drachma cluster upgrade finish`"));
     assert_eq!(levels(), BTreeSet::from([FORMAT.into()]));
 
     // The old version reads what the new one has written.
@@ -168,7 +168,7 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
     let (_n2, n3) = (new("n2"), new("n3"));
     site.pay(3, "");
     for _ in 0..2 {
-        let (status, said) = says("upgrade finish");
+        let (status, said) = says("cluster upgrade finish");
         assert!(status == Some(0) && said.contains(&format!("All groups are at format level {NEXT}")), "{said}");
     }
     assert_eq!(levels(), BTreeSet::from([NEXT.into()]));
@@ -189,7 +189,7 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
     assert!(data() == before, "the old version has changed the directory");
     let _n3 = new("n3");
     site.pay(5, "");
-    site.run("audit --timeout 30s");
+    site.run("cluster audit --timeout 30s");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_founder_moves_with_address_and_stays_there() {
     let _n2 = site.node("n2");
     site.pay(3, "--endpoints @5");
     assert!(site.log().contains(&site.fill("n2 stays at @5, where it ran last")), "{}", site.log());
-    assert!(site.run("config export --timeout 30s").contains(&site.fill("id = \"n2\"\naddress = \"@5\"")));
+    assert!(site.run("cluster config export --timeout 30s").contains(&site.fill("id = \"n2\"\naddress = \"@5\"")));
 }
 
 #[test]
@@ -244,13 +244,13 @@ fn nodes_that_all_move_at_once_find_each_other() {
 fn a_node_listens_elsewhere_than_it_is_reached_and_has_the_configured_metrics_port() {
     let site = Site::new("listen", &[1], &format!("{TLS}[metrics]\naddress = \"@7\"\n"));
     let _n1 = site.node("n1 --metrics @8");
-    site.run("cert join n2");
+    site.run("access cert join n2");
     for wrong in ["0.0.0.0:7101", "[::]:7101", "::1:7101"] {
         site.scratch.refused(&["node", "--id", "n2", "--join", "--address", wrong], 2, &["--address", wrong]);
     }
     let _n2 = site.node("n2 --join --address n2.invalid:7101 --listen @2");
     assert!(site.presents("@2", "data/tls/n2.pem"));
-    let export = || text(&site.scratch.run(&["config", "export"]).stdout);
+    let export = || text(&site.scratch.run(&["cluster", "config", "export"]).stdout);
     until("the address is published", || export().contains("n2.invalid:7101"));
     assert!(["@7", "@8"].iter().all(|metrics| TcpStream::connect(site.fill(metrics)).is_ok()));
 }
@@ -348,7 +348,7 @@ fn volumes_may_have_lost_and_found_and_be_opened_to_a_group() {
     site.scratch.refused(&["node", "--id", "n1"], 2, &["is missing or empty"]);
     site.run("node --id n1 --format --timeout 10ms");
     let _n1 = site.node("n1");
-    site.shell("drachma cert join n2 && mv data/tls/n2.pem .");
+    site.shell("drachma access cert join n2 && mv data/tls/n2.pem .");
     let join = "cd elsewhere; exec drachma node --id n2 --join --identity ../n2.pem --address @2";
     drop(site.start(join));
     // What Kubernetes does with `fsGroup` at each mount.
@@ -360,10 +360,10 @@ fn volumes_may_have_lost_and_found_and_be_opened_to_a_group() {
 #[test]
 fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
     let site = Site::new("identity", &[1], TLS);
-    site.shell("drachma cert join n2 && mkdir secret && mv data/tls/n[12].pem secret");
+    site.shell("drachma access cert join n2 && mkdir secret && mv data/tls/n[12].pem secret");
     let join = "cd elsewhere; exec drachma node --id n2 --join @1 --identity ../secret/n2.pem --address @2";
     let (_n1, n2) = (site.node("n1 --identity secret/n1.pem"), site.start(join));
-    site.shell("drachma cert renew n1 n2 owner && mv data/tls/n[12].pem secret");
+    site.shell("drachma access cert renew n1 n2 owner && mv data/tls/n[12].pem secret");
     until("both are renewed", || site.presents("@1", "secret/n1.pem") && site.presents("@2", "secret/n2.pem"));
     drop(n2);
     // The users come from the same secret.
@@ -403,7 +403,7 @@ fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
         ("an expired issuer", key.serialize_pem() + &below_expired + &expired, true),
     ] {
         files::write(&scratch.0.join("a.pem"), &file).unwrap();
-        assert_eq!(scratch.run(&["cert", "show", "a.pem"]).status.code(), Some(is_due.into()), "{what}");
+        assert_eq!(scratch.run(&["access", "cert", "show", "a.pem"]).status.code(), Some(is_due.into()), "{what}");
         assert_eq!(Credentials::parse(&file).unwrap().due().is_some(), is_due, "{what}");
     }
 }
@@ -420,7 +420,7 @@ fn format_never_takes_the_built_in_sample() {
 fn config_check_counts_the_warnings_that_it_prints() {
     let site = Site::new("warnings", &[1, 2], "");
     for data in ["data", "none"] {
-        let output = site.scratch.run(&["config", "check", "--output", "json", "--data", data]);
+        let output = site.scratch.run(&["cluster", "config", "check", "--output", "json", "--data", data]);
         assert_eq!(text(&output.stderr).matches("has 2 replicas").count(), 2, "{output:?}");
         assert_eq!(text(&output.stderr).matches("4 shards for 2 groups are too few").count(), 1, "{output:?}");
         assert!(text(&output.stdout).contains("\"warnings\":3"), "{output:?}");
@@ -431,14 +431,14 @@ fn config_check_counts_the_warnings_that_it_prints() {
 fn no_command_reads_an_endless_or_oversized_file() {
     let site = Site::new("endless", &[1], "");
     let _node = site.node("n1");
-    site.shell("yes '# comment' | head -c 5000000 > large; ln -s /dev/zero zero.txn");
+    site.shell("yes '# comment' | head -c 5000000 > large; ln -s /dev/zero zero.json");
     for (line, why) in [
         ("shard load /dev/zero", "zero bytes"),
         ("shard load large", "more than 4 MiB"),
-        ("config check --config large", "more than 4 MiB"),
+        ("cluster config check --config large", "more than 4 MiB"),
         ("down --config /dev/zero", "zero bytes"),
         ("balance 1 --session /dev/zero", "zero bytes"),
-        ("txn zero.txn", "zero bytes"),
+        ("txn run zero.json", "zero bytes"),
         ("run /dev/urandom", "UTF-8"),
     ] {
         site.scratch.refused(&line.split(' ').chain(["--timeout", "30s"]).collect::<Vec<_>>(), 2, &[why]);

@@ -88,7 +88,7 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     recorder.flush().unwrap();
     let recorded = clients::read(&std::fs::read_to_string(&file).unwrap()).unwrap();
     assert!(matches!(recorded.judge(&|| false), Verdict::Good), "{} is not linearizable", file.display());
-    good(&rig, &["audit", "--timeout", "30s"]);
+    good(&rig, &["cluster", "audit", "--timeout", "30s"]);
 }
 
 /// A command that must succeed without findings.

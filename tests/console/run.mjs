@@ -322,9 +322,14 @@ const checks = {
     await search('order-1');
     await browser.lists('.figure', ['Paid 20.20 EUR', 'Refunded 5.00 EUR', 'Not refunded 15.20 EUR']);
     await browser.sees('.facts', /User owner Groups g\d \(home\).*Refunded by refund-1/);
-    await visit('transactions/late-1');
+    const late = '+bGF0/ZQ==';
+    await visit(`transactions/${encodeURIComponent(late)}`);
     await browser.sees('.banner', /Not found yet Not final/);
-    await pay('late-1', { transfers: [leg('alice', 'bob', '1.00')] });
+    await pay(late, { transfers: [leg('alice', 'bob', '1.00')] });
+    await browser.sees('.banner', /Committed/);
+    await search('-order-2');
+    await browser.sees('.banner', /Rejected/);
+    await search(late);
     await browser.sees('.banner', /Committed/);
   },
 
@@ -396,7 +401,7 @@ const checks = {
   },
 
   async 'a reader signs in by the fragment, gets only its own ledger, and is signed out when the token is revoked'() {
-    const token = await cluster.command('token create auditor --role reader --ledgers 978 --names all');
+    const token = await cluster.command('access token create auditor --role reader --ledgers 978 --names all');
     await until('the token', async () => (await cluster.once('GET', '/whoami', undefined, undefined, token)).status === 200);
     await browser.open(`${cluster.url}/#token=${token}`);
     await browser.sees('.user', /auditor/);
@@ -406,7 +411,7 @@ const checks = {
     assert.deepEqual(await browser.texts('.side nav a'), ['Payments', 'Ledgers']);
     await search('Hotel Aurora');
     await browser.sees('.empty', /Nothing found/);
-    await cluster.command(`token revoke ${token}`);
+    await cluster.command(`access token revoke ${token}`);
     await until('the revocation', async () => (await cluster.once('GET', '/whoami', undefined, undefined, token)).status === 401);
     await visit('ledgers/EUR');
     await browser.sees('.sign-in [role=alert]');
@@ -431,10 +436,10 @@ const checks = {
 
   async 'a dead node is told at a glance'() {
     await browser.open(`${cluster.url}/#token=${cluster.token}`);
-    await cluster.command('fail n3');
+    await cluster.command('node fail n3');
     await browser.sees('.banner.warn', /^n3 is down g2 survives no further failure\. All 2 groups serve/);
     await browser.sees('[aria-label="Group g2"] .node.bad', /n3 down/);
-    await browser.sees('.warnings code', /drachma health --may-stop/);
+    await browser.sees('.warnings code', /drachma cluster health --may-stop/);
     await isUsable();
   },
 
@@ -442,11 +447,11 @@ const checks = {
     // Kills g2's majority under load until g1 is left holding a payment that g2 decides. The first round nearly always does.
     let round = 0;
     const held = await until('a transaction in doubt', async () => {
-      if (round++) await cluster.command('start n2');
+      if (round++) await cluster.command('node start n2');
       let sent = 0;
       const stop = cluster.load(24, n => [`load-${round}-${(sent = n)}`, { transfers: [leg('bank', CUSTOMERS[n % 12], '12.34'), leg('alice', 'bob', '0.01')] }]);
       await until('payments', () => sent > 48);
-      await cluster.command('fail n2');
+      await cluster.command('node fail n2');
       await stop();
       return (await report()).in_doubt.data.find(it => it.home === 'g2');
     });
@@ -464,7 +469,7 @@ const checks = {
     await visit(`transactions/${held.id}`);
     await browser.sees('.banner', /In doubt Not final/);
     await shoot(browser, 'in-doubt-transaction');
-    await cluster.command('start n2,n3');
+    await cluster.command('node start n2,n3');
     await visit('in-doubt');
     await browser.sees('.banner.good', /Nothing is stuck/);
   },

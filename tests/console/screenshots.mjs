@@ -129,7 +129,7 @@ export async function showcase(browser, cluster) {
   await show('move', 'shards', '[aria-label=Moves] tr', /Copy/);
   await show('move-overview', '', 'h1', /Overview/);
   await cluster.command('shard move s0-s3 g3 --rate 64MiB');
-  await cluster.command('fail n3');
+  await cluster.command('node fail n3');
   await show('dead-node', '', '.banner.warn', /^n3 is down/);
   await stop();
   await browser.open('about:blank');

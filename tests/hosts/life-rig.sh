@@ -18,7 +18,9 @@ trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
 new_binary=$(realpath "$2")
 machines=(app=10.0.2.1)
 for n in {1..7} {11..13}; do machines+=("n$n=10.0.1.$n"); done
-create_hosts "$1" "${machines[@]}"
+old_binary=$(realpath "$1")
+create_hosts "$checkout/tests/hosts/old-drachma.sh" "${machines[@]}"
+install -D "$old_binary" /run/old/drachma
 install "$new_binary" /run/new
 # Node.js may be installed there.
 ssh app "umount /usr/local/bin && mkdir -p /var/shop/node_modules/drachma"
@@ -83,7 +85,7 @@ compare_books() {
   shop pause
   totals=$(shop compare)
   check "every balance and outcome is as in the shop's books: $totals" '.[0] | .committed > 0 and .rejected > 0 and .open_holds > 0' <<<"$totals"
-  json audit | check "the audit of $1 replicas is clean" ".[0] | .verdict == \"clean\" and .replicas == $1"
+  json cluster audit | check "the audit of $1 replicas is clean" ".[0] | .verdict == \"clean\" and .replicas == $1"
   shop resume
 }
 
@@ -96,7 +98,7 @@ phase() {
 
 end_phase() {
   local report payments gap
-  until drachma health; do sleep 1; done
+  until drachma cluster health; do sleep 1; done
   report=$(shop report)
   payments=$(jq .payments <<<"$report") gap=$(jq .longest_gap_ms <<<"$report")
   echo "$payments payments; the longest gap was $gap ms"

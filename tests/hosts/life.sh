@@ -18,12 +18,13 @@ follow docs/guides/deploy.md#write-the-configuration
 follow docs/guides/deploy.md#create-certificates
 issue_https n{1..7}
 follow docs/guides/deploy.md#serve-the-http-api
-drachma token create shop --role manager --ledgers 978 --names shop >shop.token
+drachma access token create shop --role manager --ledgers 978 --names shop >shop.token
 follow docs/guides/deploy.md#open-the-ports
 # This defines `put NODE FILE TARGET` and `install_node NODE`.
 follow docs/guides/deploy.md#install-the-nodes
 follow docs/guides/deploy.md#start-the-cluster
 drachma ledger define EUR --number 978 --scale 2
+drachma account create 1 2 --rule none
 open_shop n1 n2 n3
 shop serve 20
 json group list | check "one group has all shards" 'map([.group, .shards]) == [["g1", 64]]'
@@ -38,18 +39,18 @@ for host in n1 n2 n3; do
   ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
 done
 restart='ssh root@{host} systemctl restart drachma'
-json rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
-json upgrade status | check "the nodes know level 2, but the groups keep level 1" 'all(.level == if .node then 2 else 1 end)'
+json cluster rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
+json cluster upgrade status | check "the nodes know level 2, but the groups keep level 1" 'all(.level == if .node then 2 else 1 end)'
 mv drachma $repository/target/release/drachma
 drachma backup /mnt/backups/ledger --key backup.key
-drachma upgrade finish
-json upgrade status | check "all groups have level 2" 'any(.group == "g1") and all(.level == 2)'
+drachma cluster upgrade finish
+json cluster upgrade status | check "all groups have level 2" 'any(.group == "g1") and all(.level == 2)'
 shop upgrade
 
 # docs/guides/access-list.md#adopt-the-list. The owner becomes an admin, and each poster gets a bound.
 phase "Adopt the users" 3
 sed -i -E -e '/^roles = .*"operator"/s/]$/, "admin"]/' -e '/^roles = .*"(poster|manager)"/a max_amount = "1000000000000"' data/tls/access.toml
-json config check | check "no poster is unbounded" '.[0].warnings == 0'
+json cluster config check | check "no poster is unbounded" '.[0].warnings == 0'
 for node in n1 n2 n3; do put $node data/tls/access.toml access.toml; done
 drachma access adopt --timeout 10s
 # From now on, only the list can admit a user.
@@ -62,36 +63,39 @@ json access status | check "all nodes have the list" 'length == 3 and all(.state
 phase "Fill a group" 3
 printf '\n[limits]\nholds = 250\n\n[storage]\nscrub_every = "10s"\n' >>cluster.toml
 for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
-drachma rolling-restart --command "$restart"
+drachma cluster rolling-restart --command "$restart"
 # Another program opens holds, and never ends them.
-repeat 300 'transfer 1 2 1 --pending' >holds.txt
+new_holds() { seq -f "pay bank alice 0.01 --ledger test --hold forever --name payments:$(date +%s%N):%g" 300 >holds.txt; }
 shop group-is full
 until shop totals | jq -e '.rejected_holds > 0' >/dev/null; do
-  exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "the group is full" 'any(.reason == "holds_limit")'
+  new_holds
+  exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "the group is full" 'any(.code == "holds_limit")'
   sleep 1
 done
 # Payments, captures and releases continue.
 shop serve 20
 # docs/guides/runbook.md#near_limit
-exits 1 json health | check "health names the limit and the ledger" \
+exits 1 json cluster health | check "health names the limit and the ledger" \
   'all(.problem == "near_limit" and (.detail | endswith("[limits] holds (most are in ledger 1)")))'
-json transfer list --pending 1 | check "that ledger's holds name their user" 'all(.state == "pending" and .by == "payments")'
+hold=$(json account holds --ledger 1 | jq -rs '.[0].transaction')
+json txn show "$hold" | check "that ledger's holds name their user" 'all(.hold.state == "open" and .by == "payments")'
 sed -i 's/^holds = .*/holds = 100000/' cluster.toml
 for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
-drachma rolling-restart --command "$restart"
+drachma cluster rolling-restart --command "$restart"
 shop group-is roomy
+new_holds
 json shell --identity data/tls/payments.pem <holds.txt | check "all holds fit" 'map(select(.outcome == "committed")) | length == 300'
 
 # docs/guides/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
 phase "Grow" 3
 for node in n5 n6 n7; do
-  drachma cert join $node
+  drachma access cert join $node
   install_node $node
   ssh root@$node "echo 'OPTIONS=--join --address $node:7101' >> /etc/drachma/node.env && systemctl enable --now drachma"
   until is_up $node; do sleep 1; done
 done
 drachma group add g2 n5 n6 n7
-drachma config export >present.toml && mv present.toml cluster.toml
+drachma cluster config export >present.toml && mv present.toml cluster.toml
 shop use n1 n2 n3 n5 n6 n7
 json group list | check "both groups have half of the shards, and accounts" 'length == 2 and all(.shards == 32 and .accounts > 0)'
 
@@ -129,13 +133,13 @@ shop use $nodes
 json group list | check "n4 has the place of n3" 'any(.group == "g1" and (.voters | sort) == ["n1", "n2", "n4"])'
 json node list | check "n3 is removed" 'any(.node == "n3" and .state == "removed")'
 # docs/guides/security.md#revocation
-serial=$(json cert show data/tls/n3.pem | jq -s '.[0].serial')
-drachma cert revoke n3
+serial=$(json access cert show data/tls/n3.pem | jq -s '.[0].serial')
+drachma access cert revoke n3
 [[ $(drachma access export) == *"revoked = [$serial]"* ]] || fail "the list does not revoke the certificate of n3"
 
 # docs/guides/deploy.md#renew-certificates-and-add-users
 phase "Renew certificates" 3
-drachma cert renew $nodes owner
+drachma access cert renew $nodes owner
 issue_https $nodes
 for node in $nodes; do
   if presents $node:7101 data/tls/$node.pem || presents $node:7100 https/$node.pem; then fail "$node has no new certificates"; fi
@@ -146,17 +150,17 @@ for node in $nodes; do
   until presents $node:7101 data/tls/$node.pem && presents $node:7100 https/$node.pem; do sleep 1; done
 done
 echo "ok: all nodes present their new certificates"
-drachma cert show
+drachma access cert show
 
 # docs/guides/access-list.md#if-a-node-misses-a-change. The shop's token has leaked, and n7 is down when it is revoked.
 phase "Revoke a token" 3
-leaked=$(json token list | jq -r 'select(.user == "shop").id')
+leaked=$(json access token list | jq -r 'select(.user == "shop").id')
 mv shop.token leaked.token
-drachma token create shop >shop.token
+drachma access token create shop >shop.token
 scp shop.token app:/var/shop/
 shop use $nodes
 ssh root@n7 systemctl stop drachma
-exits 3 drachma token revoke "$leaked"
+exits 3 drachma access token revoke "$leaked"
 ssh root@n7 systemctl start drachma
 refuse leaked.token n7 n1 n2 n4 n5 n6
 until drachma access status; do sleep 1; done
@@ -165,7 +169,7 @@ until drachma access status; do sleep 1; done
 phase "Close a month" 3
 month_end=$(date -u +%FT%TZ) last_day=$(date -u -d '1 hour ago' +%FT%TZ)
 month=(--ledger EUR --effective --until "$month_end")
-rent=(transfer rent bank 30.00 --ledger EUR --effective-at "$last_day")
+rent=(pay rent bank 30.00 --ledger EUR --effective-at "$last_day")
 cat >chart.json <<'END'
 {"lines": [
   {"label": "Cash", "type": "asset", "match": "bank"},
@@ -178,18 +182,18 @@ END
 drachma ledger chart EUR --set chart.json
 drachma "${rent[@]}" --name rent-1
 shop note rent bank 3000 "$last_day"
-json report "${month[@]}" --depth 1 | check "the figures are not final yet" 'last.complete == false'
-json ledger close-period EUR --before "$month_end" --yes | check "the month is closed" '.[0] | .result == "closed" and .totals_kept'
+json ledger report "${month[@]}" --depth 1 | check "the figures are not final yet" 'last.complete == false'
+json ledger close-period EUR --before "$month_end" --yes | check "the month is closed" '.[0] | .closed_before and .totals_kept'
 # month_is_closed NAME: also tries a late booking under that name.
 month_is_closed() {
   local books recomputed
-  exits 1 json "${rent[@]}" --name "$1" | check "a late booking is rejected" '.[0].reason == "period_closed"'
+  exits 1 json "${rent[@]}" --name "$1" | check "a late booking is rejected" '.[0].code == "period_closed"'
   books=$(shop balances "$month_end")
-  json report "${month[@]}" --depth 1 | check "the final figures are those of the shop's books: $books" \
-    "last.complete and (map(select(.label) | {(.label): .closing}) | add) == $books"
-  recomputed=$(json report "${month[@]}" --recompute | jq -sc .)
-  json report "${month[@]}" | check "the kept totals are right, and the chart has every account" \
-    ". == $recomputed and (map(select(.label)) | length) == 5"
+  json ledger report "${month[@]}" --depth 1 | check "the final figures are those of the shop's books: $books" \
+    "last.complete and (last.lines | map({(.label): .closing}) | add) == $books"
+  recomputed=$(json ledger report "${month[@]}" --recompute | jq -sc .)
+  json ledger report "${month[@]}" | check "the kept totals are right, and the chart has every account" \
+    ". == $recomputed and (last.lines | length) == 5"
 }
 month_is_closed rent-2
 
@@ -206,7 +210,7 @@ drachma group remove g1
 shop use n5 n6 n7
 drachma node remove n1 n2 n4
 for node in n1 n2 n4; do ssh root@$node systemctl disable --now drachma; done
-drachma config export >present.toml && mv present.toml cluster.toml
+drachma cluster config export >present.toml && mv present.toml cluster.toml
 json group list | check "g2 has all shards" 'map([.group, .shards]) == [["g2", 64]]'
 json node list | check "only three nodes are left" 'map(select(.state != "removed").node) | sort == ["n5", "n6", "n7"]'
 
@@ -226,16 +230,16 @@ damage_history n5 20
 damage_history n6 40
 damage_history n7 60
 damage_snapshot_and_map n6 g2
-disk_check="runuser -u drachma -- /usr/local/bin/drachma disk check"
+disk_check="runuser -u drachma -- /usr/local/bin/drachma node disk check"
 exits 1 ssh root@n6 "$disk_check /var/lib/drachma/n6 --output json" | check "the check of the stopped node lists its damage" \
   'map(.file) | any(endswith("/map")) and any(endswith(".snapshot")) and any(endswith(".rows"))'
 ssh root@n6 systemctl start drachma
 await_repairs
-until drachma health; do sleep 1; done
-json health | check "each node warns of its disk, and has repaired it" \
+until drachma cluster health; do sleep 1; done
+json cluster health | check "each node warns of its disk, and has repaired it" \
   'all(.problem == "disk_damaged" and (.detail | contains("was repaired"))) and (map(.node) | sort) == ["n5", "n6", "n7"]'
 # No damage is left in any file.
-drachma rolling-restart --command "ssh root@{host} 'systemctl stop drachma && $disk_check /var/lib/drachma/{node} && systemctl start drachma'"
+drachma cluster rolling-restart --command "ssh root@{host} 'systemctl stop drachma && $disk_check /var/lib/drachma/{node} && systemctl start drachma'"
 compare_books 3
 
 # docs/guides/restore.md. This is the only phase that interrupts the service.

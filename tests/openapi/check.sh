@@ -25,7 +25,7 @@ nodes = ["n1"]
 [tls]
 mode = "required"
 END
-"$drachma" cert create >/dev/null
+"$drachma" access cert create >/dev/null
 # Random amounts may exceed the owner's bound.
 sed -i 's/max_amount = ".*"/max_amount = "unlimited"/' data/tls/access.toml
 "$drachma" up --detach >/dev/null
@@ -47,4 +47,4 @@ cluster=$(curl --silent --include "$api/health" | tr -d '\r' | grep -i '^drachma
 PYTHONDONTWRITEBYTECODE=1 SCHEMATHESIS_HOOKS=$here/hooks.py "${SCHEMATHESIS:-schemathesis}" --config-file "$here/schemathesis.toml" run "$api/openapi.json" --checks all \
   --header "$token" --header "$cluster" --request-timeout 40 --max-response-time 40 --max-examples "${EXAMPLES:-10}" \
   --suppress-health-check all --generation-database none "$@"
-"$drachma" audit >/dev/null
+"$drachma" cluster audit >/dev/null

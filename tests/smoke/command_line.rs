@@ -23,10 +23,10 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
     let scratch = Scratch::new("usage");
     std::fs::write(scratch.0.join("bad.toml"), "[cluster]\nnmae = \"x\"\n").unwrap();
     refused(&scratch, "frobnicate", 2, "unrecognized subcommand");
-    refused(&scratch, "config check --config missing.toml", 2, "missing.toml: No such file");
+    refused(&scratch, "cluster config check --config missing.toml", 2, "missing.toml: No such file");
     refused(
         &scratch,
-        "config check --config bad.toml",
+        "cluster config check --config bad.toml",
         2,
         "bad.toml:2:1: unknown field `nmae`, expected one of `name`",
     );
@@ -34,9 +34,9 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
     refused(&scratch, "node --id n77", 2, "there is no node n77");
     refused(&scratch, "node --id n1", 2, "drachma node --id n1 --format");
     refused(&scratch, "--endpoints a:1 bench run transfer", 2, "the options of `bench` belong at the end");
-    refused(&scratch, "stop n77", 2, "there is no node n77");
-    refused(&scratch, "stop everything", 2, "got `everything`");
-    refused(&scratch, "ping --timeout 5", 2, "a whole number with a unit");
+    refused(&scratch, "node stop n77", 2, "there is no node n77");
+    refused(&scratch, "node stop everything", 2, "got `everything`");
+    refused(&scratch, "node ping --timeout 5", 2, "a whole number with a unit");
     refused(&scratch, "transfer 1 2 x", 2, "invalid value 'x'");
     refused(&scratch, "shell --config bad.toml", 2, "bad.toml:2:1: ");
     refused(&scratch, "shell file", 2, "unexpected argument 'file'");
@@ -45,9 +45,11 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
 #[test]
 fn no_command_takes_a_remote_location_for_a_local_path() {
     let scratch = Scratch::new("locations");
-    let of_backups = "backup,backup verify,restore,changes --backup,export x --backup,recover merge x --backup";
-    let of_files = "export,recover --data x --into,recover collect --data x,restore x --prepare,reshard export,reshard plan,\
-                    cert create --dir,log all --txn ff --html,run x --history,get k --session,config check --data,man";
+    let of_backups = "backup,backup verify,backup restore,changes --backup,ledger export x --backup,\
+                      backup recover merge x --backup";
+    let of_files = "ledger export,backup recover --data x --into,backup recover collect --data x,\
+                    backup restore x --prepare,reshard export,reshard plan,access cert create --dir,run x --history,\
+                    kv get k --session,cluster config check --data,man";
     for (commands, place) in [(of_backups, "s3:/vault"), (of_backups, "user@host:x"), (of_files, "s3://vault/x")] {
         commands
             .split(',')
@@ -64,7 +66,7 @@ fn programs_read_errors_as_json_whatever_is_wrong() {
         ("frobnicate --output json", 2, "unrecognized subcommand 'frobnicate'", ("hint", "Usage: drachma")),
         ("balance x --output=json", 2, "invalid value 'x'", ("hint", "")),
         (
-            "config check --config bad.toml --output json",
+            "cluster config check --config bad.toml --output json",
             2,
             "unknown field `n\u{1b}[31m\u{202e}`",
             ("at", "bad.toml:2:1"),
@@ -80,7 +82,7 @@ fn programs_read_errors_as_json_whatever_is_wrong() {
         assert!(object[other.0].as_str().unwrap_or_default().contains(other.1), "{line}: {said}");
         assert!(!said.contains(['\u{1b}', '\u{202e}']), "{said:?}");
     }
-    refused(&scratch, "config check --config bad.toml", 2, "unknown field `n\\u{1b}[31m\\u{202e}`");
+    refused(&scratch, "cluster config check --config bad.toml", 2, "unknown field `n\\u{1b}[31m\\u{202e}`");
 }
 
 #[test]
@@ -88,7 +90,7 @@ fn an_empty_environment_variable_is_none() {
     let scratch = Scratch::new("empty");
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
     command.current_dir(&scratch.0).env("DRACHMA_CONFIG", "").env("DRACHMA_ENDPOINTS", "");
-    let output = command.args(["config", "check"]).output().unwrap();
+    let output = command.args(["cluster", "config", "check"]).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert!(String::from_utf8(output.stdout).unwrap().contains("the built-in sample"));
     let output = command.args(["--data", "d"]).output().unwrap();
@@ -99,8 +101,8 @@ fn an_empty_environment_variable_is_none() {
 fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
     let scratch = Scratch::new("down");
     refused(&scratch, "down", 3, "no cluster was started with `drachma up`");
-    refused(&scratch, "stop n1", 3, "start it with `drachma up`");
-    refused(&scratch, "start all", 3, "start it with `drachma up`");
+    refused(&scratch, "node stop n1", 3, "start it with `drachma up`");
+    refused(&scratch, "node start all", 3, "start it with `drachma up`");
 }
 
 /// Hazard S25: a wiped disk is not formatted again like a new one.
@@ -126,7 +128,7 @@ fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
     write(1);
     assert_eq!(drachma(&scratch.0, "node --id n1 --format").status.code(), Some(0));
     write(3);
-    let output = drachma(&scratch.0, "config check");
+    let output = drachma(&scratch.0, "cluster config check");
     assert_eq!(output.status.code(), Some(0));
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(said.contains("  + node n2\n") && !said.contains("--fresh"), "{said}");
@@ -143,14 +145,14 @@ fn a_node_of_a_parent_that_has_ended_does_not_start() {
 #[test]
 fn the_configuration_is_checked_and_described() {
     let scratch = Scratch::new("check");
-    let output = drachma(&scratch.0, "config check --output json");
+    let output = drachma(&scratch.0, "cluster config check --output json");
     assert_eq!(output.status.code(), Some(0));
     let text = String::from_utf8(output.stdout).unwrap();
     let value: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!((value["nodes"].as_u64(), value["groups"].as_u64()), (Some(9), Some(3)), "{text}");
     let sample = include_str!("../../cluster.toml").replacen("\"n3\"]", "\"n3\", \"n4\"]", 1);
     std::fs::write(scratch.0.join("cluster.toml"), sample).unwrap();
-    let output = drachma(&scratch.0, "config check");
+    let output = drachma(&scratch.0, "cluster config check");
     assert_eq!(output.status.code(), Some(0));
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(said.contains("warning: cluster.toml: g1 has 4 replicas"), "{said}");
@@ -162,7 +164,7 @@ fn config_check_shows_the_http_settings_and_warns_if_they_have_no_effect() {
     let check = |tables: &str| {
         let text = format!("[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n{tables}\nthreads = 3\n");
         std::fs::write(scratch.0.join("cluster.toml"), text).unwrap();
-        let output = drachma(&scratch.0, "config check --output json");
+        let output = drachma(&scratch.0, "cluster config check --output json");
         let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(value["http_threads"].as_u64(), Some(3));
         (value["http"].to_string(), String::from_utf8(output.stderr).unwrap().contains("[http] has no effect"))
@@ -172,12 +174,28 @@ fn config_check_shows_the_http_settings_and_warns_if_they_have_no_effect() {
 }
 
 #[test]
+fn a_command_that_has_moved_is_answered_with_its_new_name() {
+    let scratch = Scratch::new("moved");
+    refused(&scratch, "audit", 2, "`audit` is now `cluster audit`");
+    refused(&scratch, "help member add", 2, "`member` is now `group member`");
+    let answer = drachma(&scratch.0, "--output json transfer void 7 1 2");
+    let error: serde_json::Value = serde_json::from_slice(&answer.stderr).unwrap();
+    assert_eq!(error["error"], "`transfer void` is now `txn release`");
+
+    let script = std::fs::File::open(scratch.file("script", "fail n1\nhelp get\n")).unwrap();
+    let shell = command(&scratch.0, &["shell", "--keep-going"]).stdin(script).output().unwrap();
+    let said = String::from_utf8(shell.stderr).unwrap();
+    assert_eq!(shell.status.code(), Some(2), "{said}");
+    assert!(said.contains("`fail` is now `node fail`") && said.contains("`get` is now `kv get`"), "{said}");
+}
+
+#[test]
 fn version_and_completions_need_nothing() {
     let scratch = Scratch::new("version");
-    let version = drachma(&scratch.0, "version --output json");
-    let value: serde_json::Value = serde_json::from_slice(&version.stdout).unwrap();
-    assert_eq!(value["drachma"], env!("CARGO_PKG_VERSION"));
-    assert_eq!(value["build"], if cfg!(debug_assertions) { "debug" } else { "release" });
+    let version = String::from_utf8(drachma(&scratch.0, "--version").stdout).unwrap();
+    assert!(version.starts_with(concat!("drachma ", env!("CARGO_PKG_VERSION"), " (protocol ")), "{version}");
+    let build = if cfg!(debug_assertions) { "debug build" } else { "release build" };
+    assert!(version.contains("format levels ") && version.contains(build), "{version}");
     let completions = drachma(&scratch.0, "completions bash");
     assert!(String::from_utf8(completions.stdout).unwrap().contains("_drachma"));
 }
@@ -188,8 +206,8 @@ fn commands_and_their_subcommands_have_manual_pages() {
     assert!(drachma(&scratch.0, "man new/man1").status.success());
     let page = |name: &str| std::fs::read_to_string(scratch.0.join("new/man1").join(name)).unwrap();
     assert!(page("drachma.1").contains("DRACHMA_IDENTITY"));
-    assert!(page("drachma-member-replace-disk.1").contains("Readmit a node"));
-    assert!(page("drachma-member-replace-disk.1").contains(env!("CARGO_PKG_VERSION")));
+    assert!(page("drachma-group-member-replace-disk.1").contains("Readmit a node"));
+    assert!(page("drachma-group-member-replace-disk.1").contains(env!("CARGO_PKG_VERSION")));
     refused(&scratch, "man new/man1/drachma.1", 2, "cannot write to new/man1/drachma.1");
 }
 
@@ -203,11 +221,11 @@ fn a_reader_that_has_gone_away_is_no_error() {
     };
     std::fs::write(scratch.0.join("even.toml"), EVEN).unwrap();
     for (arguments, status) in [
-        ("version", 0),
+        ("--version", 0),
         ("--help", 0),
         ("completions bash", 0),
-        ("config check --config even.toml", 0),
-        ("config check --config missing.toml", 2),
+        ("cluster config check --config even.toml", 0),
+        ("cluster config check --config missing.toml", 2),
     ] {
         // Standard error is closed, too.
         let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
@@ -234,12 +252,12 @@ fn files_are_read_however_their_lines_end() {
     let by_range = EVEN.split("[placement]").next().unwrap().to_owned() + shards;
     for end in ["\n", "\r\n", "\r"] {
         let text = format!("\u{feff}{}", by_range.replace('\n', end));
-        let (status, said) = check("a.toml", text.as_bytes(), "config check --config a.toml");
+        let (status, said) = check("a.toml", text.as_bytes(), "cluster config check --config a.toml");
         assert_eq!(status, Some(0), "{end:?}: {said}");
     }
     let wide: Vec<u8> = by_range.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (name, command) in [
-        ("b.toml", "config check --config b.toml"),
+        ("b.toml", "cluster config check --config b.toml"),
         ("b.csv", "run --embedded b.csv"),
         ("b.json", "run --embedded --expect b.json b.json"),
     ] {
@@ -260,8 +278,8 @@ fn a_command_whose_tool_is_not_built_says_how_to_build_it() {
         let alone = root.join(folder).join("drachma");
         std::fs::create_dir_all(root.join(folder)).unwrap();
         std::fs::hard_link(env!("CARGO_BIN_EXE_drachma"), &alone).unwrap();
-        for command in ["sim", "check", "chaos", "verify", "bench"] {
-            let output = Command::new(&alone).args([command, "--help"]).output().unwrap();
+        for command in ["sim", "sim check", "chaos", "sim verify", "bench"] {
+            let output = Command::new(&alone).args(command.split(' ')).arg("--help").output().unwrap();
             let said = String::from_utf8(output.stderr).unwrap();
             let tool = if command == "bench" { "drachma-bench" } else { "drachma-verification" };
             assert_eq!(output.status.code(), Some(2), "{command}: {said}");

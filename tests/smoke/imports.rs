@@ -124,11 +124,37 @@ fn no_file_and_no_folder_imports_what_imports_it() {
 }
 
 #[test]
-fn commands_do_not_import_the_command_line() {
+fn no_command_imports_another() {
+    let imports = imports(&modules(root()));
+    let is_command = |module: &Module| module.len() > 1 && module[0] == "commands";
+    let mut within_commands = 0;
+    for (module, imported) in imports.iter().filter(|(module, _)| is_command(module)) {
+        for other in imported.iter().filter(|other| is_command(other)) {
+            assert_eq!(module[1], other[1], "{module:?} imports {other:?}; move what both need to src/cli");
+            within_commands += 1;
+        }
+    }
+    assert!(within_commands > 10, "the imports are found");
+}
+
+#[test]
+fn shared_code_imports_no_command_and_commands_do_not_import_the_program() {
     let folders = of_folders(&imports(&modules(root())));
     let imported = |by: &str, name: &str| folders[&vec![by.to_owned()]].contains(&vec![name.to_owned()]);
-    assert!(imported("cli", "commands"), "the imports are found");
-    assert!(!imported("commands", "cli"), "src/commands imports src/cli; move what both need out of src/cli");
+    assert!(imported("program", "commands") && imported("commands", "cli"), "the imports are found");
+    for lower in ["commands", "cli", "local"] {
+        for upper in ["program", "shell", "run", "commands"] {
+            assert!(!imported(lower, upper), "src/{lower} imports src/{upper}; move what both need to src/cli");
+        }
+    }
+}
+
+#[test]
+fn each_module_in_commands_is_a_top_level_command() {
+    let tree = drachma::program::command_tree();
+    for module in modules(root()).keys().filter(|module| module.len() == 2 && module[0] == "commands") {
+        assert!(tree.find_subcommand(&module[1]).is_some(), "there is no command `{}`", module[1]);
+    }
 }
 
 /// The folders of the packages in `crates/` and `services/`, and that of the configuration.

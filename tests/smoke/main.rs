@@ -10,6 +10,7 @@
 mod support;
 
 mod command_line;
+mod command_names;
 mod docs;
 mod imports;
 mod payments;

@@ -95,17 +95,17 @@ fn a_restored_backup_has_the_balances_and_answers_retries() {
     let mut original = Rig::small("backup");
     commit(&original, 1);
     run(&original, "backup copy");
-    run(&original, "restore copy --prepare restored.toml");
+    run(&original, "backup restore copy --prepare restored.toml");
     original.cluster.kill_all(&original.nodes()).unwrap();
 
     let settings = std::fs::read_to_string(original.scratch.path("restored.toml")).unwrap();
     let restored = Rig::start("restored", &settings);
     std::fs::rename(original.scratch.path("copy"), restored.scratch.path("copy")).unwrap();
-    run(&restored, "restore copy");
+    run(&restored, "backup restore copy");
     assert_eq!(run(&restored, "balance 1").trim(), "7");
     commit(&restored, 1);
     assert_eq!(run(&restored, "balance 1001").trim(), "13");
-    run(&restored, "audit");
+    run(&restored, "cluster audit");
 }
 
 /// Sends a request that must succeed to a node's HTTP API, and retries while its outcome is not final.

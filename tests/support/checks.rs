@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use drachma::target::Topology;
+use drachma::cli::target::Topology;
 use drachma_admin::audit::{self, AuditReport, Opening, Verdict};
 use drachma_admin::{Admin, reshard};
 use drachma_client::Status;

@@ -4,6 +4,7 @@ mod checks;
 pub(crate) mod company;
 mod line;
 pub(crate) mod load;
+pub(crate) mod raw;
 mod scratch;
 mod skip;
 pub(crate) mod tls;
@@ -253,7 +254,7 @@ impl Rig {
         self.runtime.block_on(bring_up(&mut self.cluster));
     }
 
-    /// Starts the cluster that `drachma recover` has made in this directory, in place of the stopped one. Keep the returned old
+    /// Starts the cluster that `drachma backup recover` has made in this directory, in place of the stopped one. Keep the returned old
     /// cluster: it reserves the ports, which the new one has, too.
     #[must_use]
     pub(crate) fn start_recovered(&mut self, directory: &Path) -> LocalCluster {
@@ -408,6 +409,7 @@ impl Rig {
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let arguments = if self.program == Path::new(BINARY) { arguments } else { ungrouped(arguments) };
         let mut command = command_as(&self.program, &self.scratch.0, &["--config"]);
         command.arg(self.cluster.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
         command
@@ -483,4 +485,17 @@ async fn connect(local: &LocalCluster, first: usize, deadline: Option<Duration>)
     endpoints.rotate_left(first);
     let options = Options { endpoints, ..local.client_options(deadline) };
     Client::connect(options).await.unwrap()
+}
+
+/// The arguments for the program of an earlier release, in which these subcommands were top-level commands.
+fn ungrouped<'a>(arguments: &'a [&'a str]) -> &'a [&'a str] {
+    match arguments {
+        ["cluster" | "kv", ..]
+        | ["access", "cert" | "token" | "whoami", ..]
+        | ["backup", "restore" | "recover", ..]
+        | ["group", "member", ..]
+        | ["ledger", "trial-balance" | "export", ..]
+        | ["node", "start" | "stop" | "fail" | "ping", ..] => &arguments[1..],
+        _ => arguments,
+    }
 }

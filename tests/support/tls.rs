@@ -25,11 +25,11 @@ impl Rig {
         rig
     }
 
-    /// Adds users, and waits until all nodes know them. Each is given by the arguments of `drachma cert user`, such as
+    /// Adds users, and waits until all nodes know them. Each is given by the arguments of `drachma access cert user`, such as
     /// `payments --role poster --ledgers 1,2 --names all --keys orders`.
     pub(crate) fn add_users(&self, users: &[&str]) {
         for user in users {
-            let output = self.cli(&["cert", "user"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
+            let output = self.cli(&["access", "cert", "user"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
             assert!(output.status.success(), "{user}: {output:?}");
         }
         self.edit_access(|text| text);
@@ -45,11 +45,12 @@ impl Rig {
         self.cluster.owner_token().unwrap().as_str().to_owned()
     }
 
-    /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of `drachma token create`, such as
+    /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of `drachma access token create`, such as
     /// `shop --role poster --ledgers 978 --names shop`.
     pub(crate) fn tokens<const N: usize>(&self, users: [&str; N]) -> [String; N] {
         let tokens = users.map(|user| {
-            let output = self.cli(&["token", "create"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
+            let output =
+                self.cli(&["access", "token", "create"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
             assert!(output.status.success(), "{user}: {output:?}");
             super::text(&output.stdout).trim().to_owned()
         });

@@ -1,7 +1,7 @@
 # The model checker.
 
-# check_models DRACHMA FILE: runs `drachma check` with each line of the file.
-check_models() { grep -v '^#' "verification/gate/$2" | xargs -t -L 1 "$1" check; }
+# check_models DRACHMA FILE: runs `drachma sim check` with each line of the file.
+check_models() { grep -v '^#' "verification/gate/$2" | xargs -t -L 1 "$1" sim check; }
 
 step_models() {
   build_optimised

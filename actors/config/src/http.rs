@@ -78,7 +78,7 @@ pub(super) fn check_exposure(source: &Source<'_>, settings: &Settings) -> Result
     for address in settings.nodes.iter().filter_map(|node| settings.http_address(node.id)) {
         if settings.tls_mode() == TlsMode::Off {
             return Err(source.whole(
-                "the HTTP API needs the users of access.toml: add [tls] with `mode = \"required\"`, and run `drachma cert \
+                "the HTTP API needs the users of access.toml: add [tls] with `mode = \"required\"`, and run `drachma access cert \
                  create`",
             ));
         }

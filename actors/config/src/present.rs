@@ -53,7 +53,9 @@ impl Settings {
     pub fn missing_read_only(&self) -> impl Iterator<Item = String> {
         let is_member = |group, node| self.present.group(group).is_some_and(|fact| fact.read_only.contains(node));
         self.read_only.iter().filter(move |(group, node)| !is_member(*group, node)).map(|(group, node)| {
-            format!("{node} is not a read-only member of {group}: run `drachma member add {group} {node} --read-only`")
+            format!(
+                "{node} is not a read-only member of {group}: run `drachma group member add {group} {node} --read-only`"
+            )
         })
     }
 

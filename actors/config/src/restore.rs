@@ -25,7 +25,8 @@ pub(super) fn check(source: &Source<'_>, raw: &raw::Raw) -> Result<Restore, Sett
     let Some(raw::Restore { cut, ancestors, nonce }) = &raw.restore else { return Ok(Restore::default()) };
     let read = |text: &Spanned<String>| match text.get_ref().parse() {
         Ok(ChangeCursor { cluster, timestamp, txn: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),
-        _ => Err(source.error(text.span(), "this is not a cut; `drachma restore URL --prepare FILE` writes [restore]")),
+        _ => Err(source
+            .error(text.span(), "this is not a cut; `drachma backup restore URL --prepare FILE` writes [restore]")),
     };
     let ancestors = ancestors.iter().chain([cut]).map(read).collect::<Result<Vec<_>, _>>()?;
     if let Some(id) = &raw.cluster.id {

@@ -446,7 +446,7 @@ fn an_export_has_read_only_members_and_a_configuration_says_which_are_missing() 
     let exported = Settings::parse(&text, "exported").unwrap();
     assert_eq!((exported.warnings().len(), exported.cluster_map()), (0, first.cluster_map()));
     assert_eq!(join(&exported, map).warnings(), [""; 0]);
-    assert!(join(&exported, first.cluster_map().clone()).warnings()[0].contains("member add g1 n4 --read-only"));
+    assert!(join(&exported, first.cluster_map().clone()).warnings()[0].contains("group member add g1 n4 --read-only"));
     assert!(Settings::parse(&text.replace("[\"n4\"]", "[\"n1\"]"), "a").unwrap_err().message.contains("n1 twice"));
 }
 

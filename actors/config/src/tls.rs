@@ -76,7 +76,7 @@ pub(super) fn check_exposure(source: &Source<'_>, mut settings: Settings) -> Res
     let Some(address) = listening.chain(metrics).find(|address| !is_loopback(address)) else { return Ok(settings) };
     let Some(mode) = settings.tls.mode else {
         return Err(source.whole(format!(
-            "a node would listen on {address} without TLS. Add [tls] with `mode = \"required\"` and run `drachma cert \
+            "a node would listen on {address} without TLS. Add [tls] with `mode = \"required\"` and run `drachma access cert \
              create`; or write `mode = \"off\"` if only trusted programs reach this network"
         )));
     };

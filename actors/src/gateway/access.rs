@@ -101,7 +101,7 @@ impl GatewayActor {
         let caller = client.as_ref().and_then(|client| Some((client.place.proof.as_ref()?, client.place.token.get())));
         let (security, caller) = self.about.security.as_ref().zip(caller).ok_or("this needs a connection with TLS")?;
         if !self.about.view.map().allows_access_list() {
-            return Err("this needs format level 2: run `drachma upgrade finish` first".to_owned());
+            return Err("this needs format level 2: run `drachma cluster upgrade finish` first".to_owned());
         }
         check(&security.rules(), caller)
     }

@@ -64,7 +64,7 @@ fn reason(view: &GroupView) -> Option<String> {
         return Some("does not respond".to_owned());
     };
     if replica.foreign && !replica.read_only {
-        return Some("has not admitted this data directory; see `drachma member replace-disk`".to_owned());
+        return Some("has not admitted this data directory; see `drachma group member replace-disk`".to_owned());
     }
     if replica.maybe_truncated {
         return Some("may have lost its log tail on this node, and is catching up".to_owned());

@@ -171,7 +171,7 @@ fn a_leader_names_the_member_and_the_command() {
     };
     assert_eq!(leads(true, 1_000), None);
     assert!(leads(true, 1_001).unwrap().starts_with("n2 is 1001 entries behind; check the disk and network of n2"));
-    assert!(leads(false, 0).unwrap().ends_with("run `drachma member replace n2 NEW`"));
+    assert!(leads(false, 0).unwrap().ends_with("run `drachma group member replace n2 NEW`"));
 }
 
 #[test]

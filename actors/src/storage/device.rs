@@ -257,7 +257,7 @@ impl Device for Files {
         tracing::error!(
             %group,
             path = %path.display(),
-            "a replica may have lost a promise, so it never votes again; its files are kept aside. Run `drachma member replace-disk` \
+            "a replica may have lost a promise, so it never votes again; its files are kept aside. Run `drachma group member replace-disk` \
              for this node"
         );
         Ok(())

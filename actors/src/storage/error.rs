@@ -26,7 +26,7 @@ pub enum StorageError {
     /// The directory is empty.
     #[error(
         "{path}: empty directory. For a new node, format it with `drachma node --format`; if the node has lost its \
-         data, run `drachma member replace-disk`"
+         data, run `drachma group member replace-disk`"
     )]
     NotFormatted {
         /// The data directory.
@@ -74,7 +74,7 @@ pub enum StorageError {
     /// The file with the cluster map is unusable.
     #[error(
         "{path}: {what}. The node does not start without its cluster map, which decides which replicas it keeps. Replace \
-         the disk with `drachma member replace-disk NODE --discard`"
+         the disk with `drachma group member replace-disk NODE --discard`"
     )]
     BadMap {
         /// The file.
@@ -104,7 +104,7 @@ pub enum StorageError {
     /// It is intact, and has a format level that this build does not know.
     #[error(
         "{path}: written by a newer version of Drachma, at format level {level}, which this version does not know. The data \
-         is intact. Start the node with the newer version: there is no way back once `drachma upgrade finish` has begun"
+         is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
     )]
     NewerLevel {
         /// The file.
@@ -150,7 +150,7 @@ pub enum StorageError {
     },
     /// A recovery has read it.
     #[error(
-        "{path}: `drachma recover` has collected this node for a new cluster, so it must not start again; see \
+        "{path}: `drachma backup recover` has collected this node for a new cluster, so it must not start again; see \
          docs/guides/recover.md. Only if you abandon the recovery, and the new cluster has never served, delete this file"
     )]
     Collected {
@@ -160,7 +160,7 @@ pub enum StorageError {
     /// Synced data is missing or invalid.
     #[error(
         "{path}: damaged at offset {offset}: {what}. The node does not skip damage, because acknowledged entries may \
-         follow. Restore the file, or replace the disk with `drachma member replace-disk NODE --discard`"
+         follow. Restore the file, or replace the disk with `drachma group member replace-disk NODE --discard`"
     )]
     Damaged {
         /// The file.
@@ -173,7 +173,7 @@ pub enum StorageError {
     /// Both copies of a promise may be lost.
     #[error(
         "{path}: the promises of {group} and the end of the log are damaged, so this replica may have forgotten a \
-         promise. Replace the disk with `drachma member replace-disk NODE --discard`"
+         promise. Replace the disk with `drachma group member replace-disk NODE --discard`"
     )]
     PromisesLost {
         /// The promise file.
@@ -210,7 +210,7 @@ pub enum StorageError {
     /// The machine stopped while some writes were not synced.
     #[error(
         "{path}: the machine was restarted while the node ran with a relaxed fsync policy (`interval` or `never`), so \
-         acknowledged entries may be lost. Replace the disk with `drachma member replace-disk NODE --discard`"
+         acknowledged entries may be lost. Replace the disk with `drachma group member replace-disk NODE --discard`"
     )]
     LostWrites {
         /// The data directory.

@@ -18,7 +18,7 @@
 //! | `scrub` | where the [scrubber](drachma_protocol::scrub) is in the history; may be lost |
 //! | `aside/g1-ID`, ... | the files of a replica that has left the node |
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
-//! | `collected` | only after `drachma recover` has read the directory: no node starts from it |
+//! | `collected` | only after `drachma backup recover` has read the directory: no node starts from it |
 //!
 //! [`format()`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only thread
 //! that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is written

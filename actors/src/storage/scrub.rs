@@ -1,4 +1,4 @@
-//! Runs the [scrubber](drachma_protocol::scrub) on the files of a data directory: on a thread of a node, or for `drachma disk check`.
+//! Runs the [scrubber](drachma_protocol::scrub) on the files of a data directory: on a thread of a node, or for `drachma node disk check`.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The data directory of a stopped node, as `drachma recover` reads it.
+//! The data directory of a stopped node, as `drachma backup recover` reads it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use super::{Identity, LogReader, StorageError, open};
 use crate::{factory, panics};
 
 const MARK: &str =
-    "`drachma recover` has collected this directory, so no node starts from it. See docs/guides/recover.md\n";
+    "`drachma backup recover` has collected this directory, so no node starts from it. See docs/guides/recover.md\n";
 
 /// Checks that no recovery has collected a directory. Its node would acknowledge what the new cluster lacks (hazard B17).
 ///

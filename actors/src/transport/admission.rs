@@ -188,7 +188,7 @@ fn certified(
         (Some(Principal::Node(node)), _) if has_missed_joining(&server.identity.view, place, node) => {
             Err(stranger(format!(
                 "the join file of {node} has expired, because it was not used within {JOIN_DAYS} days: delete it, and create \
-                 a new one with `drachma cert join {node}`"
+                 a new one with `drachma access cert join {node}`"
             )))
         }
         (Some(Principal::Node(node)), _) => Ok(of_node(node)),

@@ -64,7 +64,7 @@ class Node:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     assert BINARY.is_file(), f"there is no {BINARY}: run cargo build, or set DRACHMA_BIN"
     node = Node(tmp_path_factory.mktemp("node"))
-    node.run("cert", "create")
+    node.run("access", "cert", "create")
     access = node.directory / "data/tls/access.toml"
     access.write_text(re.sub('max_amount = ".*"', 'max_amount = "unlimited"', access.read_text()))
     try:

@@ -50,7 +50,7 @@ pub enum ChangesError {
     Waiting(Vec<GroupId>),
     /// A transfer or a hold has only one side. All transactions before it have been delivered, and a node has been told.
     #[error(
-        "unreadable_change: one side of a transfer is missing from the history; run `drachma audit`. To skip its transaction, \
+        "unreadable_change: one side of a transfer is missing from the history; run `drachma cluster audit`. To skip its transaction, \
          continue from {after}. The transaction is {}, and the side that exists is {:?}", row.txn, row.what
     )]
     Unreadable {

@@ -36,7 +36,7 @@
 //!
 //! # Identity
 //!
-//! A cluster with TLS knows its clients by their certificates. Name the file from `drachma cert user` with
+//! A cluster with TLS knows its clients by their certificates. Name the file from `drachma access cert user` with
 //! [`Options::with_identity`] or in `DRACHMA_IDENTITY`. Otherwise the client uses `data/tls/owner.pem`, which
 //! `drachma up` creates, if that exists.
 //!
@@ -222,7 +222,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The same options with this identity file, from `drachma cert user`.
+    /// The same options with this identity file, from `drachma access cert user`.
     #[must_use]
     pub fn with_identity(self, file: impl Into<PathBuf>) -> Options {
         Options { identity: Identity::File(file.into()), ..self }

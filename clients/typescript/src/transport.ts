@@ -9,7 +9,7 @@ import type { Problem } from "./types.js";
 export interface Options {
   /** The URLs of one or more nodes, such as `http://127.0.0.1:7100`. The client uses the first until it fails, then the next. */
   endpoints: string | readonly string[];
-  /** A token from `drachma token create`. */
+  /** A token from `drachma access token create`. */
   token: string;
   /** The cluster's id, so that no other cluster accepts a request. Default: that of the first node that responds. */
   cluster?: string;
@@ -39,7 +39,7 @@ export interface Request {
   /** The path after `/v1`, with the query. */
   path: string;
   body?: unknown;
-  key?: string;
+  name?: string;
   /** Whether it can change anything. */
   writes?: boolean;
   /** Whether the node holds it until there is something new. */
@@ -91,7 +91,8 @@ export class Transport {
     if (urls.length === 0 || !urls.every((url) => /^https?:\/\/[^\s/?#@]+(\/[^\s?#]*)?$/.test(url))) {
       throw new TypeError("endpoints must be one or more URLs such as http://127.0.0.1:7100");
     }
-    if (!/^[!-~]+$/.test(token?.trim() ?? "")) throw new TypeError("token must be one from `drachma token create`");
+    if (!/^[!-~]+$/.test(token?.trim() ?? ""))
+      throw new TypeError("token must be one from `drachma access token create`");
     if (!(timeoutMs > 0 && attemptTimeoutMs > 0)) throw new TypeError("timeouts must be positive");
     if (!Number.isInteger(concurrency) || concurrency < 1)
       throw new TypeError("concurrency must be a positive integer");
@@ -181,8 +182,8 @@ export class Call {
       if (tookMs > this.#attemptMs / 2) this.#attemptMs *= 2;
       if (!(await this.pause(askedMs))) break;
     }
-    const advice = request.key
-      ? ` Money may have moved: repeat the call with the key ${request.key}, or cancel it.`
+    const advice = request.name
+      ? ` Money may have moved: repeat the call with the name ${request.name}, or cancel it.`
       : "";
     throw new NotFinalError(
       `No final answer.${advice} ${last}`,
@@ -249,10 +250,10 @@ export class Call {
     const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), longest);
     const headers: Record<string, string> = {
       Authorization: authorization,
-      Prefer: `wait=${wait}, handling=strict`,
+      Prefer: `wait=${wait}`,
     };
     if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
-    if (request.key !== undefined) headers["Idempotency-Key"] = request.key;
+    if (request.name !== undefined) headers["Idempotency-Key"] = request.name;
     if (body !== undefined) headers["Content-Type"] = "application/json";
 
     this.#signal?.throwIfAborted();
@@ -281,7 +282,7 @@ export class Call {
       throw new Error(`a response from cluster ${cluster} instead of ${this.#transport.cluster}`);
     }
     const body = ok && request.csv ? text : JSON.parse(text);
-    if (ok && (request.key === undefined || (body.id === request.key && body.outcome === "committed"))) {
+    if (ok && (request.name === undefined || (body.id === request.name && body.outcome === "committed"))) {
       return { body, headers };
     }
     if (ok || typeof body.code !== "string") throw new Error(`status ${status} with an unexpected body`);

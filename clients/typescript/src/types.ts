@@ -127,14 +127,11 @@ export interface AmountsRequest {
   /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
   create?: NewAccount[];
   /**
-   * The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
-   * is at most a year ahead, and a reversal is not dated before its payment.
+   * The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
+   * ahead, and a reversal is not dated before its payment.
    */
   effective_at?: string;
-  /**
-   * `true` takes everything that is held, or not yet reversed. Only a lenient token may leave out both this and
-   * `amounts`.
-   */
+  /** `true` takes everything that is held, or not yet reversed. */
   full?: boolean;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
@@ -160,16 +157,13 @@ export interface BatchItem {
   /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
   create?: NewAccount[];
   /**
-   * The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
-   * is at most a year ahead, and a reversal is not dated before its payment.
+   * The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
+   * ahead, and a reversal is not dated before its payment.
    */
   effective_at?: string;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
-  /**
-   * The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-   * its home account, as in `order-4711@978:customer:alice`.
-   */
+  /** The name of the transaction. */
   id: string;
   /** Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. */
   metadata?: Record<string, string>;
@@ -210,10 +204,7 @@ export interface BatchResponse {
 
 /** What `POST /v1/transactions` would have answered. */
 export interface BatchResult {
-  /**
-   * The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-   * its home account, as in `order-4711@978:customer:alice`.
-   */
+  /** The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it. */
   id: string;
   /** With every other status. Its pointer starts at this transaction. */
   problem?: Problem;
@@ -231,10 +222,7 @@ export interface Cancellation {
   code: string;
   /** Always true. */
   final: boolean;
-  /**
-   * The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-   * its home account, as in `order-4711@978:customer:alice`.
-   */
+  /** The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it. */
   id: string;
   /** Always `rejected`. */
   outcome: Outcome;
@@ -381,7 +369,7 @@ export interface Closing {
   closed_before?: string;
 }
 
-/** A change of groups, members or shards, as `drachma events` lists it. */
+/** A change of groups, members or shards, as `drachma cluster events` lists it. */
 export interface ClusterEvent {
   /** The user who submitted it, or `placer`. */
   by?: string;
@@ -511,7 +499,7 @@ export interface ClusterReport {
   name: string;
   /** All nodes, by id. */
   nodes: ClusterNode[];
-  /** Everything that needs an operator, as `drachma health` lists it. */
+  /** Everything that needs an operator, as `drachma cluster health` lists it. */
   problems: ClusterProblem[];
   /** All shards, by id. */
   shards: ClusterShard[];
@@ -850,8 +838,8 @@ export interface LedgerPage {
 
 /** The definition of a ledger. It never changes. */
 export interface LedgerRequest {
-  /** A number that no other ledger has, such as the currency's in ISO 4217. Rights name ledgers by it. */
-  number: number;
+  /** Leave it out, and the ledger gets an unused number. If you give one, its raw accounts become the ledger's. */
+  number?: number;
   /** The number of digits after the point. */
   scale: number;
 }
@@ -872,7 +860,7 @@ export interface NewAccount {
   rule?: Rule;
 }
 
-/** The terms of a hold: either `seconds`, or `"expires": false`. Only a lenient token may leave out both. */
+/** The terms of a hold: either `seconds`, or `"expires": false`. */
 export interface NewHold {
   /** `false` keeps the hold until it is captured or released. */
   expires?: boolean;
@@ -882,7 +870,7 @@ export interface NewHold {
 
 /** A transfer between two accounts of a ledger, with either `amount` or `sweep`. */
 export interface NewTransfer {
-  /** An amount that is not negative. Only a lenient token may write `all` instead of `sweep`. */
+  /** An amount that is not negative. */
   amount?: string;
   /** Your own transfer type; 1 by default. */
   code?: number;
@@ -920,7 +908,7 @@ export interface Problem {
   code: string;
   /** What is wrong and what to do, for people. */
   detail: string;
-  /** After a conflict: the transaction that has the key, if the user may see it. */
+  /** After a conflict: the transaction that has the name, if the user may see it. */
   existing?: Transaction;
   /** Whether repeating this request can never commit. */
   final: boolean;
@@ -941,10 +929,10 @@ export interface Problem {
 
 /**
  * What a problem means for a payment.
- * - `rejected`: no money moved, and that is recorded under the key.
- * - `conflict`: the key belongs to another request, which may have moved money.
- * - `refused`: this request had no effect, and left the key free. An earlier one may have committed.
- * - `unknown`: money may have moved, or may still do so. Repeat the request with the same key, or cancel it.
+ * - `rejected`: no money moved, and that is recorded under the name.
+ * - `conflict`: the name belongs to another request, which may have moved money.
+ * - `refused`: this request had no effect, and left the name free. An earlier one may have committed.
+ * - `unknown`: money may have moved, or may still do so. Repeat the request with the same name, or cancel it.
  */
 export type ProblemOutcome = "rejected" | "conflict" | "refused" | "unknown";
 
@@ -1118,10 +1106,7 @@ export interface Transaction {
   /** *Current:* the groups that own its name and its accounts; that of the name first. */
   groups?: string[];
   hold?: HoldTerms;
-  /**
-   * The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in
-   * its home account, as in `order-4711@978:customer:alice`.
-   */
+  /** The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it. */
   id: string;
   /** Your own data. */
   metadata?: Record<string, string>;
@@ -1162,8 +1147,8 @@ export interface TransactionRequest {
   /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
   create?: NewAccount[];
   /**
-   * The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it
-   * is at most a year ahead, and a reversal is not dated before its payment.
+   * The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
+   * ahead, and a reversal is not dated before its payment.
    */
   effective_at?: string;
   /** Reserves `transfers` instead of posting them. */
@@ -1264,11 +1249,6 @@ export interface Whoami {
    * includes.
    */
   roles: string[];
-  /**
-   * Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are
-   * checked.
-   */
-  strict: boolean;
   /** Missing in a cluster without users. */
   user?: string;
 }

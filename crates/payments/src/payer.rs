@@ -6,8 +6,9 @@ use std::mem;
 use drachma_types::ids::AccountId;
 use drachma_types::model::{Decision, Outcome, Reason, Record, RecordReply, Status, Transaction, TxnName};
 use drachma_types::planted::{Bug, planted};
+use drachma_types::time::Date;
 
-use crate::caution::Caution;
+use crate::dates;
 use crate::error::{Code, Error};
 use crate::note::{NOT_HELD, Note};
 use crate::plan::{self, Facts, Plan};
@@ -31,7 +32,7 @@ pub struct Payer<'a> {
 struct Call<'a> {
     name: TxnName,
     payment: Cow<'a, Payment>,
-    caution: Caution,
+    now: Date,
     ledgers: Ledgers,
 }
 
@@ -91,21 +92,13 @@ fn in_doubt(error: Error) -> Error {
 }
 
 impl<'a> Payer<'a> {
-    /// Begins a payment of a [lenient](Caution::Lenient) caller.
+    /// Begins a payment. `now` is the caller's date, against which it checks an effective date.
     ///
     /// # Errors
     /// [`Error::Refused`] if the request is invalid, as far as that shows without a question.
-    pub fn new(name: &TxnName, payment: Cow<'a, Payment>) -> Result<Payer<'a>, Error> {
-        Payer::with(name, payment, Caution::Lenient)
-    }
-
-    /// Begins a payment.
-    ///
-    /// # Errors
-    /// As [`Payer::new`].
-    pub fn with(name: &TxnName, payment: Cow<'a, Payment>, caution: Caution) -> Result<Payer<'a>, Error> {
+    pub fn new(name: &TxnName, payment: Cow<'a, Payment>, now: Date) -> Result<Payer<'a>, Error> {
         plan::check(name, &payment)?;
-        let call = Call { name: name.clone(), payment, caution, ledgers: Ledgers::default() };
+        let call = Call { name: name.clone(), payment, now, ledgers: Ledgers::default() };
         Ok(Payer { stage: call.resolve()?, call })
     }
 
@@ -190,8 +183,9 @@ impl Call<'_> {
         let bounds_pending_debits = plan.held_bounds().next().is_some();
         let attempt =
             Box::new(Attempt { facts: Facts { bounds_pending_debits, guards_sweeps: true, ..plan.facts() }, plan });
-        let phase = match self.caution.objection(&self.payment, original) {
+        let phase = match dates::refusal(&self.payment, original, self.now) {
             None => attempt.check_bounds(self, 0)?,
+            // A retry must get its outcome: the first attempt may have had another clock, or an older version.
             refusal => Phase::Rival(refusal),
         };
         Ok(Stage::Planned(attempt, phase))
@@ -240,7 +234,7 @@ impl Attempt {
             }
             (Phase::Sent(..), Ok(Answer::TooEarly)) if self.plan.has_updates() => {
                 let detail = "updates of accounts and forced transfers need format level 2; an operator enables it with \
-                              `drachma upgrade finish`";
+                              `drachma cluster upgrade finish`";
                 Phase::Rival(Some(Error::refused(Code::Invalid, detail)))
             }
             (Phase::Sent(..), Ok(Answer::TooEarly)) if self.facts.bounds_pending_debits => Phase::Held,
@@ -294,9 +288,6 @@ impl Attempt {
     }
 
     fn send(&self) -> Result<Phase, Error> {
-        if let Some(refusal) = self.plan.too_late() {
-            return Ok(Phase::Rival(Some(refusal)));
-        }
         self.plan.transaction(&self.facts).map(|sent| Phase::Sent(Box::new(sent)))
     }
 
@@ -339,7 +330,7 @@ fn denied(payment: &Payment) -> Error {
     ];
     let roles: String = roles.into_iter().filter(|(is_needed, _)| *is_needed).map(|(_, text)| text).collect();
     // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
-    let others = "the user lacks a role, a ledger, a key or the right to this name or its home; or an amount exceeds its \
+    let others = "the user lacks a role, a ledger, a key or the right to this name; or an amount exceeds its \
                   max_amount; or a paying account does not exist";
     Error::refused(Code::Denied, format!("{roles}{others}"))
 }

@@ -183,7 +183,7 @@ impl Closer {
 fn too_early() -> PeriodStep<bool> {
     refused(
         Code::Invalid,
-        "closing a period needs format level 2; an operator enables it with `drachma upgrade finish`",
+        "closing a period needs format level 2; an operator enables it with `drachma cluster upgrade finish`",
     )
 }
 

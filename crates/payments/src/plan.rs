@@ -311,12 +311,6 @@ impl Plan {
         self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
     }
 
-    /// Its refusal if the effective date is too late. Version 0.2.0 has accepted such dates, so it only applies to a free name.
-    pub(crate) fn too_late(&self) -> Option<Error> {
-        let is_late = self.note.effective_at.is_some_and(|date| date > Date::LAST);
-        is_late.then(|| invalid("/effective_at", "an effective date must be before the year 9999"))
-    }
-
     /// The index and the account of each condition on a held amount.
     pub(crate) fn held_bounds(&self) -> impl Iterator<Item = (usize, AccountId)> {
         self.conditions.iter().enumerate().filter_map(|(index, it)| Some((index, it.on_pending_debits()?.0)))
@@ -327,7 +321,7 @@ impl Plan {
     pub(crate) fn check_held_bounds(&self, accounts: &[Option<Account>]) -> Result<(), Error> {
         let is_mirrored = |account: &Account| Rule::of(account.flags) == Rule::NeverPositive;
         let detail = "a condition on the held amount of an account without a credit balance needs format level 2; \
-                      an operator enables it with `drachma upgrade finish`";
+                      an operator enables it with `drachma cluster upgrade finish`";
         let found = self.held_bounds().zip(accounts).find(|(_, account)| account.as_ref().is_some_and(is_mirrored));
         found.map_or(Ok(()), |((index, _), _)| Err(invalid(format_args!("/conditions/{index}/of"), detail)))
     }

@@ -83,7 +83,7 @@ impl FromStr for Serial {
     fn from_str(text: &str) -> Result<Serial, &'static str> {
         let digits = text.replace(':', "").to_ascii_lowercase();
         if !(1..=64).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err("a hexadecimal serial number, as `drachma cert show` prints it");
+            return Err("a hexadecimal serial number, as `drachma access cert show` prints it");
         }
         Ok(Serial(format!("{:0>1}", digits.trim_start_matches('0'))))
     }
@@ -359,7 +359,7 @@ fn user_name(written: &Text) -> Result<UserName, Mistake> {
 
 /// Nodes need this file before they can read any ledger, so it cannot have names.
 fn ledger(written: &Spanned<Value>) -> Result<u32, Mistake> {
-    let advice = "a ledger must be a number here, such as 978: `drachma ledger list` shows the number of each name";
+    let advice = "a ledger must be a number here: `drachma ledger list` shows the number of each name";
     let number = written.get_ref().as_integer().and_then(|number| u32::try_from(number).ok());
     number.ok_or_else(|| (written.span(), advice.to_owned()))
 }

@@ -170,7 +170,7 @@ impl Credentials {
 pub(crate) fn check_dates(certificate: &Certificate) -> Result<(), &'static str> {
     match now() {
         now if now > certificate.expires => {
-            Err("the certificate has expired: get a new one; see `drachma cert --help`")
+            Err("the certificate has expired: get a new one; see `drachma access cert --help`")
         }
         now if now < certificate.begins => Err("the certificate is not valid yet: check this machine's clock"),
         _ => Ok(()),

@@ -222,7 +222,7 @@ impl Directory {
     /// Makes concurrent commands take turns, so that none loses another's entry.
     fn lock(&self) -> Result<File, FileError> {
         let locked = File::open(&self.path).and_then(|directory| directory.lock().map(|()| directory));
-        locked.map_err(|error| FileError::new(&self.path, format!("{error}; `drachma cert create` creates it")))
+        locked.map_err(|error| FileError::new(&self.path, format!("{error}; `drachma access cert create` creates it")))
     }
 }
 

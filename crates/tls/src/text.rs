@@ -69,7 +69,8 @@ impl AccessText {
     /// If there is no such token.
     pub fn revoke_token(&mut self, id: &str) -> Result<(UserName, TokenHash), FileError> {
         let found = self.access.find_token(id);
-        let (user, hash) = found.ok_or_else(|| self.error("no such token; `drachma token list` shows the ids"))?;
+        let (user, hash) =
+            found.ok_or_else(|| self.error("no such token; `drachma access token list` shows the ids"))?;
         self.replace(self.access.without_token(&self.text, hash)).map(|()| (user, hash))
     }
 

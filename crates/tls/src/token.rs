@@ -17,10 +17,7 @@ const HASH_PREFIX: &str = "sha256:";
 /// The number of hexadecimal digits in a token, and in its hash.
 const DIGITS: usize = 64;
 
-/// The first digits of a strict token. The mark is in the token because older nodes refuse an unknown key in `access.toml`.
-const STRICT: &str = "57121c70";
-
-/// A user's secret: `drm_` and 64 hexadecimal digits, of which at least 56 are random. `Debug` shows only its [id](TokenHash::id).
+/// A user's secret: `drm_` and 64 random hexadecimal digits. `Debug` shows only its [id](TokenHash::id).
 #[derive(Clone, Eq)]
 pub struct Token(Arc<str>);
 
@@ -38,25 +35,11 @@ impl Hash for Token {
 }
 
 impl Token {
-    /// A new [strict](Token::is_strict) token; `None` if the system has no random numbers.
+    /// A new token; `None` if the system has no random numbers.
     pub fn generate() -> Option<Token> {
-        Token::beginning_with(STRICT)
-    }
-
-    /// The same, but it is not strict.
-    pub fn generate_lenient() -> Option<Token> {
-        Token::beginning_with("0")
-    }
-
-    fn beginning_with(start: &str) -> Option<Token> {
         let mut bytes = [0; DIGITS / 2];
         rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes).ok()?;
-        Some(Token(format!("{PREFIX}{start}{}", &hex(&bytes)[start.len()..]).into()))
-    }
-
-    /// Whether the HTTP API refuses its requests if a missing member or a magic word would stand for the largest amount.
-    pub fn is_strict(&self) -> bool {
-        self.0[PREFIX.len()..].starts_with(STRICT)
+        Some(Token(format!("{PREFIX}{}", hex(&bytes)).into()))
     }
 
     /// Reads a file that contains a token.
@@ -88,7 +71,7 @@ impl FromStr for Token {
         let is_token = text.strip_prefix(PREFIX).and_then(from_hex).is_some();
         is_token
             .then(|| Token(text.into()))
-            .ok_or("a token from `drachma token create`: drm_ and 64 hexadecimal digits")
+            .ok_or("a token from `drachma access token create`: drm_ and 64 hexadecimal digits")
     }
 }
 

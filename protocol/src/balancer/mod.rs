@@ -94,7 +94,7 @@ impl Action {
                 targets.into_iter().map(command).collect()
             }
             Action::MoveLeader(group, node) => vec![format!("drachma leader move {group} {node}")],
-            Action::Replace { dead, spare } => vec![format!("drachma member replace {dead} {spare}")],
+            Action::Replace { dead, spare } => vec![format!("drachma group member replace {dead} {spare}")],
         }
     }
 }

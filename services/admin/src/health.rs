@@ -66,7 +66,7 @@ impl Health {
             None => "the cluster has no placement group".to_owned(),
         };
         let advice = "requests are not affected. Start the nodes of the placement group; if they are lost for good, run `drachma \
-                      placement reset`";
+                      cluster placement reset`";
         let group = self.placement.as_ref().map(|group| group.id);
         Some(Finding {
             kind: PLACEMENT_DOWN.to_owned(),
@@ -230,7 +230,7 @@ fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
     }
     let dependable = reports.dependable(group);
     (dependable.len() < voters(group).count()).then(|| {
-        let advice = "check with `drachma health --may-stop NODE` before you stop another node";
+        let advice = "check with `drachma cluster health --may-stop NODE` before you stop another node";
         Finding::of_group("redundancy_lost", group, count(group, &dependable), advice)
     })
 }
@@ -261,13 +261,13 @@ pub(crate) fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) ->
     }
     let needed = |detail, advice| Some(Finding::of_group("still_needed", group, detail, advice));
     if group.members.as_ref().is_some_and(|members| !members.is_settled()) {
-        return needed("its members are changing".to_owned(), "wait until `drachma member list` shows no change");
+        return needed("its members are changing".to_owned(), "wait until `drachma group member list` shows no change");
     }
     if !voters(group).any(|node| stopping.contains(&node)) {
         return None;
     }
     if let Some(why) = reports.outage(group) {
-        return needed(why, "`drachma health` says what to do first");
+        return needed(why, "`drachma cluster health` says what to do first");
     }
     let mut left = reports.dependable(group);
     left.retain(|node| !stopping.contains(node));
@@ -276,7 +276,7 @@ pub(crate) fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) ->
         let advice = if suffice(group, &others) {
             "wait until its other voters are up and in sync"
         } else {
-            "stop fewer of its nodes at once, or give it more voters with `drachma member add`"
+            "stop fewer of its nodes at once, or give it more voters with `drachma group member add`"
         };
         return needed(format!("it would have {}", count(group, &left)), advice);
     }
@@ -288,5 +288,5 @@ pub(crate) fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) ->
     if group.nodes(Role::Voter).any(could_lead) {
         return None;
     }
-    needed(format!("{} do not reach each other", list(&left)), "repair the links that `drachma health` names")
+    needed(format!("{} do not reach each other", list(&left)), "repair the links that `drachma cluster health` names")
 }

@@ -29,7 +29,7 @@ export function ledgers() {
 function totals(name, { accounts, debits, credits, balance }) {
   return figures([
     { label: 'Sum of all balances', value: amount(balance), unit: name, tone: !isZero(balance) && 'bad',
-      note: isZero(balance) ? badge('good', 'Balanced') : badge('bad', 'Not balanced: run drachma audit') },
+      note: isZero(balance) ? badge('good', 'Balanced') : badge('bad', 'Not balanced: run drachma cluster audit') },
     { label: 'Debits', value: amount(debits), unit: name, note: 'posted, since the start' },
     { label: 'Credits', value: amount(credits), unit: name, note: 'posted, since the start' },
     { label: 'Accounts', value: count(accounts) },

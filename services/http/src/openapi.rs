@@ -26,7 +26,7 @@ use crate::problem;
         text::EventLimit, text::EventTypes,
     )),
     tags(
-        (name = "payments", description = "Requests that move or reserve money, exactly once under their idempotency key."),
+        (name = "payments", description = "Requests that move or reserve money, exactly once under their name."),
         (name = "transactions", description = "Batches, and the records of transactions."),
         (name = "ledgers", description = "Currencies and other units."),
         (name = "accounts", description = "Accounts, balances, statements and keys."),
@@ -39,7 +39,7 @@ struct Api;
 
 const DESCRIPTION: &str = "A sharded, replicated ledger. Every movement of money is a transaction with a name, its \
     `Idempotency-Key`, which never expires and never pays twice.\n\n**Only 201, 402 and the 200 of a cancel end a payment.** \
-    After a 429, a 5xx or no response, repeat the request with the same key, or cancel it.\n\nRequests must not have unknown \
+    After a 429, a 5xx or no response, repeat the request with the same name, or cancel it.\n\nRequests must not have unknown \
     members, duplicate members or nulls. Responses may get further members and codes.";
 
 fn document() -> Value {
@@ -48,7 +48,7 @@ fn document() -> Value {
     document["openapi"] = json!("3.1.0");
     document["info"] = json!({"title": "Drachma", "version": "1", "description": DESCRIPTION, "license": license});
     document["security"] = json!([{"token": []}]);
-    let token = json!({"type": "http", "scheme": "bearer", "description": "From `drachma token create`."});
+    let token = json!({"type": "http", "scheme": "bearer", "description": "From `drachma access token create`."});
     document["components"]["securitySchemes"] = json!({"token": token});
     document["components"]["parameters"] = shared_parameters();
     document["components"]["headers"] = shared_headers();
@@ -83,13 +83,12 @@ fn shared_parameters() -> Value {
         "IdempotencyKey": {
             "name": "Idempotency-Key", "in": "header", "required": true,
             "description": "The transaction's name, of at most 255 characters. Store it before you send the request, and send it with \
-                every retry. With several groups, end it in the payer, by its ledger's number: `order-4711@978:customer:alice`.",
+                every retry. Take it from your own data, or use a UUID, a ULID, or random bytes in hex or base64.",
             "schema": {"type": "string", "pattern": format!("^({name}|\"{name}\")$")}, "example": "order-4711",
         },
         "Prefer": {
             "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
-            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report or a closing. \
-                `handling=strict` treats the request as if its token were strict.",
+            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report or a closing.",
         },
         "Cluster": {
             "name": "Drachma-Cluster", "in": "header", "required": false, "schema": {"type": "string"},
@@ -113,7 +112,7 @@ fn shared_headers() -> Value {
 const PROBLEMS: [(u16, &str, &str); 13] = [
     (400, "Invalid", "Refused: the request is malformed."),
     (401, "Unauthenticated", "Refused: the token is missing, unknown or revoked."),
-    (402, "Rejected", "Rejected: no money moved, and that is recorded under the key."),
+    (402, "Rejected", "Rejected: no money moved, and that is recorded under the name."),
     (403, "Denied", "Refused: the user lacks a right."),
     (404, "NotFound", "Refused: a ledger, account or transaction was not found."),
     (408, "Timeout", "Refused: the body did not arrive in time."),
@@ -121,9 +120,9 @@ const PROBLEMS: [(u16, &str, &str); 13] = [
     (413, "TooLarge", "Refused: the body is too large."),
     (415, "UnsupportedMediaType", "Refused: the body is not declared as JSON."),
     (421, "Misdirected", "Refused: the request is meant for another host or cluster."),
-    (422, "Conflict", "The key belongs to another request, which may have moved money."),
+    (422, "Conflict", "The name belongs to another request, which may have moved money."),
     (429, "Overloaded", "Unknown: repeat the request after `Retry-After`."),
-    (503, "Unavailable", "Unknown: repeat the request, with the same key."),
+    (503, "Unavailable", "Unknown: repeat the request, with the same name."),
 ];
 
 fn headers(names: &[&str]) -> Value {

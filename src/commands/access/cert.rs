@@ -1,4 +1,4 @@
-//! `drachma cert`: creates, revokes and shows certificates. It needs a running cluster only for an access list, and for the
+//! `drachma access cert`: creates, revokes and shows certificates. It needs a running cluster only for an access list, and for the
 //! names of ledgers.
 
 use std::path::{Path, PathBuf};
@@ -18,9 +18,9 @@ use crate::cli::grants::{RightsArgs, warn_of_shared_names};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::users::{self, Users};
 
-/// `drachma cert`.
+/// `drachma access cert`.
 #[derive(Args, Clone, Debug)]
-pub struct CertArgs {
+pub(crate) struct CertArgs {
     /// Directory with the certificates [default: from the configuration]
     #[arg(long, global = true, value_name = "DIR", value_parser = crate::cli::files::local())]
     dir: Option<PathBuf>,
@@ -47,7 +47,7 @@ enum CertCommand {
     Revoke {
         /// The user or node
         name: UserName,
-        /// The serial number, from `cert show` or a node's log [default: that of NAME.pem]
+        /// The serial number, from `access cert show` or a node's log [default: that of NAME.pem]
         #[arg(long)]
         serial: Option<Serial>,
         /// Tell each node itself, for nodes that cannot reach the placement group
@@ -80,11 +80,11 @@ struct UserArgs {
     days: u16,
 }
 
-/// Runs a `cert` command.
+/// Runs a `access cert` command.
 ///
 /// # Errors
 /// Exit status 2 if a file is unusable, or the CA's key is not on this machine.
-pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
+pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     let (settings, directory) = users::directory(args.dir, globals)?;
     let (created, advice) = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
@@ -126,7 +126,7 @@ fn create(directory: &Directory, settings: &Settings, present: &Settings) -> Res
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
     let created = directory.complete(&nodes, present.cluster_map().founding_level())?;
     let mut advice = match created.is_empty() {
-        true => "Nothing is missing. `drachma cert renew` replaces certificates".to_owned(),
+        true => "Nothing is missing. `drachma access cert renew` replaces certificates".to_owned(),
         false => {
             "Copy access.toml and its own file to each node. Keep ca.key on a machine that runs no node".to_owned()
         }
@@ -147,10 +147,10 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
     let UserArgs { name, rights, days } = args;
     if name.as_str().parse::<NodeId>().is_ok() && rights.role.is_empty() {
         return Err(Failure::usage(format!("{name} is a node"))
-            .hint(format!("`drachma cert renew {name}` renews its certificate")));
+            .hint(format!("`drachma access cert renew {name}` renews its certificate")));
     }
     let old = serial_of(&directory.identity(&name)).ok();
-    let unless = |old| format!("unless you run `drachma cert revoke {name} --serial {old}`");
+    let unless = |old| format!("unless you run `drachma access cert revoke {name} --serial {old}`");
     if rights.role.is_empty() {
         let (created, advice) = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
         let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
@@ -206,12 +206,13 @@ async fn renew(
         created.push(directory.renew_user(&users, name, days.unwrap_or(USER_DAYS))?);
     }
     let advice = "Replace the file that each node or program uses; none needs a restart. The previous certificates stay valid \
-                  unless you revoke them with `drachma cert revoke`";
+                  unless you revoke them with `drachma access cert revoke`";
     Ok((created, advice.to_owned()))
 }
 
 fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
-    let wrong = |what: String| FileError::new(directory, format!("{what}; `drachma cert create` creates certificates"));
+    let wrong =
+        |what: String| FileError::new(directory, format!("{what}; `drachma access cert create` creates certificates"));
     let entries = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));

@@ -1,4 +1,4 @@
-//! `drachma token`: creates, lists and revokes bearer tokens for the HTTP API, in the cluster's access list or in `access.toml`.
+//! `drachma access token`: creates, lists and revokes bearer tokens for the HTTP API, in the cluster's access list or in `access.toml`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,9 +13,9 @@ use crate::cli::grants::{RightsArgs, warn_of_shared_names};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::users::{self, Users};
 
-/// `drachma token`.
+/// `drachma access token`.
 #[derive(Args, Clone, Debug)]
-pub struct TokenArgs {
+pub(crate) struct TokenArgs {
     /// Directory with access.toml [default: from the configuration]
     #[arg(long, global = true, value_name = "DIR", value_parser = crate::cli::files::local())]
     dir: Option<PathBuf>,
@@ -34,16 +34,12 @@ enum TokenCommand {
         user: UserName,
         #[command(flatten)]
         rights: RightsArgs,
-        /// Also accept the forms in which a missing member or the amount "all" means everything, and any effective date. Only
-        /// for programs that were written for version 0.2.0
-        #[arg(long)]
-        lenient: bool,
     },
     /// List the ids of all tokens
     List,
     /// Revoke a token
     Revoke {
-        /// Its id from `token list`, or the token itself
+        /// Its id from `access token list`, or the token itself
         id: String,
         /// Tell each node itself, for nodes that cannot reach the placement group
         #[arg(long)]
@@ -51,19 +47,18 @@ enum TokenCommand {
     },
 }
 
-/// Runs a `token` command.
+/// Runs a `access token` command.
 ///
 /// # Errors
 /// Exit status 2 if `access.toml` is unusable, or there is no such user or token. With an access list: 1 if the change is refused,
 /// and 3 if the placement group is down. A revocation also gets 3 if a running cluster cannot be asked.
-pub fn token(args: TokenArgs, globals: &Globals) -> Outcome {
+pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     let (_, directory) = users::directory(args.dir, globals)?;
     block_on(async {
         match args.command {
-            TokenCommand::Create { user, rights, lenient } => {
+            TokenCommand::Create { user, rights } => {
                 let users = Users::find(&directory, globals).await?;
-                let token = if lenient { Token::generate_lenient() } else { Token::generate() };
-                let token = token.ok_or_else(|| Failure::usage("the system has no random numbers"))?;
+                let token = Token::generate().ok_or_else(|| Failure::usage("the system has no random numbers"))?;
                 create(&users, (user, token), rights, globals).await
             }
             TokenCommand::List => {
@@ -94,7 +89,7 @@ async fn create(users: &Users<'_>, (user, token): (UserName, Token), rights: Rig
     });
     let changed = changed.await?;
     match globals.output {
-        // Alone, for `TOKEN=$(drachma token create shop)`.
+        // Alone, for `TOKEN=$(drachma access token create shop)`.
         Format::Table => output::line(token.as_str())?,
         Format::Json => {
             let row = [row((user.clone(), token.digest())), vec![Cell::text(token.as_str())]].concat();
@@ -118,7 +113,7 @@ async fn revoke_directly(directory: &Directory, id: &str, globals: &Globals) -> 
     // A mistyped id must not look like a success.
     let hash = found.as_ref().map(|(_, hash)| *hash).or_else(|| id.parse().ok().map(|token: Token| token.digest()));
     let hash = hash.ok_or_else(|| {
-        Failure::usage("no node that responds has such a token").hint("`drachma token list` shows the ids")
+        Failure::usage("no node that responds has such a token").hint("`drachma access token list` shows the ids")
     })?;
     let exit = users::deny(&admin, &Denial::Token(hash.id())).await?;
     let row = vec![Cell::maybe(found.map(|(user, _)| user)), Cell::text(hash.id())];

@@ -1,16 +1,17 @@
 //! `drachma access whoami`: shows the user and its rights.
 
+use drachma_http::json::responses::Whoami;
 use drachma_protocol::model::UserRole;
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
-use crate::cli::output::{self, Cell};
+use crate::cli::output::{self, Cell, Format};
 
 /// Shows the user and its rights, as a node sees them.
 ///
 /// # Errors
 /// Exit status 3 if no node responds.
-pub async fn whoami(context: &Context) -> Outcome {
+pub(crate) async fn whoami(context: &Context) -> Outcome {
     fn list<T: ToString>(items: Option<&[T]>) -> Cell {
         match items {
             None => Cell::text("all"),
@@ -19,6 +20,10 @@ pub async fn whoami(context: &Context) -> Outcome {
         }
     }
     let grant = context.client.grant(context.timeout).await?;
+    if context.format == Format::Json {
+        output::json_line(&Whoami::new(&grant, context.client.cluster().to_string(), false))?;
+        return Ok(Exit::Done);
+    }
     let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), list(grant.ledgers()), list(grant.keys())];
     output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
     if let Some(most) = grant.max_amount() {

@@ -1,4 +1,4 @@
-//! `drachma backup`: writes the backup of a running cluster, or verifies one.
+//! `drachma backup`: writes, verifies and restores backups, and recovers from a lost majority.
 
 mod recover;
 mod restore;
@@ -10,14 +10,13 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 use drachma_actors::signals::StopSignals;
 use drachma_admin::count;
-use drachma_backup::{Activity, Backup, Error, Verified, moment};
-use drachma_client::{ChangeCursor, ChangesError};
+use drachma_backup::{Activity, Backup, Verified, moment};
+use drachma_client::ChangeCursor;
 use drachma_formats::bytes::to_hex;
-use drachma_protocol::stream::chain::{FIRST, Flaw};
+use drachma_protocol::stream::chain::FIRST;
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
 
-use crate::cli::action::{Action, Needs};
 use crate::cli::backups::{progress, shown, warn_of_late};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
@@ -33,7 +32,7 @@ use crate::cli::{Context, ask, block_on};
                   configured with AWS_PROFILE, or with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL \
                   and AWS_CA_BUNDLE. On SIGTERM or Ctrl-C it first stores what it has read."
 )]
-pub struct BackupArgs {
+pub(crate) struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
     /// A directory, or s3://BUCKET/PREFIX
@@ -58,41 +57,31 @@ enum BackupCommand {
         #[arg(value_parser = crate::cli::files::location)]
         url: String,
     },
-}
-
-/// Exit status 1 for a bad backup, 2 if the command line can fix it, 3 if waiting may help.
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        match error {
-            Error::Store { .. } | Error::KeysTooFast | Error::Changes(ChangesError::Waiting(_)) => {
-                Failure::unavailable(error)
-            }
-            Error::Changes(ChangesError::Denied) => {
-                Failure::failed("denied: a backup needs a user who may read everything")
-                    .hint("`drachma whoami` shows your rights")
-            }
-            Error::Object { flaw: Flaw::Level(_), .. } => Failure::usage(error),
-            Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
-                Failure::failed(error)
-            }
-            _ => Failure::usage(error),
-        }
-    }
+    /// Fill a new cluster from a backup
+    #[command(
+        after_help = "Run it with --prepare to get the new cluster's configuration, start that cluster, and run it again."
+    )]
+    Restore(Box<restore::RestoreArgs>),
+    /// Build a new cluster from the disks that survive a lost majority
+    Recover(Box<recover::RecoverArgs>),
 }
 
 /// Runs `drachma backup`.
 ///
 /// # Errors
 /// If the backup cannot be written, or is not correct.
-pub fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
+pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
+    let has_write_options = args.follow || args.metrics.is_some();
     match (&args.command, &args.url) {
         (None, Some(url)) => ask(globals, async |context| context.with_data(write(url, &args, context)).await),
-        (Some(BackupCommand::Verify { url }), None) if !args.follow && args.metrics.is_none() => block_on(async {
+        (Some(BackupCommand::Restore(args)), None) if !has_write_options => restore::restore(args, globals),
+        (Some(BackupCommand::Recover(args)), None) if !has_write_options => recover::recover(args, globals),
+        (Some(BackupCommand::Verify { url }), None) if !has_write_options => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
             let verified = shown(backup.activity(), "verified", backup.verify()).await?;
             print(&backup, &verified, globals.output)
         }),
-        _ => Err(Failure::usage("`backup verify` only takes a URL and --key")),
+        _ => Err(Failure::usage("write the subcommand directly after `backup`, and without --follow or --metrics")),
     }
 }
 

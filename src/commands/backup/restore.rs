@@ -1,4 +1,4 @@
-//! `drachma restore`: fills a new cluster from a backup. It acts as the source of one move for each shard.
+//! `drachma backup restore`: fills a new cluster from a backup. It acts as the source of one move for each shard.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -38,9 +38,9 @@ const QUIET: Duration = Duration::from_secs(1);
 
 const ANEW: &str = "repeat the first run's options, or delete the new cluster's data directories and start again";
 
-/// The arguments of `drachma restore`.
+/// The arguments of `drachma backup restore`.
 #[derive(Args, Debug, Default)]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// The backup: a directory, file://PATH or s3://BUCKET/PREFIX
     #[arg(value_parser = crate::cli::files::location)]
     url: String,
@@ -51,7 +51,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "DATE", value_parser = date::parse, group = "cut")]
     at: Option<u64>,
     /// Stop before this transaction: a name, an id, or ID@ACCOUNT
-    #[arg(long, value_name = "ID", group = "cut", value_parser = not_an_option, allow_hyphen_values = true)]
+    #[arg(long, value_name = "NAME", group = "cut", value_parser = not_an_option, allow_hyphen_values = true)]
     before: Option<String>,
     /// Stop at this cursor of the change stream
     #[arg(long, value_name = "CURSOR", group = "cut")]
@@ -81,7 +81,7 @@ impl From<drachma_backup::Error> for Stopped {
 /// # Errors
 /// Exit status 1 if the backup is damaged or the cluster cannot take it, 2 if the cluster or the cut does not fit the backup, 3 if
 /// the cluster does not respond.
-pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
+pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     block_on(async {
         let backup = open(args).await?;
         let chosen = chosen_cut(args, &backup).await?;
@@ -112,7 +112,9 @@ async fn open(args: &RestoreArgs) -> Result<Backup, Failure> {
 }
 
 fn how_to_prepare(url: &str) -> String {
-    format!("`drachma restore {url} --prepare new.toml` writes the configuration of a new cluster for this backup")
+    format!(
+        "`drachma backup restore {url} --prepare new.toml` writes the configuration of a new cluster for this backup"
+    )
 }
 
 /// A cluster that does not respond has probably not been prepared, if its configuration lacks `[restore]`.
@@ -240,7 +242,7 @@ async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Pat
     let keys = keys.into_iter().find(|(is_set, _)| *is_set).map_or("", |(_, flag)| flag);
     output::remark(format!(
         "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
-         drachma --config {file} up --detach\n  drachma --config {file} restore {url}{key}{keys}"
+         drachma --config {file} up --detach\n  drachma --config {file} backup restore {url}{key}{keys}"
     ));
     report(globals.output, ChangeCursor::before(backup.cluster(), cut), &replayed)
 }

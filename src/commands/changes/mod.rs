@@ -5,28 +5,34 @@ mod webhook;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use drachma_backup::Backup;
-use drachma_client::books::{Events, LedgerName};
+use drachma_client::books::{Events, LedgerName, LedgerRef};
 use drachma_client::{
     ChangeCursor, ChangeFilter, Changed, Changes, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
 };
 use drachma_formats::date;
-use drachma_formats::literals::Word;
 use drachma_http::{ChangeTransaction, Event};
 use drachma_protocol::model::{Label, Transition};
 use drachma_protocol::stream::Opening;
 use serde::Serialize;
 
-use crate::cli::Context;
+use crate::cli::accounts::{LedgerArg, Target, not_in_backup};
 use crate::cli::action::{Action, Needs};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Format};
-use crate::named::{LedgerArg, Target, not_in_backup};
+use crate::cli::{Context, block_on};
 
 /// The arguments of `drachma changes`.
 #[derive(Args, Debug)]
-pub struct ChangesArgs {
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "It prints one transaction per line of JSON. Without --follow, it ends after everything that was \
+                  acknowledged before it began. While a group is down, it waits."
+)]
+pub(crate) struct ChangesArgs {
+    #[command(subcommand)]
+    command: Option<ChangesCommand>,
     /// Where to begin: after the `cursor` of a line, at a date, at the `start`, or `now`
     #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = place)]
     from: Place,
@@ -49,6 +55,12 @@ pub struct ChangesArgs {
     key: Option<PathBuf>,
 }
 
+#[derive(Debug, Subcommand)]
+enum ChangesCommand {
+    /// Deliver events to a URL, signed, in order and at least once
+    Webhook(Box<webhook::WebhookArgs>),
+}
+
 /// The options that select changes of the ledger.
 #[derive(Args, Debug)]
 pub(super) struct Selection {
@@ -56,7 +68,7 @@ pub(super) struct Selection {
     ledger: LedgerArg,
     /// Only this account, on either side of a transfer
     #[arg(long)]
-    account: Option<Word>,
+    account: Option<String>,
     /// Only transfers, holds and new accounts with this code
     #[arg(long)]
     code: Option<u16>,
@@ -88,12 +100,15 @@ pub(super) fn place(text: &str) -> Result<Place, String> {
 }
 
 impl ChangesArgs {
-    /// Checks the account against `--ledger`.
-    ///
-    /// # Errors
-    /// If it is not valid in that ledger.
-    pub fn check(&self) -> Result<(), String> {
-        self.selection.check()
+    pub(crate) fn action(self) -> Result<Action, Failure> {
+        if let Some(ChangesCommand::Webhook(args)) = self.command {
+            return Ok(Action::standalone(move |globals| webhook::webhook(&args, globals)));
+        }
+        self.selection.check().map_err(Failure::usage)?;
+        Ok(match self.backup.clone() {
+            Some(url) => Action::standalone(move |globals| block_on(of_backup(&url, &self, globals.output))),
+            None => Action::connected(Needs::Data, async move |context, _| changes(context, &self).await),
+        })
     }
 
     fn with_keys(&self, filter: ChangeFilter) -> ChangeFilter {
@@ -108,9 +123,10 @@ impl Selection {
 
     /// The filter in a running cluster.
     pub(super) async fn resolve(&self, context: &Context) -> Result<ChangeFilter, Failure> {
-        match self.ledger.named() {
-            Some(name) => self.filter(Some(context.books.ledger(&name, Some(context.timeout)).await?.number)),
-            None => self.filter(self.ledger.number()),
+        match &self.ledger.ledger {
+            Some(LedgerRef::Number(number)) => self.filter(Some(*number)),
+            Some(name) => self.filter(Some(context.books.ledger(name, Some(context.timeout)).await?.number)),
+            None => self.filter(None),
         }
     }
 
@@ -118,7 +134,7 @@ impl Selection {
     fn filter(&self, ledger: Option<u32>) -> Result<ChangeFilter, Failure> {
         let target = self.account.as_ref().map(|word| self.ledger.target(word)).transpose().map_err(Failure::usage)?;
         let account = target.and_then(|target| match target {
-            Target::Raw(id) => Some(id),
+            Target::Numbered(id) => Some(id),
             Target::Named(_, account) => ledger.map(|ledger| account.id(ledger)),
         });
         Ok(ChangeFilter { of_ledger: true, ledger, account, code: self.code, keys: None })
@@ -130,7 +146,7 @@ impl Selection {
 ///
 /// # Errors
 /// Exit status 2 for a cursor of another cluster or of lost changes; 1 if changes of keys are missing, a row is unreadable, or the user may not read.
-pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
+pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     if let Some(url) = &args.backup {
         return of_backup(url, args, context.format).await;
     }
@@ -292,7 +308,7 @@ fn refused(error: CursorError) -> Failure {
 /// # Errors
 /// Exit status 2 for a wrong location or key, or a cursor of another cluster; 1 if the backup is damaged, or lacks changes of keys
 /// that are asked for; 3 if its store does not respond.
-pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
+pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
     let backup = Backup::open(url, args.key.as_deref()).await?;
     let cluster = backup.cluster();
     let end = ChangeCursor::before(cluster, backup.end());
@@ -307,9 +323,10 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
     if !backup.proves(&from).await? {
         return Err(refused(CursorError::Lost));
     }
-    let ledger = match args.selection.ledger.name() {
-        Some(name) => Some(defined(&backup, name).await?),
-        None => args.selection.ledger.number(),
+    let ledger = match &args.selection.ledger.ledger {
+        Some(LedgerRef::Name(name)) => Some(defined(&backup, name).await?),
+        Some(LedgerRef::Number(number)) => Some(*number),
+        None => None,
     };
     let filter = args.with_keys(args.selection.filter(ledger)?);
     let (mut opening, mut windows) = (Opening::new(backup.origin(), &from), backup.windows(from.timestamp));

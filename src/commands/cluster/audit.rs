@@ -1,4 +1,4 @@
-//! `drachma audit`: checks that replicas agree and money is conserved.
+//! `drachma cluster audit`: checks that replicas agree and money is conserved.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Cell, Format};
 
-/// Runs `drachma audit`. `settle` is how long the replicas may take to reach the same position; nothing for the
+/// Runs `drachma cluster audit`. `settle` is how long the replicas may take to reach the same position; nothing for the
 /// default.
 ///
 /// # Errors
 /// If standard output fails. The exit status is 1 if the cluster is inconsistent, 3 if that cannot be determined.
-pub async fn audit(context: &Context, settle: Option<Duration>) -> Outcome {
+pub(crate) async fn audit(context: &Context, settle: Option<Duration>) -> Outcome {
     let Context { client, settings, verified, format, .. } = context;
     // The opening balances are only known if the configuration is this cluster's.
     let opening = verified.then(|| Opening { accounts: settings.accounts(), balance: settings.initial_balance() });

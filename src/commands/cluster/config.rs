@@ -1,4 +1,4 @@
-//! `drachma config check` and `drachma config export`.
+//! `drachma cluster config check` and `drachma cluster config export`.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +13,9 @@ use crate::cli::survey::Survey;
 use crate::cli::{Context, configured, data_dir};
 use crate::local::{data, tls};
 
-/// `drachma config`.
+/// `drachma cluster config`.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum ConfigCommand {
+pub(crate) enum ConfigCommand {
     /// Check the configuration, and explain its effect
     Check,
     /// Print a configuration with the running cluster's current nodes and groups
@@ -26,7 +26,7 @@ pub enum ConfigCommand {
 ///
 /// # Errors
 /// Exit status 3 if no node responds.
-pub async fn export(context: &Context) -> Outcome {
+pub(crate) async fn export(context: &Context) -> Outcome {
     crate::cli::rights::require_operator(context).await?;
     let survey = Survey::take(&context.client, context.timeout).await?;
     let settings = survey.settings(context.verified.then(|| context.settings.clone()), &context.client)?;
@@ -38,7 +38,7 @@ pub async fn export(context: &Context) -> Outcome {
 ///
 /// # Errors
 /// Exit status 2, with the location, if it is invalid.
-pub fn check(globals: &Globals) -> Outcome {
+pub(crate) fn check(globals: &Globals) -> Outcome {
     let written = configured(globals)?;
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
     let directory = tls::directory(&settings, &data_dir(globals, &settings));
@@ -50,7 +50,7 @@ pub fn check(globals: &Globals) -> Outcome {
     let memory = settings.memory();
     let small = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
         let (budget, least) = (budget >> 20, MemorySettings::RECOMMENDED >> 20);
-        format!("`memory` is {budget} MiB; below {least} MiB, `drachma health` reports memory_low")
+        format!("`memory` is {budget} MiB; below {least} MiB, `drachma cluster health` reports memory_low")
     });
     let users = users.chain(small).chain(settings.unused_http(true));
     // A budget that is set holds for the nodes' machines, whatever this one has.

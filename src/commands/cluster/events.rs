@@ -1,4 +1,4 @@
-//! `drachma events`: lists and controls the changes that the placement group executes.
+//! `drachma cluster events`: lists and controls the changes that the placement group executes.
 
 use clap::{Args, Subcommand};
 use drachma_admin::event::{self, Control, EventSummary, Following, Stage};
@@ -15,10 +15,10 @@ const EVENTS: [&str; 6] = ["id", "kind", "state", "by", "progress", "detail"];
 const FIELDS: [&str; 7] = ["subject", "reason", "steps", "done", "skipped", "submitted", "changed"];
 const STEPS: [&str; 6] = ["event", "step", "goal", "stage", "ms", "detail"];
 
-/// `drachma events`.
+/// `drachma cluster events`.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct EventsArgs {
+pub(crate) struct EventsArgs {
     /// How many ended events to list, after all open ones
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub limit: u32,
@@ -29,7 +29,7 @@ pub struct EventsArgs {
 
 /// The commands for one event.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum EventsCommand {
+pub(crate) enum EventsCommand {
     /// Show an event with its steps, and what they wait for
     Show {
         /// The event
@@ -56,7 +56,7 @@ pub enum EventsCommand {
 ///
 /// # Errors
 /// Exit status 2 if the event does not exist, 1 if it has ended and cannot be changed, 3 if the placement group is down.
-pub async fn events(context: &Context, args: &EventsArgs) -> Outcome {
+pub(crate) async fn events(context: &Context, args: &EventsArgs) -> Outcome {
     let admin = &context.admin();
     let (id, control) = match args.command {
         None => return print(context, &event::list(admin, args.limit).await?),

@@ -1,17 +1,17 @@
-//! `drachma health`: lists problems, or checks whether nodes may stop.
+//! `drachma cluster health`: lists problems, or checks whether nodes may stop.
 
 use clap::Args;
 use drachma_admin::health::{Finding, Health};
 use drachma_protocol::ids::NodeId;
 
 use crate::cli::Context;
-use crate::cli::advice::hints;
+use crate::cli::advice::print_hints;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 
-/// `drachma health`.
+/// `drachma cluster health`.
 #[derive(Args, Clone, Debug)]
-pub struct HealthArgs {
+pub(crate) struct HealthArgs {
     /// Only check whether every group would keep serving if these nodes stopped now, such as `n3` or `n3,n4`
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub may_stop: Vec<NodeId>,
@@ -26,7 +26,7 @@ const HEADERS: [&str; 5] = ["problem", "node", "group", "detail", "advice"];
 ///
 /// # Errors
 /// Exit status 2 for an unknown node. The exit status is 1 if something was found that is not over, and 3 if a group does not serve.
-pub async fn health(context: &Context, args: &HealthArgs) -> Outcome {
+pub(crate) async fn health(context: &Context, args: &HealthArgs) -> Outcome {
     let health = Health::take(&context.admin()).await;
     let (mut findings, verdict) = if args.may_stop.is_empty() {
         let (nodes, groups) = (health.nodes.len(), health.groups.len());
@@ -58,7 +58,7 @@ fn print(format: Format, findings: &[Finding]) -> std::io::Result<()> {
     };
     output::print(format, &HEADERS[..width], &findings.iter().map(row).collect::<Vec<_>>())?;
     if format == Format::Table {
-        hints(findings.iter().map(|finding| finding.advice.as_str()));
+        print_hints(findings.iter().map(|finding| finding.advice.as_str()));
     }
     Ok(())
 }

@@ -7,3 +7,58 @@ mod health;
 mod placement;
 mod rolling_restart;
 mod upgrade;
+
+use clap::Subcommand;
+
+use self::config::ConfigCommand;
+use crate::cli::action::{Action, Needs};
+use crate::cli::ask;
+
+/// `drachma cluster`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// List problems, or check whether nodes can be stopped safely
+    #[command(after_help = "Exit status: 0 healthy; 1 a problem, such as lost redundancy; 3 a group is unavailable.")]
+    Health(health::HealthArgs),
+    /// Check that money is conserved and all replicas agree
+    Audit,
+    /// List, pause or cancel changes of groups, members and shards
+    Events(events::EventsArgs),
+    /// Show each group's shards and load, or set up balancing and repair
+    Placement(placement::PlacementArgs),
+    /// Check a configuration, or export a running cluster's
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Restart nodes one at a time, while the cluster serves
+    RollingRestart(rolling_restart::RollingRestartArgs),
+    /// Show versions and format levels, or finish an upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
+}
+
+impl ClusterCommand {
+    pub(crate) fn action(self) -> Action {
+        match self {
+            ClusterCommand::Health(args) => {
+                Action::connected(Needs::Operator, async move |context, _| health::health(context, &args).await)
+            }
+            ClusterCommand::Audit => Action::connected(Needs::OperatorAndData, async |context, globals| {
+                audit::audit(context, globals.timeout).await
+            }),
+            ClusterCommand::Events(args) => {
+                Action::connected(Needs::Operator, async move |context, _| events::events(context, &args).await)
+            }
+            ClusterCommand::Placement(args) => Action::connected(Needs::Operator, async move |context, globals| {
+                placement::placement(context, &args, globals).await
+            }),
+            ClusterCommand::Config(ConfigCommand::Check) => Action::standalone(config::check),
+            ClusterCommand::Config(ConfigCommand::Export) => Action::standalone(|globals| ask(globals, config::export)),
+            ClusterCommand::RollingRestart(args) => {
+                Action::standalone(move |globals| rolling_restart::rolling_restart(&args, globals))
+            }
+            ClusterCommand::Upgrade(command) => {
+                Action::connected(Needs::Operator, async move |context, _| upgrade::upgrade(context, command).await)
+            }
+        }
+    }
+}

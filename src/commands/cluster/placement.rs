@@ -1,4 +1,4 @@
-//! `drachma placement`: the configurations and settings of the placement group, and its replacement.
+//! `drachma cluster placement`: the configurations and settings of the placement group, and its replacement.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,10 +27,10 @@ use crate::local::tls;
 
 const GROUPS: [&str; 5] = ["group", "voters", "witnesses", "read_only", "shards"];
 
-/// `drachma placement`.
+/// `drachma cluster placement`.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct PlacementArgs {
+pub(crate) struct PlacementArgs {
     /// Show the configuration with this number [default: the newest]
     #[arg(long, value_name = "N")]
     pub version: Option<u64>,
@@ -41,7 +41,7 @@ pub struct PlacementArgs {
 
 /// The commands that change the placement group.
 #[derive(Clone, Debug, Subcommand)]
-pub enum PlacementCommand {
+pub(crate) enum PlacementCommand {
     /// Change settings of balancing and repair; without arguments, list them all
     Set {
         /// Such as `balance=on` or `dead_after=30m`
@@ -63,7 +63,7 @@ pub enum PlacementCommand {
 ///
 /// # Errors
 /// Exit status 2 if the configuration is not kept, 1 if a group that works shall be reset, 3 if the placement group is down.
-pub async fn placement(context: &Context, args: &PlacementArgs, globals: &Globals) -> Outcome {
+pub(crate) async fn placement(context: &Context, args: &PlacementArgs, globals: &Globals) -> Outcome {
     match &args.command {
         None => show(context, &placement::show(&context.admin(), args.version).await?),
         Some(PlacementCommand::Set { values }) => set(context, values).await,

@@ -1,4 +1,4 @@
-//! `drachma rolling-restart`: restarts nodes one at a time, as local processes or with the operator's command.
+//! `drachma cluster rolling-restart`: restarts nodes one at a time, as local processes or with the operator's command.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +24,7 @@ use crate::cli::version::known_level;
 use crate::cli::{Context, block_on, configured, data_dir, rights};
 use crate::local::LocalCluster;
 
-/// `drachma rolling-restart`.
+/// `drachma cluster rolling-restart`.
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "A node stops only while its groups keep a caught-up majority without it, and after it has transferred \
@@ -32,7 +32,7 @@ use crate::local::LocalCluster;
                         Exit status: 0 done; 1 a group needs the node, or the node was not restarted; 3 the node has not \
                         returned."
 )]
-pub struct RollingRestartArgs {
+pub(crate) struct RollingRestartArgs {
     /// The nodes, such as `n4 n5` [default: all]
     #[arg(value_name = "NODE", value_delimiter = ',')]
     pub nodes: Vec<NodeId>,
@@ -71,7 +71,7 @@ enum Restarter {
 /// # Errors
 /// Exit status 1 if a group needs a node, or a node was not restarted; 2 if the command or the program is unusable; 3 if a node does
 /// not return.
-pub fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome {
+pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome {
     block_on(async {
         let local = match args.command {
             Some(_) => None,
@@ -269,7 +269,7 @@ impl Restarter {
             }
             Restarter::Commands(commands) => execute(&commands[&node], wait).await.map_err(|why| {
                 Failure::failed(format!("the command for {node} {why}"))
-                    .hint(format!("`drachma health` shows whether {node} is down"))
+                    .hint(format!("`drachma cluster health` shows whether {node} is down"))
             }),
         }
     }

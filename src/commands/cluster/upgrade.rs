@@ -1,17 +1,17 @@
-//! `drachma upgrade`: shows versions and format levels, and finishes an upgrade.
+//! `drachma cluster upgrade`: shows versions and format levels, and finishes an upgrade.
 
 use clap::Subcommand;
 use drachma_admin::upgrade::{self, Survey};
 
 use crate::cli::Context;
-use crate::cli::advice::unfinished;
+use crate::cli::advice::unfinished_upgrade;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Cell};
 use crate::cli::version::known_level;
 
-/// `drachma upgrade`.
+/// `drachma cluster upgrade`.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum UpgradeCommand {
+pub(crate) enum UpgradeCommand {
     /// Show each node's version, and each group's format level
     Status,
     /// Switch all groups to the new version's formats; this cannot be undone
@@ -29,7 +29,7 @@ const HEADERS: [&str; 5] = ["node", "group", "version", "level", "remark"];
 /// # Errors
 /// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable, or a restore
 /// is unfinished.
-pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
+pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
     let admin = &context.admin();
     match command {
         UpgradeCommand::Status => {
@@ -39,7 +39,7 @@ pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
             if let Err(error) = survey.check_nodes().and_then(|()| survey.check_limits()) {
                 output::remark(format!("hint: {error}"));
             } else if survey.groups.values().any(|group| group.level < target) {
-                output::remark(unfinished(target));
+                output::remark(unfinished_upgrade(target));
             }
         }
         UpgradeCommand::Finish => {
@@ -49,7 +49,9 @@ pub async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
             let level = upgrade::finish(admin, report).await?;
             output::remark(format!("All groups are at format level {level}"));
             if level < known_level() {
-                output::remark("hint: the nodes are older than this program; `drachma rolling-restart` comes first");
+                output::remark(
+                    "hint: the nodes are older than this program; `drachma cluster rolling-restart` comes first",
+                );
             }
         }
     }

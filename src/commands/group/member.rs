@@ -1,4 +1,4 @@
-//! `drachma member`, and the commands of `drachma node` that change the cluster: which nodes have replicas of which groups.
+//! `drachma group member`: changes which nodes have replicas of which groups.
 
 use clap::{Args, Subcommand};
 use drachma_admin::member::{self, Plan};
@@ -7,16 +7,15 @@ use drachma_admin::{Error, Role};
 use drachma_protocol::ids::{GroupId, NodeId};
 
 use super::replace_disk::{self, ReplaceDiskArgs};
+use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::members::{ChangeOptions, execute};
 use crate::cli::output::{self, Cell};
-use crate::cli::rights::require_operator;
-use crate::cli::{Context, ask};
 
-/// `drachma member`.
+/// `drachma group member`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum MemberCommand {
+pub(crate) enum MemberCommand {
     /// Show each group's members, and changes in progress
     List,
     /// Add replicas to a group; they vote once they have caught up
@@ -54,9 +53,9 @@ pub enum MemberCommand {
     ReplaceDisk(ReplaceDiskArgs),
 }
 
-/// `drachma member add`.
+/// `drachma group member add`.
 #[derive(Args, Clone, Debug)]
-pub struct AddArgs {
+pub(crate) struct AddArgs {
     /// The group
     pub group: GroupId,
     /// The nodes that get a replica
@@ -81,28 +80,25 @@ pub struct AddArgs {
 /// # Errors
 /// Exit status 2 if a node or group does not exist, 1 if the change is refused or cancelled, 3 if a group has no leader or a
 /// new member does not respond, 130 if it is interrupted.
-pub fn member(command: &MemberCommand, globals: &Globals) -> Outcome {
-    ask(globals, async |context| {
-        require_operator(context).await?;
-        let admin = &context.admin();
-        match command {
-            MemberCommand::List => list(context).await,
-            MemberCommand::Add(AddArgs { group, nodes, read_only, witness, even, options }) => {
-                let role = match (read_only, witness) {
-                    (true, _) => Role::ReadOnly,
-                    (_, true) => Role::Witness,
-                    _ => Role::Voter,
-                };
-                execute(context, Plan::add(admin, *group, nodes, role, *even).await?, options).await
-            }
-            MemberCommand::Remove { group, nodes, even, options } => {
-                execute(context, Plan::remove(admin, *group, nodes, *even).await?, options).await
-            }
-            MemberCommand::Replace { old, new, options } => replace(context, *old, *new, options).await,
-            MemberCommand::Cancel { group } => cancel(context, *group).await,
-            MemberCommand::ReplaceDisk(args) => replace_disk::replace_disk(context, *args, globals).await,
+pub(crate) async fn member(context: &Context, command: &MemberCommand, globals: &Globals) -> Outcome {
+    let admin = &context.admin();
+    match command {
+        MemberCommand::List => list(context).await,
+        MemberCommand::Add(AddArgs { group, nodes, read_only, witness, even, options }) => {
+            let role = match (read_only, witness) {
+                (true, _) => Role::ReadOnly,
+                (_, true) => Role::Witness,
+                _ => Role::Voter,
+            };
+            execute(context, Plan::add(admin, *group, nodes, role, *even).await?, options).await
         }
-    })
+        MemberCommand::Remove { group, nodes, even, options } => {
+            execute(context, Plan::remove(admin, *group, nodes, *even).await?, options).await
+        }
+        MemberCommand::Replace { old, new, options } => replace(context, *old, *new, options).await,
+        MemberCommand::Cancel { group } => cancel(context, *group).await,
+        MemberCommand::ReplaceDisk(args) => replace_disk::replace_disk(context, *args, globals).await,
+    }
 }
 
 /// Exit status 3 if a group has no leader, so that its members may have changed.

@@ -14,9 +14,9 @@ use drachma_protocol::model::Members;
 use drachma_protocol::placement::plan::balance::too_few_shards;
 
 use crate::cli::Context;
-use crate::cli::action::{Action, Needs};
 use crate::cli::events::EventOptions;
 use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
 use crate::cli::members::{self, ChangeOptions};
 use crate::cli::moves::{self, MoveOptions, Pace};
 use crate::cli::output::{self, Cell};
@@ -24,9 +24,12 @@ use crate::cli::watch::{self, Watch};
 
 /// `drachma group`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum GroupCommand {
+pub(crate) enum GroupCommand {
     /// Show every group: its members, its leader and its size
     List,
+    /// List, add, remove or replace the replicas of groups
+    #[command(subcommand)]
+    Member(member::MemberCommand),
     /// Create a group, and move shards to it until all groups have the same number
     Add {
         /// The group and its nodes
@@ -85,7 +88,7 @@ pub enum GroupCommand {
 
 /// A group with the voters that it shall have.
 #[derive(Args, Clone, Debug)]
-pub struct Place {
+pub(crate) struct Place {
     /// The group
     pub group: GroupId,
     /// The nodes with a full replica
@@ -113,7 +116,7 @@ const QUIET: u64 = 2;
 /// # Errors
 /// Exit status 2 if a node or group does not exist, 1 if the change or a move is refused, 3 if a group has no leader or
 /// nodes do not respond, 130 if it is interrupted.
-pub async fn group(context: &Context, command: &GroupCommand) -> Outcome {
+pub(crate) async fn group(context: &Context, command: &GroupCommand, globals: &Globals) -> Outcome {
     let moving = |pace: &Pace, dry_run: &bool, event: &EventOptions| MoveOptions {
         pace: *pace,
         detach: false,
@@ -122,6 +125,7 @@ pub async fn group(context: &Context, command: &GroupCommand) -> Outcome {
     };
     match command {
         GroupCommand::List => list(context).await,
+        GroupCommand::Member(command) => member::member(context, command, globals).await,
         GroupCommand::Add { place, empty, pace, dry_run, event } => {
             add(context, place, *empty, moving(pace, dry_run, event)).await
         }
@@ -148,14 +152,14 @@ async fn accept_loss(context: &Context, lost: GroupId, is_confirmed: bool) -> Ou
     };
     if !is_confirmed {
         let deed = format!(
-            "transfers that {lost} has forgotten will exist in the other groups only, and stop backups until `drachma recover \
+            "transfers that {lost} has forgotten will exist in the other groups only, and stop backups until `drachma backup recover \
              --went-back {lost}` mends them"
         );
         return Err(Failure::usage(deed).hint("see `group_went_back` in docs/guides/runbook.md; add --yes to confirm"));
     }
     acceptance.execute(admin).await?;
     output::remark(format!(
-        "the other groups trade with {lost} again; run `drachma audit`, and check that backups continue"
+        "the other groups trade with {lost} again; run `drachma cluster audit`, and check that backups continue"
     ));
     Ok(Exit::Done)
 }

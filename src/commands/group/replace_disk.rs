@@ -1,4 +1,4 @@
-//! `drachma member replace-disk`.
+//! `drachma group member replace-disk`.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::cli::output::{self, Cell};
 use crate::cli::{Context, advice, configured, data_dir};
 use crate::local::{DirectoryLock, LocalCluster, data};
 
-/// `drachma member replace-disk`.
+/// `drachma group member replace-disk`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct ReplaceDiskArgs {
+pub(crate) struct ReplaceDiskArgs {
     /// The node
     pub node: NodeId,
     /// Move the damaged contents of its data directory aside first; never use them again
@@ -46,7 +46,7 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
             Some(_) => groups.push(group),
             None => output::remark(format!(
                 "warning: the placement group {group} has no leader. Repeat this command once it has one; if it is lost for good, \
-                 run `drachma placement reset`"
+                 run `drachma cluster placement reset`"
             )),
         }
     }
@@ -109,7 +109,7 @@ async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure
     drop(lock);
     cluster.wait_ready(node, READY).await.map_err(|error| {
         Failure::usage(format!(
-            "{error}\nif its data is lost for good, `drachma member replace-disk {node} --discard` starts it from an \
+            "{error}\nif its data is lost for good, `drachma group member replace-disk {node} --discard` starts it from an \
              empty directory"
         ))
     })

@@ -18,7 +18,7 @@ const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", 
 ///
 /// # Errors
 /// Exit status 2 if the target does not exist. The exit status is 3 if a node does not respond.
-pub async fn committed(context: &Context, target: &str) -> Outcome {
+pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
     let replicas = target::replicas(target, &context.topology()).map_err(Failure::usage)?;
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
     for (group, node) in replicas {

@@ -21,7 +21,7 @@ use crate::cli::{Context, target, text};
 /// `drachma log`.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct LogArgs {
+pub(crate) struct LogArgs {
     #[command(subcommand)]
     command: Option<LogCommand>,
     /// A node (n1), a group (g1), a list (n1,n2) or `all`
@@ -75,7 +75,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// # Errors
 /// Exit status 2 if the target does not exist, or the configuration is not that of the cluster. The exit status is 3 if
 /// a node does not respond, and 1 if a replica is quarantined.
-pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
+pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
     if !context.verified {
         let message =
             "`drachma log` replays the log from the opening balances: pass the cluster's configuration with --config";

@@ -1,4 +1,4 @@
-//! `drachma disk check`: verifies the data directory of a stopped node.
+//! `drachma node disk check`: verifies the data directory of a stopped node.
 
 use std::path::PathBuf;
 
@@ -9,12 +9,12 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::version::known_level;
 
-/// `drachma disk`.
+/// `drachma node disk`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum DiskCommand {
+pub(crate) enum DiskCommand {
     /// Verify the checksums of all files of a stopped node, and list the damaged ones
     #[command(
-        after_help = "It changes nothing. A running node checks its files itself, and reports damage in `drachma health`.\n\
+        after_help = "It changes nothing. A running node checks its files itself, and reports damage in `drachma cluster health`.\n\
                             Exit status: 0 no damage; 1 damage; 2 not a data directory, or in use."
     )]
     Check {
@@ -28,10 +28,10 @@ pub enum DiskCommand {
 ///
 /// # Errors
 /// Exit status 2 if the directory cannot be checked. The exit status is 1 if a file is damaged.
-pub fn disk(DiskCommand::Check { directory }: &DiskCommand, format: Format) -> Outcome {
+pub(crate) fn disk(DiskCommand::Check { directory }: &DiskCommand, format: Format) -> Outcome {
     let Checked { bytes, damaged } = storage::check(directory, known_level()).map_err(|error| match error {
         StorageError::InUse { .. } => {
-            Failure::usage(error).hint("a running node checks its files itself; see `drachma health`")
+            Failure::usage(error).hint("a running node checks its files itself; see `drachma cluster health`")
         }
         error => Failure::usage(error),
     })?;

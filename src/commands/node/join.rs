@@ -231,7 +231,8 @@ impl Applicant<'_> {
             return Ok(());
         }
         let (node, directory) = (self.node, tls::directory(settings, self.root));
-        let advice = format!("`drachma cert join {node}` creates the file of a new node; name it with --identity");
+        let advice =
+            format!("`drachma access cert join {node}` creates the file of a new node; name it with --identity");
         let lacking = || Failure::usage(format!("the cluster uses TLS, and {node} has no certificate")).hint(&advice);
         let file = self.identity_file().ok_or_else(lacking)?;
         let text = files::read(&file, Protection::Secret)?;
@@ -262,7 +263,7 @@ impl Applicant<'_> {
                 Failure::usage(format!("{node} was removed from this cluster, and its id is never used again")).hint(other)
             }
             _ => Failure::usage(format!("{node} is already a node of this cluster")).hint(format!(
-                "{other}. If {node} has lost its disk, add --format, start it, and run `drachma member replace-disk {node}`"
+                "{other}. If {node} has lost its disk, add --format, start it, and run `drachma group member replace-disk {node}`"
             )),
         }
     }
@@ -285,7 +286,7 @@ fn address_taken(node: NodeId, other: NodeId, address: &str, map: &ClusterMap) -
     let advice = match map.data_groups().any(|group| group.has(other)) {
         true => format!(
             "if this machine takes the place of {other}, keep that id: run this command with `--id {other} --format` and the \
-             certificate of {other}, start the node, and run `drachma member replace-disk {other}`. Otherwise give {node} another --address; once it runs, `drachma member \
+             certificate of {other}, start the node, and run `drachma group member replace-disk {other}`. Otherwise give {node} another --address; once it runs, `drachma group member \
              replace {other} {node}` and `drachma node remove {other}` retire {other}"
         ),
         false => format!(

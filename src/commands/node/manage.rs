@@ -15,7 +15,7 @@ use crate::cli::{Context, ask};
 
 /// The commands of `drachma node` that ask a running cluster.
 #[derive(Clone, Debug, Subcommand)]
-pub enum NodeCommand {
+pub(crate) enum ManageCommand {
     /// Show the cluster's nodes with their zones and groups
     List,
     /// Move all replicas off these nodes, to the nodes with the fewest replicas
@@ -66,18 +66,18 @@ pub enum NodeCommand {
 ///
 /// # Errors
 /// Exit status 2 if a node does not exist, 1 if the change is refused, 3 if the cluster does not respond.
-pub fn node(command: &NodeCommand, globals: &Globals) -> Outcome {
+pub(crate) fn manage(command: &ManageCommand, globals: &Globals) -> Outcome {
     ask(globals, async |context| {
         require_operator(context).await?;
         match command {
-            NodeCommand::List => list(context).await,
-            NodeCommand::Drain { nodes, to, options } => drain(context, nodes, to, options).await,
-            NodeCommand::Mark { nodes, spare, clear, .. } => {
+            ManageCommand::List => list(context).await,
+            ManageCommand::Drain { nodes, to, options } => drain(context, nodes, to, options).await,
+            ManageCommand::Mark { nodes, spare, clear, .. } => {
                 let mark = (!clear).then_some(if *spare { Mark::Spare } else { Mark::Maintenance });
-                mark(context, nodes, mark).await
+                set_mark(context, nodes, mark).await
             }
-            NodeCommand::Remove { nodes } => remove(context, nodes).await,
-            NodeCommand::Sync { node, from } => sync(context, *node, *from).await,
+            ManageCommand::Remove { nodes } => remove(context, nodes).await,
+            ManageCommand::Sync { node, from } => sync(context, *node, *from).await,
         }
     })
 }
@@ -118,8 +118,8 @@ async fn sync(context: &Context, node: NodeId, from: NodeId) -> Outcome {
 }
 
 /// `drachma node mark`.
-pub(super) async fn mark(context: &Context, nodes: &[NodeId], mark: Option<Mark>) -> Outcome {
-    mark(&context.admin(), nodes, mark).await?;
+async fn set_mark(context: &Context, nodes: &[NodeId], mark: Option<Mark>) -> Outcome {
+    placement::mark(&context.admin(), nodes, mark).await?;
     let word = mark.map(|mark| if mark == Mark::Spare { "spare" } else { "maintenance" });
     let rows = Vec::from_iter(nodes.iter().map(|node| vec![Cell::text(node), Cell::maybe(word)]));
     output::print(context.format, &["node", "mark"], &rows)?;

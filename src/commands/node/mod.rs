@@ -6,3 +6,60 @@ mod manage;
 mod ping;
 pub(crate) mod processes;
 mod serve;
+
+use clap::{Args, Subcommand};
+
+use crate::cli::action::{Action, Needs};
+use crate::cli::exit::Failure;
+use crate::cli::target::TargetArgs;
+
+/// `drachma node`: runs a node, unless it has a subcommand.
+#[derive(Args, Debug)]
+#[command(subcommand_negates_reqs = true, arg_required_else_help = true, after_help = serve::FIRST_START)]
+pub(crate) struct NodeArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<NodeCommand>,
+    #[command(flatten)]
+    serve: Option<serve::ServeArgs>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Restart nodes of a local cluster, and wait until they have caught up
+    Start(TargetArgs),
+    /// Shut nodes of a local cluster down gracefully (SIGTERM)
+    #[command(after_help = "Each node transfers its leaderships first.")]
+    Stop(TargetArgs),
+    /// Kill nodes of a local cluster (SIGKILL) to simulate a crash
+    Fail(TargetArgs),
+    /// Check that every node responds, and how fast
+    Ping,
+    #[command(flatten)]
+    Manage(manage::ManageCommand),
+    /// Check the data directory of a stopped node for damage
+    #[command(subcommand)]
+    Disk(disk::DiskCommand),
+}
+
+impl NodeArgs {
+    pub(crate) fn action(self) -> Result<Action, Failure> {
+        match (self.command, self.serve) {
+            (Some(command), None) => Ok(command.action()),
+            (None, Some(args)) => Ok(Action::standalone(move |globals| serve::serve(args, globals))),
+            _ => Err(Failure::usage("options that run a node cannot be used with a subcommand")),
+        }
+    }
+}
+
+impl NodeCommand {
+    fn action(self) -> Action {
+        match self {
+            NodeCommand::Start(args) => Action::standalone(move |globals| processes::start(&args, globals)),
+            NodeCommand::Stop(args) => Action::standalone(move |globals| processes::stop(&args, globals)),
+            NodeCommand::Fail(args) => Action::standalone(move |globals| processes::fail(&args, globals)),
+            NodeCommand::Ping => Action::connected(Needs::Operator, async |context, _| ping::ping(context).await),
+            NodeCommand::Manage(command) => Action::standalone(move |globals| manage::manage(&command, globals)),
+            NodeCommand::Disk(command) => Action::standalone(move |globals| disk::disk(&command, globals.output)),
+        }
+    }
+}

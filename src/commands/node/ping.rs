@@ -1,4 +1,4 @@
-//! `drachma ping`: checks that every node responds.
+//! `drachma node ping`: checks that every node responds.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ const HEADERS: [&str; 6] = ["node", "address", "state", "round_trip_us", "proces
 ///
 /// # Errors
 /// If standard output fails. The exit status is 3 if a node does not respond.
-pub async fn ping(context: &Context) -> Outcome {
+pub(crate) async fn ping(context: &Context) -> Outcome {
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
     let nodes = &context.topology().nodes;
     let call = || OperatorCall::NodeStatus(NoArguments {});

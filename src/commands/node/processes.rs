@@ -1,22 +1,15 @@
-//! `drachma stop`, `drachma fail` and `drachma start`: individual nodes of a cluster on this machine.
+//! `drachma node stop`, `drachma node fail` and `drachma node start`: individual nodes of a cluster on this machine.
 
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use drachma_protocol::ids::NodeId;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
+use crate::cli::target::TargetArgs;
 use crate::cli::{block_on, data_dir, present, settings, target};
 use crate::local::{DirectoryLock, LocalCluster, LocalError, data};
-
-/// A command with a target.
-#[derive(Args, Clone, Debug)]
-pub struct TargetArgs {
-    /// A node (n1), a group (g1), a list (n1,n2) or `all`
-    pub target: String,
-}
 
 /// The longest time for a node to recover its log and serve requests.
 const READY: Duration = Duration::from_secs(60);
@@ -50,7 +43,7 @@ fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Fail
 ///
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`.
-pub fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
+pub(crate) fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
     stop_in(&mut attach(args, globals)?, args, globals)
 }
 
@@ -63,7 +56,7 @@ pub(crate) fn stop_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &G
 ///
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`.
-pub fn fail(args: &TargetArgs, globals: &Globals) -> Outcome {
+pub(crate) fn fail(args: &TargetArgs, globals: &Globals) -> Outcome {
     fail_in(&mut attach(args, globals)?, args, globals)
 }
 
@@ -94,7 +87,7 @@ fn end(
 ///
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`, 2 if a node does not start.
-pub fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
+pub(crate) fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
     let lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
     let mut cluster = attach(args, globals)?;
     let nodes = launch(&mut cluster, args)?;
@@ -130,7 +123,7 @@ async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Global
             exit = Exit::Unavailable;
             "started, not caught up"
         };
-        // So that `drachma health` passes next. No request needs this group, so it does not count for the result.
+        // So that `drachma cluster health` passes next. No request needs this group, so it does not count for the result.
         cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
         rows.push(vec![Cell::text(node), Cell::text(state)]);
     }

@@ -28,14 +28,14 @@ use crate::local::data;
 /// The end of the help text, which `drachma node` also prints if it has no arguments.
 pub(crate) const FIRST_START: &str = "\
 `drachma up` starts all nodes of ./cluster.toml. To start a new cluster by hand instead, run:
-  drachma cert create
+  drachma access cert create
   drachma node --id n1 --format
   drachma node --id n1
 Repeat the last two commands for every other node, each in its own terminal.";
 
 /// `drachma node`.
 #[derive(Args, Clone, Debug)]
-pub struct NodeArgs {
+pub(crate) struct ServeArgs {
     /// The node's id, such as n1
     #[arg(long)]
     pub id: NodeId,
@@ -71,7 +71,7 @@ pub struct NodeArgs {
 ///
 /// # Errors
 /// Exit status 2 if it cannot start or is removed from its cluster, 3 if the cluster that it joins does not respond.
-pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
+pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     if cfg!(feature = "planted") {
         return Err(Failure::usage(
             "this build contains planted bugs for tests and runs no nodes; build it without the feature `planted`",
@@ -187,7 +187,7 @@ fn not_formatted(node: NodeId, settings: &Settings, root: &Path, globals: &Globa
         "for a new cluster, `drachma up{location}` formats and starts all nodes. To start them by hand instead, run:"
     )];
     if settings.tls_config(node, root).is_some_and(|tls| !tls.identity.exists()) {
-        lines.push(format!("  drachma cert create{options}"));
+        lines.push(format!("  drachma access cert create{options}"));
     }
     lines.extend([
         format!("  drachma node --id {node} --format{options}"),
@@ -195,7 +195,7 @@ fn not_formatted(node: NodeId, settings: &Settings, root: &Path, globals: &Globa
         "Repeat the last two commands for every other node. For several machines, see docs/guides/deploy.md."
             .to_owned(),
         format!(
-            "If {node} has run before, its disk is lost: run `drachma member replace-disk {node}{location}` instead."
+            "If {node} has run before, its disk is lost: run `drachma group member replace-disk {node}{location}` instead."
         ),
         "To add a node to a running cluster, use --join.".to_owned(),
     ]);
@@ -209,7 +209,7 @@ fn failure(error: &NodeError) -> Failure {
             format!("{error}: another program uses that port; choose another with `[{what}] address` or --{what}"),
         ),
         NodeError::Tls(error) => Failure::from(error.clone())
-            .hint("a node needs its own identity file and access.toml; `drachma cert create` creates them"),
+            .hint("a node needs its own identity file and access.toml; `drachma access cert create` creates them"),
         _ => Failure::usage(error),
     }
 }

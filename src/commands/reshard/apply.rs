@@ -1,4 +1,4 @@
-//! `drachma reshard apply` and `drachma account move`: move the accounts of a plan, and name those that stay.
+//! `drachma reshard apply`, `pause` and `cancel`.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ use crate::cli::output::{self, Cell};
 
 /// The arguments of `drachma reshard apply`.
 #[derive(Args, Clone, Debug)]
-pub struct ApplyArgs {
+pub(crate) struct ApplyArgs {
     /// A file with lines such as `1997 g1 g2`: an account, its present group, its new group, and optionally a shard there
     pub plan: PathBuf,
     /// How to move the accounts

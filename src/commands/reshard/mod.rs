@@ -1,4 +1,4 @@
-//! `drachma reshard` and `drachma account move`: move single accounts between groups.
+//! `drachma reshard`: moves single accounts between groups.
 
 mod apply;
 mod export;
@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use drachma_admin::shard::Stop;
 
-pub use apply::ApplyArgs;
-pub use plan::PlanArgs;
+pub(crate) use apply::ApplyArgs;
+pub(crate) use plan::PlanArgs;
 pub(crate) use plan::preview_run;
 
 use crate::cli::Context;
@@ -18,7 +18,7 @@ use crate::cli::exit::Outcome;
 
 /// `drachma reshard`.
 #[derive(Args, Clone, Debug)]
-pub struct ReshardArgs {
+pub(crate) struct ReshardArgs {
     /// Without one, a plan is only shown
     #[command(subcommand)]
     pub command: Option<ReshardCommand>,
@@ -26,7 +26,7 @@ pub struct ReshardArgs {
 
 /// The subcommands of `drachma reshard`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum ReshardCommand {
+pub(crate) enum ReshardCommand {
     /// Write a plan that brings accounts that pay each other into one group; changes nothing
     Plan(PlanArgs),
     /// Move the accounts of a plan; no request fails. Repeat it to resume, or to move the rest
@@ -47,7 +47,7 @@ pub enum ReshardCommand {
 ///
 /// # Errors
 /// Exit status 2 if a file is invalid, 1 if accounts stay, 3 if a group does not respond, 130 if it is interrupted.
-pub async fn reshard(context: &Context, args: &ReshardArgs) -> Outcome {
+pub(crate) async fn reshard(context: &Context, args: &ReshardArgs) -> Outcome {
     let Some(command) = &args.command else { return plan::preview_history(context).await };
     match command {
         ReshardCommand::Plan(args) => plan::plan(context, args).await,

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use drachma_admin::reshard;
+use drachma_client::books::LedgerName;
 use drachma_formats::plan_file::{self, PlanFile};
-use drachma_formats::run_file::{Action, Mapping, Scenario};
+use drachma_formats::run_file::{Mapping, PaymentOptions, Scenario};
 use drachma_formats::{date, text_file};
 use drachma_protocol::ids::{AccountId, ShardId};
 use drachma_protocol::placement::plan::reshard::{
@@ -21,7 +22,7 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::rights::require_operator;
 use crate::cli::watch::Watch;
-use crate::named::{LedgerArg, Ledgers};
+use crate::import::files::TransactionFiles;
 
 /// From this load of the busiest group on, relative to the mean, the user is warned.
 const UNEVEN: f64 = 1.25;
@@ -32,20 +33,20 @@ const MOVES_SHOWN: usize = 20;
 
 /// The arguments of `drachma reshard plan`.
 #[derive(Args, Clone, Debug)]
-pub struct PlanArgs {
+pub(crate) struct PlanArgs {
     /// The file to write; an earlier plan is replaced
     #[arg(value_parser = crate::cli::files::local())]
     pub plan: PathBuf,
     /// Plan for the transactions posted since this date: 1h (ago), yesterday, 2026-11-01T10:00:00Z
     #[arg(long, value_name = "DATE", default_value = RECENT, value_parser = date::parse)]
     pub since: u64,
-    /// Plan for the transactions in this file instead, in any format that `drachma run` reads; may be repeated
+    /// Plan for the transactions in this file instead, as `drachma run` or `drachma txn run` reads it; may be repeated
     #[arg(long, value_name = "FILE", conflicts_with = "since")]
     pub from: Vec<PathBuf>,
     /// The ledger of those files
-    #[command(flatten)]
-    pub ledger: LedgerArg,
-    /// Which column of those files is which, as for `drachma run`
+    #[arg(long, requires = "from")]
+    pub ledger: Option<LedgerName>,
+    /// Which column of those files is which, as for `drachma txn run`
     #[arg(long, value_name = "FIELD=HEADER", requires = "from")]
     pub column: Vec<Mapping>,
     /// Move at most this many accounts
@@ -109,7 +110,7 @@ pub(super) async fn preview_history(context: &Context) -> Outcome {
 /// Shows the plan for all rows of a run, whose history is usually too short for a forecast.
 pub(crate) async fn preview_run(context: &Context, scenario: &Scenario, options: &str) -> Outcome {
     require_operator(context).await?;
-    let traffic = Traffic::Exactly(sample_rows(context, scenario).await?);
+    let traffic = Traffic::Exactly(sample_scenario(scenario));
     let (_, proposal) = propose(context, traffic, PLAN_LIMIT).await?;
     preview(context.format, &proposal, &describe(&proposal, false), options)
 }
@@ -147,7 +148,7 @@ pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     let traffic = if is_history {
         Traffic::Since(Date(args.since))
     } else {
-        Traffic::Exactly(sample_rows(context, &read(args)?).await?)
+        Traffic::Exactly(sample_files(context, args).await?)
     };
     let limit = args.moves.map_or(PLAN_LIMIT, |moves| moves as usize);
     let (sampled, proposal) = propose(context, traffic, limit).await?;
@@ -169,33 +170,67 @@ fn require_replaceable(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read(args: &PlanArgs) -> Result<Scenario, Failure> {
-    let mut scenario = Scenario::with(&args.ledger.ledger.clone().unwrap_or_default(), 1, args.column.clone());
-    for file in &args.from {
-        scenario.add(&file.display().to_string(), text_file::read_large(file)?).map_err(Failure::usage)?;
+/// Samples files of payments if the options or the first row show a ledger's name, and otherwise scenarios.
+async fn sample_files(context: &Context, args: &PlanArgs) -> Result<Sample, Failure> {
+    let options = PaymentOptions { ledger: args.ledger.clone(), code: None, mappings: args.column.clone() };
+    let mut payments = TransactionFiles::default();
+    let mut scenario = Scenario::new(1, 1);
+    let mut has_names = args.ledger.is_some() || !args.column.is_empty();
+    for (index, file) in args.from.iter().enumerate() {
+        let name = file.display().to_string();
+        let text = text_file::read_large(file)?;
+        if index == 0 && !has_names {
+            let mut trial = TransactionFiles::default();
+            has_names = trial.add(&name, text.clone(), &options).is_ok() && matches!(trial.rows().next(), Some(Ok(_)));
+        }
+        if has_names {
+            payments.add(&name, text, &options)?;
+        } else {
+            scenario.add(&name, text).map_err(Failure::usage)?;
+        }
     }
-    Ok(scenario)
+    if has_names { sample_payments(context, &payments).await } else { Ok(sample_scenario(&scenario)) }
 }
 
-/// The rows of run files that change something. Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
-async fn sample_rows(context: &Context, scenario: &Scenario) -> Result<Sample, Failure> {
-    let ledgers = Ledgers::of(&context.books, scenario, Some(context.timeout)).await?;
-    let (mut sample, mut rng) = (Sample::default(), Rng::new(0));
-    let layout = context.client.map().map.layout;
-    for index in 0..scenario.len() {
-        if rng.below(scenario.len() as u64) >= SAMPLE_LIMIT as u64 {
-            continue;
-        }
+/// Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
+fn is_drawn(rng: &mut Rng, rows: usize) -> bool {
+    rng.below(rows as u64) < SAMPLE_LIMIT as u64
+}
+
+fn sample_scenario(scenario: &Scenario) -> Sample {
+    let mut sample = Sample::default();
+    let mut rng = Rng::new(0);
+    for index in (0..scenario.len()).filter(|_| is_drawn(&mut rng, scenario.len())) {
         let action = scenario.row(index).action;
         if action.writes() {
-            // A payment without a name gets one whose hash may give any shard.
-            let mut anywhere = || AccountId::name_home(ShardId(rng.below(layout.shards() as u64) as u16));
-            let home = match &action {
-                Action::Pay(payment) => Some(payment.name.as_ref().map_or_else(&mut anywhere, |it| layout.home_of(it))),
-                _ => None,
-            };
-            sample.push(home.into_iter().chain(ledgers.accounts(&action)));
+            sample.push(action.accounts());
         }
+    }
+    sample
+}
+
+async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<Sample, Failure> {
+    let mut sample = Sample::default();
+    let mut rng = Rng::new(0);
+    let layout = context.client.map().map.layout;
+    let rows = files.rows().try_fold(0, |count, row| row.map(|_| count + 1))?;
+    for row in files.rows() {
+        let row = row?;
+        if !is_drawn(&mut rng, rows) {
+            continue;
+        }
+        let home = match &row.name {
+            Some(name) => layout.home_of(name),
+            // It gets a name whose hash may give any shard.
+            None => AccountId::name_home(ShardId(rng.below(layout.shards() as u64) as u16)),
+        };
+        let mut accounts = vec![home];
+        for transfer in &row.payment.transfers {
+            let ledger = context.books.ledger(&transfer.ledger, Some(context.timeout)).await;
+            let ledger = ledger.map_err(|error| row.position.blame(error))?;
+            accounts.extend([transfer.from.id(ledger.number), transfer.to.id(ledger.number)]);
+        }
+        sample.push(accounts);
     }
     Ok(sample)
 }

@@ -10,7 +10,7 @@ use crate::cli::moves::MoveOptions;
 
 /// `drachma shard`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum ShardCommand {
+pub(crate) enum ShardCommand {
     /// Show every shard: its group, its size, and its move in progress
     List {
         /// Only shards that are moving

@@ -12,7 +12,7 @@ use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::MoveStatus;
 use drachma_protocol::placement::layout::Layout;
 
-pub use args::ShardCommand;
+pub(crate) use args::ShardCommand;
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -29,7 +29,7 @@ const PROGRESS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left",
 /// # Errors
 /// Exit status 2 if a shard or group does not exist or a file is invalid, 1 if a move is refused or cancelled, 3 if a group
 /// does not respond, 130 if it is interrupted.
-pub async fn shard(context: &Context, command: &ShardCommand) -> Outcome {
+pub(crate) async fn shard(context: &Context, command: &ShardCommand) -> Outcome {
     let admin = &context.admin();
     match command {
         ShardCommand::List { moving } => list(context, *moving).await,

@@ -6,7 +6,7 @@ use crate::support::{Scratch, configuration};
 
 /// Every command that would start something.
 const STARTS: [&[&str]; 4] = [
-    &["config", "check"],
+    &["cluster", "config", "sim check"],
     &["up", "--detach"],
     &["node", "--id", "n1", "--format"],
     &["run", "--embedded", "f.csv", "--config", "cluster.toml"],
@@ -43,7 +43,7 @@ fn a_group_that_names_an_unknown_node_is_refused_with_its_place() {
 fn an_even_number_of_replicas_is_allowed_and_warned_about() {
     let scratch = Scratch::new("even");
     scratch.file("cluster.toml", &configuration(4, &[&[1, 2, 3, 4], &[1, 2]]));
-    let output = scratch.run(&["config", "check"]);
+    let output = scratch.run(&["cluster", "config", "check"]);
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
     for (group, replicas, less) in [("g1", 4, 3), ("g2", 2, 1)] {

@@ -89,7 +89,7 @@ fn g44_an_edited_configuration_shuts_nobody_out() {
     scratch.file("other.toml", &text(port, "other", 10));
     scratch.refused(&["balance", "1", "--config", "other.toml"], 2, &["belong to cluster `one`, not to `other`"]);
     // A node whose disk was replaced gets the id of the others, and what was decided with it.
-    output(&["stop", "n1"]);
+    output(&["node", "stop", "n1"]);
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
     output(&["node", "--id", "n1", "--format"]);
     let founded = |node: &str| {
@@ -118,7 +118,8 @@ fn a_directory_that_is_missing_empty_or_something_else_does_not_start() {
     let scratch = formatted("empty");
     let n1 = scratch.0.join("data/n1");
     std::fs::remove_dir_all(&n1).unwrap();
-    let advice = ["data/n1 is missing or empty", "drachma node --id n1 --format", "drachma member replace-disk n1"];
+    let advice =
+        ["data/n1 is missing or empty", "drachma node --id n1 --format", "drachma group member replace-disk n1"];
     refused(&scratch, N1, &advice);
     refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
     std::fs::create_dir(&n1).unwrap();

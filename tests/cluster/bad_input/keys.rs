@@ -121,17 +121,20 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
     rig.holds("large", Some(&large));
 
     let long = format!("{name}k");
-    let output = rig.cli(&["put", &long, "v"]);
+    let output = rig.cli(&["kv", "put", &long, "v"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("a key must have 1 to 1024 bytes, got 1025"));
-    let file = |text: &str| format!("[[operations]]\nput = {{ key = \"large\", value = \"{text}\" }}\n");
-    rig.scratch.file("fits.txn", &file(&large));
-    rig.scratch.file("over.txn", &file(&format!("{large}v")));
-    assert_eq!(rig.cli(&["txn", "fits.txn"]).status.code(), Some(0));
-    let output = rig.cli(&["txn", "over.txn"]);
+    let file = |text: &str| format!(r#"{{"id": "large", "writes": [{{"key": "large", "put": "{text}"}}]}}"#);
+    rig.scratch.file("fits.json", &file(&large));
+    rig.scratch.file("over.json", &file(&format!("{large}v")));
+    assert_eq!(rig.cli(&["txn", "run", "fits.json"]).status.code(), Some(0));
+    let output = rig.cli(&["txn", "run", "over.json"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains("over.txn:2:") && said.contains("a value can have at most 262144 bytes"), "{said}");
+    assert!(
+        said.contains("over.json:1: /writes/0") && said.contains("a value can have at most 262144 bytes"),
+        "{said}"
+    );
     rig.assert_unharmed();
 }
 
@@ -169,14 +172,12 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     assert_eq!(line.refused(group, query(vec![add()])), Why::Malformed, "a query only reads");
     rig.holds("counter", Some("1025"));
 
-    let line = |count: usize| format!("{{\"operations\":[{}]}}\n", vec!["{\"get\":\"counter\"}"; count].join(","));
-    rig.scratch.file("fits.jsonl", &line(OPERATIONS_LIMIT));
-    rig.scratch.file("over.jsonl", &line(OPERATIONS_LIMIT + 1));
-    assert_eq!(rig.cli(&["txn", "fits.jsonl"]).status.code(), Some(0));
-    let output = rig.cli(&["txn", "over.jsonl"]);
+    let mget = |count: usize| rig.cli(&[vec!["kv", "mget"], vec!["counter"; count]].concat());
+    assert_eq!(mget(OPERATIONS_LIMIT).status.code(), Some(0));
+    let output = mget(OPERATIONS_LIMIT + 1);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("over.jsonl:1:1: 1025 conditions and operations"), "{said}");
+    assert!(said.contains("1025 conditions and operations"), "{said}");
     rig.assert_unharmed();
 }
 
@@ -282,10 +283,10 @@ fn counters_that_are_none_or_overflow_are_rejected_and_change_nothing() {
     rig.rejects(&of(13, vec![add("bottom", -1)]), Reason::Overflow);
     rig.holds("top", Some("9223372036854775807"));
     rig.holds("bottom", Some("-9223372036854775808"));
-    let output = rig.cli(&["add", "top", "1", "--output", "json"]);
+    let output = rig.cli(&["kv", "add", "top", "1", "--output", "json"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stdout).contains("\"reason\":\"overflow\""), "{output:?}");
-    assert_eq!(rig.cli(&["add", "top", "9223372036854775808"]).status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("\"code\":\"overflow\""), "{output:?}");
+    assert_eq!(rig.cli(&["kv", "add", "top", "9223372036854775808"]).status.code(), Some(2));
     rig.assert_unharmed();
 }
 
@@ -312,7 +313,7 @@ fn transactions_that_contradict_themselves_are_malformed() {
     let deadline = Span(PATIENCE.as_micros() as u64);
     let apart = QueryCall { operations: vec![scan("b/1")], confirmed: true, deadline, epoch: Epoch(1) };
     assert_eq!(line.refused(group, Call::Query(apart)), Why::Malformed, "a scan over what is placed apart");
-    let output = rig.cli(&["scan", "a/1", "--to", "b/1"]);
+    let output = rig.cli(&["kv", "scan", "a/1", "--to", "b/1"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("share the part before the first `/`"), "{output:?}");
     // Different content under a known id.

@@ -182,11 +182,11 @@ impl Trial<'_> {
         self.rig.cluster.stop(&NODES).unwrap();
         for node in NODES {
             let directory = directory(&self.rig, node).display().to_string();
-            self.command(&format!("disk check {directory}")).map_err(|said| (End::Unnoticed, said))?;
+            self.command(&format!("node disk check {directory}")).map_err(|said| (End::Unnoticed, said))?;
         }
         self.start(&NODES)?;
         self.books.check()?;
-        self.command("audit").map_err(|said| (End::WrongAnswer, said))?;
+        self.command("cluster audit").map_err(|said| (End::WrongAnswer, said))?;
         self.check_processes()
     }
 
@@ -242,7 +242,7 @@ impl Trial<'_> {
         }
         self.command("backup saved").map_err(|said| (End::GroupDown, said))?;
         self.command("backup verify saved").map_err(|said| (End::WrongAnswer, said))?;
-        let sums = self.command("trial-balance --ledger PTS --backup saved --output json");
+        let sums = self.command("ledger trial-balance --ledger PTS --backup saved --output json");
         match sums.map_err(|said| (End::WrongAnswer, said))? {
             sums if sums.contains(&format!(r#""debits":"{}""#, self.books.turnover())) => Ok(()),
             sums => Err((End::WrongAnswer, format!("the backup has {sums}"))),
@@ -250,7 +250,8 @@ impl Trial<'_> {
     }
 
     fn await_healing(&mut self, wounds: &[Wound]) -> Checked {
-        let health = |it: &Self| it.command("health --ignore disk_low").map_err(|said| (End::NeedsOperator, said));
+        let health =
+            |it: &Self| it.command("cluster health --ignore disk_low").map_err(|said| (End::NeedsOperator, said));
         // The disks come first: on a busy machine, commands take the time of the repairs, which have a low priority.
         let closed = self.eventually(|_| match wounds.iter().find(|wound| wound.is_open()) {
             Some(wound) => Err((End::Unnoticed, format!("{wound} is still damaged"))),

@@ -46,7 +46,7 @@ fn h13_the_rights_are_those_of_the_token(rig: &Rig, api: &Api) {
     api.transaction("h13").has(json!({"by": "till"}));
     reports.0.transaction("h13").is(200).has(json!({"by": null}));
 
-    rig.says(0, &format!("token revoke {}", till.1));
+    rig.says(0, &format!("access token revoke {}", till.1));
     rig.edit_access(|text| text);
     let refused = till.0.pay("h13:revoked", &body).fails(401, "unauthenticated");
     assert_eq!(refused.header("www-authenticate"), "Bearer");
@@ -85,7 +85,7 @@ fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: 
     api.get("/v1/ledgers/HUGE/trial-balance").is(200).has(json!({"debits": sum, "credits": sum, "balance": "0"}));
     rig.says(0, "backup huge");
     for source in ["", " --backup huge"] {
-        rig.expect(0, &format!("trial-balance --ledger HUGE{source}"), sum);
+        rig.expect(0, &format!("ledger trial-balance --ledger HUGE{source}"), sum);
     }
 }
 

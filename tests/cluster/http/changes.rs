@@ -87,11 +87,13 @@ fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
     assert!(followed.next().is_none(), "a reader that kept running must not get the payment twice");
     let output = follower.wait_with_output().unwrap();
     assert!(output.status.code() == Some(2) && text(&output.stderr).contains("old disks"), "{output:?}");
-    for line in [format!("changes --from {}", lost[0]), format!("trial-balance --ledger EUR --cursor {}", lost[0])] {
+    for line in
+        [format!("changes --from {}", lost[0]), format!("ledger trial-balance --ledger EUR --cursor {}", lost[0])]
+    {
         rig.expect(2, &line, "old disks");
     }
     rig.says(0, "backup again");
-    for command in ["changes --backup again --from", "restore again --prepare new.toml --cursor"] {
+    for command in ["changes --backup again --from", "backup restore again --prepare new.toml --cursor"] {
         rig.expect(2, &format!("{command} {}", lost[0]), "old disks");
     }
 
@@ -123,7 +125,7 @@ fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
     let page = get(&tenant, &format!("from={from}")).is(200).has(json!({"has_more": true})).json;
     assert_eq!(credits(page["transactions"].as_array().unwrap()), json!(["2"]));
     let problem = get(&tenant, &format!("from={}", cursor(&page))).fails(409, "unreadable_change").json;
-    assert!(text(&rig.cli(&["health"]).stdout).contains("unreadable_change"));
+    assert!(text(&rig.cli(&["cluster", "health"]).stdout).contains("unreadable_change"));
 
     let after = problem["detail"].as_str().unwrap().split_once("continue from ").unwrap().1.split('.').next().unwrap();
     rig.expect(1, &format!("changes --from {from}"), after);
@@ -339,10 +341,10 @@ fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(
 
     rig.says(0, "backup b");
     rig.expect(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
-    rig.expect(2, "restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
+    rig.expect(2, "backup restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
     rig.expect(
         0,
-        "restore b --before good:2 --prepare new.toml --without-lost-keys",
+        "backup restore b --before good:2 --prepare new.toml --without-lost-keys",
         "the keys of `evil` are left out",
     );
 }

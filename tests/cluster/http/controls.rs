@@ -247,7 +247,7 @@ fn every_update_shows_who_made_it(rig: &Rig, api: &Api) {
         {"changes": [{"type": "account_updated"}]},
     ]}));
 
-    rig.says(0, "export controls --as jsonl");
+    rig.says(0, "ledger export controls --as jsonl");
     let exported = std::fs::read_to_string(rig.scratch.0.join("controls/updates.jsonl")).unwrap();
     let rows = exported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let expected = json!([
@@ -269,21 +269,21 @@ fn the_commands_do_the_same(rig: &Rig, api: &Api) {
     assert_eq!(api.pay("k:1", &update("k:dana", same.clone())).is(201).header("idempotent-replayed"), "true");
     let shown = rig.says(0, "account show k:dana --ledger EUR --metadata --output json");
     assert_has(&serde_json::from_str(shown.lines().next().unwrap()).unwrap(), &same);
-    rig.expect(1, "transfer k:dana bank 1.00 --ledger EUR", "frozen");
-    rig.expect(1, "transfer k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
-    rig.expect(1, "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4", "the rule no-overdraft");
-    rig.expect(2, "transfer k:dana bank 1.00 --ledger EUR --force --hold", "--force");
+    rig.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:5", "frozen");
+    rig.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
+    rig.expect(1, "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4", "the rule no_overdraft");
+    rig.expect(2, "pay k:dana bank 1.00 --ledger EUR --force --hold forever", "--force");
 
-    let file = "name = 'k:2'\nledger = 'EUR'\n[[operations]]\nupdate = { account = 'k:dana', frozen = 'no', metadata = { tier = '' } }";
-    rig.scratch.file("thaw.toml", file);
-    rig.says(0, "txn thaw.toml");
-    rig.says(0, "transfer k:dana bank 5.00 --ledger EUR");
+    let update = json!({"ledger": "EUR", "name": "k:dana", "frozen": "no", "metadata": {"tier": ""}});
+    rig.scratch.file("thaw.json", &json!({"id": "k:2", "update": [update]}).to_string());
+    rig.says(0, "txn run thaw.json");
+    rig.says(0, "pay k:dana bank 5.00 --ledger EUR --name k:6");
     for command in ["updates", "statement"] {
         rig.expect(0, &format!("account {command} k:dana --ledger EUR"), "k:2");
     }
 
     rig.add_users(&["late --role forcer"]);
-    let words = Vec::from_iter("transfer k:dana bank 9.00 --ledger EUR --force --timeout 30s".split(' '));
+    let words = Vec::from_iter("pay k:dana bank 9.00 --ledger EUR --force --name late:1 --timeout 30s".split(' '));
     let output = rig.cli_as("late", &words);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(api.balance("k:dana"), "-14.00");

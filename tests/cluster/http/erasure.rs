@@ -122,11 +122,13 @@ fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
     assert!(has_all_markers(&rig.scratch.0.join("old")), "existing backups keep everything");
     // The request's digest stays, so a late retry writes nothing.
     api.pay("address:1", &json!({"writes": [{"key": key, "put": VALUE}]})).has(json!({"outcome": "committed"}));
-    assert!(!text(&rig.cli(&["get", &key]).stdout).contains(VALUE));
+    assert!(!text(&rig.cli(&["kv", "get", &key]).stdout).contains(VALUE));
 
     let aside = directory(NodeId(1)).join("aside/g9-1");
-    let is_stalled =
-        || text(&rig.cli(&["health"]).stdout).contains("not erased in time: a removed replica is kept in aside/");
+    let is_stalled = || {
+        text(&rig.cli(&["cluster", "health"]).stdout)
+            .contains("not erased in time: a removed replica is kept in aside/")
+    };
     fs::create_dir_all(&aside).unwrap();
     until("the stall is reported", is_stalled);
     rig.expect(0, "status", "are erased on all nodes except n1.");

@@ -1,11 +1,12 @@
 //! `GET /v1/events` and `drachma changes --named`. The checks run on the cluster of [`super::changes`].
 
+use drachma_client::{Operation, Reason, Status, Transfer};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, leg, one};
 use super::changes::now;
 use super::schema::assert_obeys;
-use crate::support::{Rig, until};
+use crate::support::{Rig, transfer, until};
 
 /// A request that is no long poll.
 fn get(api: &Api, query: &str) -> Reply {
@@ -41,10 +42,11 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
     until("the hold expires", || api.account("card:dana")["held"] == "0.00");
     api.pay("too-much", &one("card:dana", "bank", "999.00")).is(402);
     api.pay("nobody", &one("card:nobody", "bank", "1.00")).is(402);
-    let [bank, dana] = ["bank", "card:dana"].map(|name| api.account(name)["number"].as_str().unwrap().to_owned());
-    rig.says(0, &format!("transfer {dana} {bank} 2000 --ledger 978 --id e1"));
-    rig.says(1, &format!("transfer {dana} {bank} 999999 --ledger 978 --id e2"));
-    rig.says(0, "put events/key value");
+    let [bank, dana] = ["bank", "card:dana"].map(|name| api.account(name)["number"].as_str().unwrap().parse().unwrap());
+    let raw = |id, amount| Operation::Transfer(Transfer { ledger: 978, ..transfer(id, dana, bank, amount) });
+    rig.must_commit(raw(0xe1, 2000));
+    assert_eq!(rig.submit(raw(0xe2, 999_999)), Status::Rejected(Reason::ExceedsCredits));
+    rig.says(0, "kv put events/key value");
     api.put("/v1/ledgers/JPY/accounts/card:eve", json!({"code": 4})).is(201);
     api.ask("PATCH", "/v1/ledgers/JPY/accounts/card:eve", r#"{"closed": true}"#).is(200);
 
@@ -85,7 +87,7 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
 
     // A commit without an event does not end a long poll.
     let poll = api.send("GET", &format!("/v1/events?from={}", now(api)), "");
-    rig.says(0, "put events/key other");
+    rig.says(0, "kv put events/key other");
     api.pay("polled", &one("bank", "card:dana", "1.00")).is(201);
     Reply::read(poll).is(200).has(json!({"data": [{"data": {"id": "polled"}}]}));
 

@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, count, leg, one};
 use super::strict::{
-    a_strict_caller_cannot_misdate, a_strict_caller_writes_out_what_takes_everything,
-    held_is_what_leaves_an_account_under_every_rule,
+    a_caller_cannot_misdate, a_caller_writes_out_what_takes_everything, held_is_what_leaves_an_account_under_every_rule,
 };
 use super::{checks, run, start};
 use crate::support::{Rig, until};
@@ -41,14 +40,14 @@ fn payments_over_http_never_pay_twice() {
             a_name_with_a_home_pays_once,
             names_with_a_home_hold_capture_and_refund,
             a_malformed_home_shows_the_right_form,
-            a_strict_caller_writes_out_what_takes_everything,
-            a_strict_caller_cannot_misdate,
+            a_caller_writes_out_what_takes_everything,
+            a_caller_cannot_misdate,
             held_is_what_leaves_an_account_under_every_rule,
         ],
     );
     api.get("/v1/ledgers/EUR/trial-balance").is(200).has(json!({"balance": "0.00"}));
     rig.settled();
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
 }
 
 fn h1_copies_of_a_request_get_the_same_answer(_: &Rig, api: &Api) {
@@ -133,7 +132,7 @@ fn h7_a_rejection_says_that_it_uses_up_the_key(_: &Rig, api: &Api) {
     let body = json!({"transfers": [leg("h7:a", "bank", "1.00"), leg("h7:b", "bank", "1.00")]});
     let blame = json!({"id": "h7", "pointer": "#/transfers/1", "account": "h7:b"});
     let first = api.pay("h7", &body).fails(402, "exceeds_credits").has(blame.clone());
-    let first = first.says("h7:b has too little available. No money moved. Another attempt needs a new key.");
+    let first = first.says("h7:b has too little available. No money moved. Another attempt needs a new name.");
     api.pay("h7:top-up", &one("bank", "h7:b", "1.00")).is(201);
     api.pay("h7", &body).replays(&first);
     api.transaction("h7").is(200).has(blame).has(json!({"outcome": "rejected", "code": "exceeds_credits"}));
@@ -154,7 +153,7 @@ fn h8_racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
     let rest =
         rest.has(json!({"reverses": "h8", "transfers": [{"from": "h8:b", "amount": "2.00", "effect": "reversed"}]}));
     let again = api.with("Idempotency-Key", "h8:rest");
-    again.without("Content-Type").ask("POST", "/v1/transactions/h8/reverse", "").replays(&rest);
+    again.post("/v1/transactions/h8/reverse", json!({"full": true})).replays(&rest);
     api.follow("h8:more", "h8/reverse", json!({"full": true})).fails(402, "exceeds_reversible");
     let payment = api.transaction("h8").has(json!({"transfers": [{"reversed": "10.00"}]}));
     assert_eq!((payment.json["reversals"].as_array().unwrap().len(), api.balance("h8:a")), (3, json!("10.00")));
@@ -257,12 +256,14 @@ fn h25_names_have_one_spelling(_: &Rig, api: &Api) {
     api.open(&[("007", "1.00"), ("7", "2.00")]);
     assert_eq!([api.balance("007"), api.balance("7")], ["1.00", "2.00"]);
     api.get("/v1/ledgers/EUR/accounts/~7").fails(404, "no_such_account");
-    for key in ["h25?b", "h25#b", "h25/b", "h25%3Fb", "h25 b", "h25@b", "..", "\"h25", &"a".repeat(256)] {
+    for key in ["h25?b", "h25#b", "h25-{id}", "h25/../b", "h25%3Fb", "h25 b", "h25@b", "..", "\"h25", &"a".repeat(256)]
+    {
         api.pay(key, &one("bank", "7", "1.00"))
             .fails(400, "invalid_request")
             .has(json!({"parameter": "Idempotency-Key"}));
     }
     api.cancel("h25?b").fails(405, "method_not_allowed");
+    api.cancel("h25/b").fails(404, "not_found").says("%2F");
     api.cancel("h25%3Fb").fails(400, "invalid_request").has(json!({"parameter": "id"}));
     api.pay("h25:a=b", &one("bank", "7", "1.00")).is(201);
     api.transaction("h25%3Aa%3Db").is(200);
@@ -306,11 +307,11 @@ fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
         let first = api.pay(key, &body).is(201).has(json!({"id": key, "transfers": [{"from": "-Xa", "to": "_Xb"}]}));
         api.get(first.header("location")).is(200).has(json!({"id": key}));
         api.pay(key, &body).replays(&first);
-        let pay = format!("transfer --output json --timeout 30s --ledger EUR --name {key} -- -Xa _Xb 1.00");
+        let pay = format!("pay --output json --timeout 30s --ledger EUR --name {key} -- -Xa _Xb 1.00");
         let paid = rig.cli(&Vec::from_iter(pay.split(' ')));
         assert!(paid.status.success() && String::from_utf8_lossy(&paid.stdout).contains("\"replayed\""), "{paid:?}");
-        rig.expect(0, &format!("lookup {key}"), "committed");
-        rig.says(0, &format!("transfer reverse {key} 0.25 --name -r{key}"));
+        rig.expect(0, &format!("txn show {key}"), "committed");
+        rig.says(0, &format!("txn reverse {key} 0.25 --name -r{key}"));
     }
     api.follow("_back", "-Zq3_w/reverse", json!({"amounts": ["0.75"]})).is(201).has(json!({"reverses": "-Zq3_w"}));
     assert_eq!(api.balance("-Xa"), "6.75");
@@ -364,7 +365,7 @@ fn names_with_a_home_hold_capture_and_refund(_: &Rig, api: &Api) {
 
 fn a_malformed_home_shows_the_right_form(_: &Rig, api: &Api) {
     for key in ["order-1@bank", "order-1@EUR:bank", "order-1@0978:bank"] {
-        api.pay(key, &one("bank", "bank", "1.00")).fails(400, "invalid_request").says("`@978:alice`");
-        api.cancel(key).fails(400, "invalid_request").says("`@978:alice`");
+        api.pay(key, &one("bank", "bank", "1.00")).fails(400, "invalid_request").says("LEDGER_NUMBER:ACCOUNT");
+        api.cancel(key).fails(400, "invalid_request").says("LEDGER_NUMBER:ACCOUNT");
     }
 }

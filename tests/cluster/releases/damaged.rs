@@ -48,7 +48,7 @@ fn groups_that_damaged_rows_have_stopped_under_0_2_0_serve_again() {
     let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
     await_expiry(&api, OVERDUE);
     release.replay(ANSWERS, &rig, &api);
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
     let is_set_aside = |path: &PathBuf| path.extension().is_some_and(|it| it == "damaged");
     until("snapshots link the repaired files", || !(1..=3).any(|node| linked(&data, node).iter().any(is_set_aside)));
     for node in rig.nodes() {

@@ -106,11 +106,22 @@ fn assert_documents(lines: &str) {
 fn read_with_commands(rig: &Rig) {
     let ledger = hostile::definition().name;
     let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {ledger}"));
-    let others = ["audit", "changes", "pending", "export live --as jsonl", "backup saved", "backup verify saved"];
-    let sums = ["", " --backup saved"].map(|source| format!("trial-balance --ledger {ledger}{source}"));
-    for line in
-        statements.iter().map(String::as_str).chain(others).chain(["export again --backup saved", &sums[0], &sums[1]])
-    {
+    let holds = format!("account holds --ledger {ledger}");
+    let others = [
+        "cluster audit",
+        "changes",
+        &holds,
+        "account holds --ledger 1",
+        "ledger export live --as jsonl",
+        "backup saved",
+        "backup verify saved",
+    ];
+    let sums = ["", " --backup saved"].map(|source| format!("ledger trial-balance --ledger {ledger}{source}"));
+    for line in statements.iter().map(String::as_str).chain(others).chain([
+        "ledger export again --backup saved",
+        &sums[0],
+        &sums[1],
+    ]) {
         let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s", "--output", "json"])));
         assert!(output.status.success(), "{line}: {output:?}");
         assert_documents(&text(&output.stdout));
@@ -130,24 +141,24 @@ fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
     let mut names = play(&rig, &mut hostile);
     // Nodes of 0.2.0 must be able to read the file, until they cannot come back.
-    rig.expect(0, "token create earlier --role poster", "earlier gets no max_amount");
-    rig.expect(1, "token create bounded --role poster --max-amount 100", "needs format level 2");
+    rig.expect(0, "access token create earlier --role poster", "earlier gets no max_amount");
+    rig.expect(1, "access token create bounded --role poster --max-amount 100", "needs format level 2");
     assert!(!std::fs::read_to_string(rig.cluster.tls().access()).unwrap().contains("max_amount"));
-    rig.says(0, "upgrade finish");
-    rig.says(0, "token create later --role poster");
-    rig.expect(0, "config check", "earlier, owner can block an account");
+    rig.says(0, "cluster upgrade finish");
+    rig.says(0, "access token create later --role poster");
+    rig.expect(0, "cluster config check", "earlier, owner can block an account");
     names.extend(play(&rig, &mut hostile));
     read_over_http(&Api::new(&rig), &names);
     read_with_commands(&rig);
 
     let (saved, shape) = (rig.scratch.path("saved"), rig.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]])));
-    let output = rig.scratch.run(&["--config", &shape, "restore", &saved, "--prepare", "new.toml"]);
+    let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
     assert!(output.status.success(), "{output:?}");
     let restored = Rig::start("hostile_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
-    restored.says(0, &format!("restore {saved}"));
-    restored.says(0, "audit");
+    restored.says(0, &format!("backup restore {saved}"));
+    restored.says(0, "cluster audit");
 
     rig.cluster.stop_all().unwrap();
-    rig.expect(0, "recover --data data --into recovered --yes", "healthy");
+    rig.expect(0, "backup recover --data data --into recovered --yes", "healthy");
     rig.says(0, "backup verify recovered/backup");
 }

@@ -1,4 +1,4 @@
-//! The limits that `upgrade finish` brings to a cluster of 0.2.0, and what its clients learn of them.
+//! The limits that `cluster upgrade finish` brings to a cluster of 0.2.0, and what its clients learn of them.
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::client::{Call, Request, Response};
@@ -28,7 +28,7 @@ fn holds_get_their_limit_with_the_raise_and_old_clients_get_the_reason_other() {
     for transaction in [hold(0x7701), hold(0x7702)] {
         assert_eq!(run(&rig, &transaction), Outcome::Committed.into());
     }
-    rig.says(0, "upgrade finish");
+    rig.says(0, "cluster upgrade finish");
     assert_eq!(run(&rig, &hold(0x7703)), Outcome::Rejected(Reason::HoldsLimit).into());
     rig.until("the warning", || rig.says(0, "status").contains("of [limits] holds (most are in ledger"));
 

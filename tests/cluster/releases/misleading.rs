@@ -4,12 +4,15 @@
 use std::fs;
 use std::path::Path;
 
+use drachma_client::{Operation, Pend, Span, Status, Transaction, Transfer};
+use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use serde_json::{Value, json};
 
 use super::{DATA, ROOT, Release};
 use crate::http::api::Api;
-use crate::support::{Rig, configuration, text};
+use crate::support::raw::capture;
+use crate::support::{PATIENCE, Rig, configuration, text, transfer};
 
 const LAST_SECOND: &str = "9999-12-31T23:59:59.000000Z";
 
@@ -43,18 +46,28 @@ fn history(rig: &Rig, options: &str) -> Vec<Value> {
 /// Sends the recorded requests again, and new ones of their kinds, within a group and across groups. The ids of the new ones
 /// begin with `first`; they end with these words, and those for dates.
 fn only_stored_outcomes_remain(rig: &Rig, first: u128, (for_ids, for_dates): (&str, &str)) {
-    rig.expect(0, "txn a1.json", "committed");
-    rig.expect(0, "transfer 1 2 1 --pending --id b2 --expires 3000000d", "committed");
+    const DAY: u64 = 24 * 60 * 60 * 1000;
+    let word =
+        |status| if let Status::Rejected(reason) = status { reason.to_string() } else { status.name().to_owned() };
+    let take_derived_id = |id, credit| {
+        let derived = TxnId { id: TransferId(id), first: AccountId(1) }.posting(0);
+        let transfers = [transfer(0, 1, credit, 1), transfer(derived.0, 1, credit, 2)];
+        let transaction = Transaction::new(TransferId(id), Vec::new(), transfers.map(Operation::Transfer).into());
+        rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status
+    };
+    let endless_hold = |id, credit| {
+        Operation::Pend(Pend {
+            transfer: transfer(id, 1, credit, 1),
+            timeout: Some(Span::from_millis(3_000_000 * DAY)),
+        })
+    };
+    assert_eq!(take_derived_id(0xa1, 11), Status::Committed);
+    rig.must_commit(endless_hold(0xb2, 2));
     for (id, credit) in [(first, 2), (first + 0x10, 11)] {
-        let derived = TxnId { id: TransferId(id), first: AccountId(1) }.posting(0).to_string();
-        let plain = json!({"transfer": {"debit": 1, "credit": credit, "amount": 1}});
-        let taking = json!({"transfer": {"debit": 1, "credit": credit, "amount": 2, "id": derived}});
-        let file = json!({"id": format!("{id:x}"), "operations": [plain, taking]});
-        let output = rig.cli(&["txn", &rig.scratch.file("twins.json", &file.to_string()), "--timeout", "30s"]);
-        assert!(!output.status.success() && text(&output.stdout).contains(for_ids), "{output:?}");
-        for (id, date) in [(id + 1, "--pending --expires 3000000d"), (id + 2, "--effective-at 9999-06-01")] {
-            rig.expect(1, &format!("transfer 1 {credit} 1 --id {id:x} {date}"), for_dates);
-        }
+        assert_eq!(word(take_derived_id(id, credit)), for_ids);
+        assert_eq!(word(rig.submit(endless_hold(id + 1, credit))), for_dates);
+        let late = Transfer { effective_at: read("9999-06-01").unwrap(), ..transfer(id + 2, 1, credit, 1) };
+        assert_eq!(word(rig.submit(Operation::Transfer(late))), for_dates);
     }
 }
 
@@ -65,14 +78,15 @@ fn b28_b29_rows_that_stop_the_readers_of_0_2_0_stop_none_of_today() {
     let posted = changes.iter().filter(|it| it["type"] == "transfer_posted").map(|it| it["amount"].as_str().unwrap());
     assert_eq!(Vec::from_iter(posted), ["1", "2", "1", "1", "1", "2", "3", "1", "5"]);
     assert_eq!(Vec::from_iter(changes.iter().filter_map(|it| it["expires_at"].as_str())), [LAST_SECOND; 3]);
-    assert_eq!(lines(&rig, "transfer list --code 1 --limit 100").iter().filter(|it| it["debit"] == "1").count(), 9);
+    assert_eq!(rig.posted_at(1).iter().filter(|(row, _)| row.transfer.debit == AccountId(1)).count(), 9);
 
     only_stored_outcomes_remain(&rig, 0x100, ("cancelled", "cancelled"));
-    rig.says(0, "upgrade finish");
+    rig.says(0, "cluster upgrade finish");
     only_stored_outcomes_remain(&rig, 0x200, ("id_conflict", "overflow"));
 
     // The move leaves copies of the rows behind, and brings the sides of some together.
-    for line in ["account move 11 g1", "audit", "backup backup", "backup verify backup", "export books"] {
+    for line in ["account move 11 g1", "cluster audit", "backup backup", "backup verify backup", "ledger export books"]
+    {
         rig.says(0, line);
     }
     let exported = |file: &str| fs::read_to_string(rig.scratch.path(&format!("books/{file}.csv"))).unwrap();
@@ -81,17 +95,21 @@ fn b28_b29_rows_that_stop_the_readers_of_0_2_0_stop_none_of_today() {
 
     let all = history(&rig, "");
     rig.cluster.stop_all().unwrap();
-    for line in ["recover collect --data data/n1 recovered --yes", "recover merge recovered --yes"] {
+    for line in ["backup recover collect --data data/n1 recovered --yes", "backup recover merge recovered --yes"] {
         rig.says(0, line);
     }
     assert_eq!(history(&rig, " --backup recovered/backup"), all);
 
     let (backup, shape) =
         (rig.scratch.path("backup"), rig.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1")));
-    let prepared = rig.scratch.run(&["--config", &shape, "restore", &backup, "--prepare", "new.toml"]);
+    let prepared = rig.scratch.run(&["--config", &shape, "backup", "restore", &backup, "--prepare", "new.toml"]);
     assert!(prepared.status.success(), "{prepared:?}");
     let restored = Rig::start("restored", &fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
-    for line in [&format!("restore {backup}"), "audit", "transfer post b2 1 2", "backup again", "backup verify again"] {
+    for line in [&format!("backup restore {backup}"), "cluster audit"] {
+        restored.says(0, line);
+    }
+    restored.must_commit(capture(0x300, transfer(0xb2, 1, 2, 1), None));
+    for line in ["backup again", "backup verify again"] {
         restored.says(0, line);
     }
     assert_eq!(history(&restored, "")[..all.len()], all);

@@ -7,6 +7,7 @@ mod damaged;
 mod hostile;
 mod limits;
 mod misleading;
+mod old_commands;
 mod openapi;
 mod record;
 mod reserved;
@@ -118,7 +119,7 @@ impl Release {
         rig.settled();
         self.replay(DATA_ONLY, rig, api);
         // Unlike the nodes' copies, this needs the list of the placement group.
-        rig.expect(0, "token create newcomer --role reader", "access list");
+        rig.expect(0, "access token create newcomer --role reader", "access list");
     }
 
     /// The nodes get new ports and new certificates; everything else is as the release left it.
@@ -136,17 +137,17 @@ impl Release {
             self.finish_its_work(&mut rig, &api);
         }
         await_expiry(&api, OVERDUE);
-        rig.says(0, "audit");
+        rig.says(0, "cluster audit");
         self.replay(ANSWERS, &rig, &api);
         let after_the_raise = strict::held_before_the_raise(&rig, &api);
         // Old rows must also survive the newest format level, and a move.
-        for line in ["upgrade finish", "shard move all g2"] {
+        for line in ["cluster upgrade finish", "shard move all g2"] {
             rig.says(0, line);
         }
         after_the_raise();
         self.replay(ANSWERS, &rig, &api);
         self.replay(SEQUEL, &rig, &api);
-        rig.says(0, "audit");
+        rig.says(0, "cluster audit");
         // This compares all rows, old and new, with the live state.
         let backups = self.unpack(BACKUPS);
         for command in ["backup", "backup verify"] {
@@ -164,17 +165,15 @@ impl Release {
         };
         succeeds(&["backup", "verify", &backups.path("plain")]);
         succeeds(&["backup", "verify", &url, "--key", &key]);
-        succeeds(&["--config", &shape, "restore", &url, "--key", &key, "--prepare", "new.toml"]);
+        succeeds(&["--config", &shape, "backup", "restore", &url, "--key", &key, "--prepare", "new.toml"]);
 
         let rig = Rig::with_http("restored", &fs::read_to_string(backups.path("new.toml")).unwrap());
-        rig.says(0, &format!("restore {url} --key {key}"));
+        rig.says(0, &format!("backup restore {url} --key {key}"));
         let api = Api::new(&rig);
         await_expiry(&api, OVERDUE);
-        // A strict token gets the stored outcomes of old forms, but new requests in these forms need a lenient one.
         self.replay(ANSWERS, &rig, &api);
-        let [lenient] = rig.tokens(["owner --lenient"]);
-        self.replay(SEQUEL, &rig, &api.as_user(&lenient));
-        rig.says(0, "audit");
+        self.replay(SEQUEL, &rig, &api);
+        rig.says(0, "cluster audit");
     }
 }
 

@@ -125,7 +125,7 @@ fn key_in(rig: &Rig, shard: ShardId, stem: &str) -> String {
 
 /// Adds a long condition that fails to the log of a shard's group. It is in no row, and takes no room in an archive.
 fn fill_log(rig: &Rig, shard: ShardId) {
-    rig.says(1, &format!("cas {} {} never", key_in(rig, shard, "filler"), "x".repeat(100_000)));
+    rig.says(1, &format!("kv cas {} {} never", key_in(rig, shard, "filler"), "x".repeat(100_000)));
 }
 
 /// Fills the logs until g0, g1 and g2 have snapshots, the data groups with history files.
@@ -145,7 +145,7 @@ fn force_snapshots(rig: &Rig) {
 fn add_ballast(rig: &Rig) -> Vec<Step> {
     let part = key_in(rig, ShardId(2), "ballast");
     for number in 0..8 {
-        rig.says(0, &format!("put {part}/{number} {}", "x".repeat(60_000)));
+        rig.says(0, &format!("kv put {part}/{number} {}", "x".repeat(60_000)));
     }
     // No account has this ledger, which leaves only the keys.
     vec![command(1, format!("changes --ledger 4040 --keys {part}")), command(0, "changes --ledger 4040 --keys orders")]
@@ -154,9 +154,9 @@ fn add_ballast(rig: &Rig) -> Vec<Step> {
 /// Returns a retry whose stored reply differs from the present value.
 fn store_a_reply(rig: &Rig) -> Step {
     let key = key_in(rig, ShardId(1), "tally");
-    let first = format!("add {key} 5 --id 301");
+    let first = format!("kv add {key} 5 --id 301");
     rig.says(0, &first);
-    rig.says(0, &format!("add {key} 1"));
+    rig.says(0, &format!("kv add {key} 1"));
     command(0, first).gives(json!([{"number": "5"}]))
 }
 

@@ -1,4 +1,4 @@
-//! Today's code writes and computes what a release did, so that both can run in one cluster until `upgrade finish`.
+//! Today's code writes and computes what a release did, so that both can run in one cluster until `cluster upgrade finish`.
 
 use std::fs;
 

@@ -36,7 +36,7 @@ fn statuses(rig: &Rig, token: &str) -> Vec<u16> {
 }
 
 fn new_token(rig: &Rig, arguments: &str) -> String {
-    let said = rig.says(0, &format!("token create {arguments}"));
+    let said = rig.says(0, &format!("access token create {arguments}"));
     assert!(said.contains(EVERYWHERE), "{said}");
     said.lines().next().unwrap().to_owned()
 }
@@ -81,10 +81,14 @@ fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
     a_node_without_its_list_admits_only_a_rescuer(&mut rig, [&in_file, &denied, &kept]);
 
     // The new group counts from 1 again, and its list must still replace the old one.
-    partly(&rig, "token revoke 0123456789ab", &["no leader", "--direct"]);
-    partly(&rig, "placement reset --yes", &["access list g1000/1: in force on 3 of 5 nodes", "n4: no response"]);
+    partly(&rig, "access token revoke 0123456789ab", &["no leader", "--direct"]);
+    partly(
+        &rig,
+        "cluster placement reset --yes",
+        &["access list g1000/1: in force on 3 of 5 nodes", "n4: no response"],
+    );
     assert_eq!(status(&rig, N1, &kept), 200);
-    partly(&rig, &format!("token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
+    partly(&rig, &format!("access token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
     assert_eq!([N1, N2, VOTERS[0]].map(|node| status(&rig, node, &kept)), [401; 3]);
 }
 
@@ -99,7 +103,7 @@ fn a_new_cluster_warns_of_the_revocations_that_its_file_lacks() {
     };
     let founding_warns = || run("up --detach --single --port 0 --fresh --yes").contains("may be valid again");
     assert!(!founding_warns());
-    for line in ["cert user till --role poster", "access adopt", "cert revoke till"] {
+    for line in ["access cert user till --role poster", "access adopt", "access cert revoke till"] {
         run(&format!("{line} --timeout 60s"));
     }
     run("down");
@@ -113,41 +117,41 @@ fn changes_are_in_force_when_the_command_ends(rig: &Rig, in_file: &str) {
     let file = fs::read_to_string(rig.cluster.tls().access()).unwrap();
     assert_eq!([in_file, &new_token(rig, "shop")].map(|token| statuses(rig, token)), [[200; 5]; 2]);
     let begun = Instant::now();
-    rig.expect(0, &format!("token revoke {in_file}"), EVERYWHERE);
+    rig.expect(0, &format!("access token revoke {in_file}"), EVERYWHERE);
     println!("the revocation took {:?}", begun.elapsed());
     assert_eq!(statuses(rig, in_file), [401; 5]);
 
-    rig.expect(0, "cert user till --role poster", EVERYWHERE);
+    rig.expect(0, "access cert user till --role poster", EVERYWHERE);
     let till = rig.client_as("till");
     let pay = |id| rig.block_on(till.transfer(transfer(id, 2, 1002, 1), None)).status;
     assert_eq!(pay(2), Status::Committed);
     let demote = edited(rig, |list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
     rig.expect(0, &demote, EVERYWHERE);
     assert_eq!(pay(3), Status::Denied, "on its open connection");
-    rig.expect(0, "cert revoke till", EVERYWHERE);
+    rig.expect(0, "access cert revoke till", EVERYWHERE);
     assert_eq!(pay(4), Status::Unavailable);
     assert_refused(rig.connect_with(&rig.identity("till")), "is revoked in the access list");
     rig.expect(2, &demote, "no export of the present list");
-    rig.says(0, "cert renew till");
+    rig.says(0, "access cert renew till");
     rig.client_as("till");
     assert_eq!(fs::read_to_string(rig.cluster.tls().access()).unwrap(), file);
 }
 
 fn only_an_admin_changes_the_list_and_stays_one(rig: &Rig) {
-    rig.expect(0, "cert user ops --role operator", EVERYWHERE);
-    rig.expect(0, "cert user keys --role admin", EVERYWHERE);
+    rig.expect(0, "access cert user ops --role operator", EVERYWHERE);
+    rig.expect(0, "access cert user keys --role admin", EVERYWHERE);
     let by = |user: &str, line: &str| format!("{line} --identity {}", rig.identity(user).display());
-    rig.expect(1, &by("ops", "token create thief --role manager"), "needs the role admin");
+    rig.expect(1, &by("ops", "access token create thief --role manager"), "needs the role admin");
     rig.expect(1, &by("till", "access export"), "needs the role admin");
     let set = OperatorCall::SetAccess(SetAccessCall { after: 0, text: String::new() });
     let deny = OperatorCall::Deny(DenyCall { denial: "certificate 1".to_owned() });
     for (user, call) in [("ops", &set), ("ops", &deny), ("n1", &set), ("n1", &deny)] {
         assert_eq!(rig.caller_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())), Why::Denied);
     }
-    rig.expect(0, &by("keys", "token create reports --role reader"), EVERYWHERE);
+    rig.expect(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
 
     let demote = edited(rig, |list| list.replace(", \"admin\"", ""));
-    for line in ["cert revoke owner", "cert revoke owner --direct", &demote] {
+    for line in ["access cert revoke owner", "access cert revoke owner --direct", &demote] {
         rig.expect(1, line, "your own certificate");
     }
     rig.says(0, "access status");
@@ -162,11 +166,13 @@ fn a_node_that_is_cut_off_says_so_and_is_reached_directly(rig: &Rig) -> String {
         VOTERS.into_iter().for_each(|node| drop(rig.ask(node, GroupId::NONE.0, call.clone())));
     };
     cut(true);
-    partly(rig, &format!("token revoke {stolen}"), &["in force on 4 of 5 nodes", "n1: has list g0/"]);
+    partly(rig, &format!("access token revoke {stolen}"), &["in force on 4 of 5 nodes", "n1: has list g0/"]);
     assert_eq!(status(rig, N1, &stolen), 200);
-    until("n1 has heard of the list from n2", || text(&rig.cli(&["health"]).stdout).contains("access_stale"));
+    until("n1 has heard of the list from n2", || {
+        text(&rig.cli(&["cluster", "health"]).stdout).contains("access_stale")
+    });
     for token in [&stolen, &denied] {
-        rig.expect(0, &format!("token revoke {token} --direct"), EVERYWHERE);
+        rig.expect(0, &format!("access token revoke {token} --direct"), EVERYWHERE);
         assert_eq!(statuses(rig, token), [401; 5]);
     }
     cut(false);
@@ -177,7 +183,7 @@ fn a_node_that_is_cut_off_says_so_and_is_reached_directly(rig: &Rig) -> String {
 fn a_start_waits_for_the_newest_list(rig: &mut Rig) {
     let token = new_token(rig, "shop");
     rig.cluster.kill(N2).unwrap();
-    partly(rig, &format!("token revoke {token}"), &["n2: no response"]);
+    partly(rig, &format!("access token revoke {token}"), &["n2: no response"]);
     start(rig, N2);
     assert_eq!(status(rig, N2, &token), 401);
 }
@@ -192,12 +198,12 @@ fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied
     let file = rig.cluster.tls().access();
     let users = fs::read_to_string(&file).unwrap();
     files::write(&file, &format!("{users}[[user]]\nname = 'rescue'\nroles = ['admin']\nrescue = true\n")).unwrap();
-    rig.says(0, "cert renew rescue");
+    rig.says(0, "access cert renew rescue");
     let offline = format!("access export --offline {}", data::directory(rig.cluster.data(), N2).display());
     let exported = rig.says(0, &offline);
     assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
     // An edit of the file would seem to work.
-    rig.expect(3, &format!("token revoke {in_file}"), "the cluster has an access list");
+    rig.expect(3, &format!("access token revoke {in_file}"), "the cluster has an access list");
 
     [N1, N2].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
     [N1, N2].into_iter().for_each(|node| start(rig, node));
@@ -212,5 +218,8 @@ fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied
     start(rig, VOTERS[0]);
     until("n1 has the list again", || status(rig, N1, kept) == 200);
     assert_eq!(status(rig, N1, in_file), 401);
-    assert!(text(&rig.cli(&["health", "--timeout", "2s"]).stdout).contains("admits rescue beside the access list"));
+    assert!(
+        text(&rig.cli(&["cluster", "health", "--timeout", "2s"]).stdout)
+            .contains("admits rescue beside the access list")
+    );
 }

@@ -133,5 +133,5 @@ fn a_running_cluster_changes_over_to_tls_without_a_failed_request() {
     restart_all(&mut rig, TlsMode::Required, &new);
     new.stop();
     assert_refused(rig.block_on(Client::connect(plain)), "this cluster requires TLS");
-    assert!(rig.cli(&["audit", "--timeout", "30s"]).status.success());
+    assert!(rig.cli(&["cluster", "audit", "--timeout", "30s"]).status.success());
 }

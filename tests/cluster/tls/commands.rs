@@ -1,4 +1,4 @@
-//! `drachma cert`, the files that `up` and nodes use, and metrics.
+//! `drachma access cert`, the files that `up` and nodes use, and metrics.
 
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
@@ -65,7 +65,7 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
     assert!(created.keys().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
     assert_eq!(home.run("balance 1"), "10\n");
     let (elsewhere, endpoint) = (Scratch::new("tls-elsewhere"), format!("127.0.0.1:{}", home.ports.ports[1]));
-    let ping = ["ping", "--endpoints", &endpoint, "--timeout", "20s"];
+    let ping = ["node", "ping", "--endpoints", &endpoint, "--timeout", "20s"];
     elsewhere.refused(&ping, 2, &["requires TLS", "--identity"]);
     assert!(
         command(&elsewhere.0, &ping).env("DRACHMA_IDENTITY", home.tls("owner.pem")).output().unwrap().status.success()
@@ -83,30 +83,30 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
 #[test]
 fn cert_creates_users_and_join_files_only_where_the_key_is() {
     let home = Home::new("tls-cert", &one_node());
-    home.refused("cert user a --role reader", "drachma cert create");
-    home.run("cert create");
-    home.run("cert user payments --role poster --ledgers 1,2 --names all --keys orders");
+    home.refused("access cert user a --role reader", "drachma access cert create");
+    home.run("access cert create");
+    home.run("access cert user payments --role poster --ledgers 1,2 --names all --keys orders");
     let access = fs::read_to_string(home.tls("access.toml")).unwrap();
     let rights = format!("ledgers = [1, 2]\nmax_amount = \"{}\"\nkeys = [\"orders\"]\n", 1u128 << 88);
     assert!(access.ends_with(&format!("name = \"payments\"\nroles = [\"poster\"]\n{rights}")), "{access}");
-    home.run("cert join n10");
+    home.run("access cert join n10");
     assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
-    let shown = home.run("cert show");
+    let shown = home.run("access cert show");
     assert!(shown.contains("n10.node.drachma") && shown.contains("payments.user.drachma"), "{shown}");
 
     let before = content(&home.tls(""));
-    home.run("cert create");
-    home.refused("cert user payments --role manager", "already exists");
-    home.refused("cert user n1 --role reader", "other than `ca` and those of nodes");
-    home.refused("cert user unknown", "add --role");
-    home.refused("cert join n1", "already exists");
+    home.run("access cert create");
+    home.refused("access cert user payments --role manager", "already exists");
+    home.refused("access cert user n1 --role reader", "other than `ca` and those of nodes");
+    home.refused("access cert user unknown", "add --role");
+    home.refused("access cert join n1", "already exists");
     assert!(content(&home.tls("")) == before);
 
-    home.run("cert renew payments n10 --days 59");
-    assert!(content(&home.tls("")) != before && home.run("cert show").contains("payments.user.drachma"));
+    home.run("access cert renew payments n10 --days 59");
+    assert!(content(&home.tls("")) != before && home.run("access cert show").contains("payments.user.drachma"));
     assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
     ["ca.key", "n1.pem"].iter().for_each(|file| fs::remove_file(home.tls(file)).unwrap());
-    home.refused("cert create", "n1.pem: cannot create it without");
+    home.refused("access cert create", "n1.pem: cannot create it without");
 }
 
 #[test]
@@ -131,13 +131,13 @@ fn a_companys_certificates_work_behind_links_and_without_its_key() {
     );
     let run = |line: &str| home.run(&format!("{line} --identity data/tls/pay.pem"));
     run("up --detach");
-    run("stop n1");
+    run("node stop n1");
     assert!(run("transfer 1 1001 5").contains("committed"));
 
     // A node that has lost its disk asks the others with its own certificate.
     fs::remove_dir_all(home.scratch.0.join("data/n1")).unwrap();
     home.run("node --id n1 --format");
-    run("member replace-disk n1");
+    run("group member replace-disk n1");
 }
 
 fn get(mut stream: impl Read + Write, path: &str) -> String {

@@ -185,5 +185,9 @@ fn a_client_with_an_identity_never_falls_back_to_plain() {
     assert_refused(rig.connect_with(&scratch.0.join("a.pem")), "the node does not use TLS");
     assert_refused(rig.connect_with(&scratch.0.join("b.pem")), "b.pem: cannot read it");
     scratch.file("secure.toml", &one_node());
-    scratch.refused(&["ping", "--config", "secure.toml", "--endpoints", &rig.address(N1)], 2, &["requires TLS"]);
+    scratch.refused(
+        &["node", "ping", "--config", "secure.toml", "--endpoints", &rig.address(N1)],
+        2,
+        &["requires TLS"],
+    );
 }

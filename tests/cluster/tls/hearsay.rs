@@ -57,7 +57,7 @@ fn begun(name: &str, nodes: u16, groups: &[&[u16]]) -> Rig {
 #[test]
 fn a_join_file_joins_once_and_changes_nothing_else() {
     let rig = begun("join-file", 1, &[&[1], &[1]]);
-    assert!(rig.cli(&["cert", "join", "n9"]).status.success());
+    assert!(rig.cli(&["access", "cert", "join", "n9"]).status.success());
     let mut holder = rig.caller_as("n9", N1);
     let add = MembersCall { after: ReplicaId(1), add_read_only: vec![N9], ..MembersCall::default() };
     let found = ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1], Vec::new()));
@@ -76,7 +76,7 @@ fn a_join_file_joins_once_and_changes_nothing_else() {
 #[test]
 fn a_node_that_is_no_member_is_not_believed() {
     let mut rig = begun("hearsay", 1, &[&[1], &[1]]);
-    ["n9", "n10"].iter().for_each(|node| assert!(rig.cli(&["cert", "join", node]).status.success()));
+    ["n9", "n10"].iter().for_each(|node| assert!(rig.cli(&["access", "cert", "join", node]).status.success()));
     rig.caller_as("n9", N1).answer(GroupId::NONE.0, join(9, 1));
     let before = saved_map(&rig);
     // The first group is g0, and the second g1.

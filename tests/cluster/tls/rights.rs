@@ -207,27 +207,31 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         &["payments --role poster --ledgers 1 --names all --keys orders --max-amount 2", "ops --role operator"],
     );
     rig.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
-    rig.scratch.file("price.txn", "[[operations]]\ndelete = \"prices/1\"\n");
+    rig.scratch.file("price.json", r#"{"id": "p", "writes": [{"key": "prices/1", "delete": true}]}"#);
+    for line in ["ledger define one --number 1 --scale 0", "ledger define two --number 2 --scale 0"] {
+        rig.says(0, line);
+    }
     let of_payments = [
-        ("whoami --output json", 0, r#"{"user":"payments","roles":"poster","ledgers":"1","keys":"orders"}"#),
+        ("access whoami --output json", 0, r#"{"user":"payments","roles":["poster"],"ledgers":[1],"keys":["orders"]"#),
         ("transfer 1 1001 1", 0, "committed"),
-        ("transfer 2 1002 1 --pending", 0, "committed"),
-        ("whoami", 0, "at most 2 smallest units"),
+        ("pay ~2 ~1002 1 --ledger one --hold forever --name held", 0, "committed"),
+        ("access whoami", 0, "at most 2 smallest units"),
         ("transfer 1 2 3", 1, "payments may not move 3 at once: its max_amount is 2"),
         ("transfer 1 1001 3", 1, "its max_amount is 2"),
-        ("transfer 1 1001 3 --pending", 1, "its max_amount is 2"),
-        ("put orders/1 paid", 0, "committed"),
+        ("pay ~1 ~1001 3 --ledger one --hold 1h --name large", 1, "max_amount"),
+        ("kv put orders/1 paid", 0, "committed"),
         ("run pay.csv", 0, "audit: skipped"),
-        ("transfer 100001 200001 1 --ledger 2", 1, "payments may not post in ledger 2"),
-        ("put prices/1 0", 1, "payments may not write keys of `prices`"),
-        ("get prices/1", 1, "denied"),
-        ("txn price.txn", 1, "payments may not write keys of `prices`"),
-        ("get prices/1 --level any", 1, "denied"),
+        ("pay ~100001 ~200001 1 --ledger two --name other", 1, "may read no ledger named two"),
+        ("kv put prices/1 0", 1, "payments may not write keys of `prices`"),
+        ("kv get prices/1", 1, "denied"),
+        ("txn run price.json", 1, "refused: the user lacks"),
+        ("kv del prices/1", 1, "payments may not write keys of `prices`"),
+        ("kv get prices/1 --level any", 1, "denied"),
         ("balance 100001", 1, "may not read account 100001"),
-        ("transfer list --account 100001", 1, "may not read account 100001"),
+        ("account statement ~100001 --ledger 2", 1, "denied"),
         ("account create 100002", 1, "it needs the role manager"),
         ("status", 1, "it needs the role operator"),
-        ("events", 1, "it needs the role operator"),
+        ("cluster events", 1, "it needs the role operator"),
     ];
     for (command, status, part) in of_payments {
         assert_says(&rig.cli_as("payments", &Vec::from_iter(command.split(' '))), status, part);
@@ -235,13 +239,13 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
     rig.restart(N1);
     let of_ops = [
         ("transfer 1 2 1", 1, "ops may not post: it needs the role poster"),
-        ("transfer list --account 1001 --output json", 0, r#""by":"payments""#),
-        ("transfer list --pending 2 --output json", 0, r#""by":"payments""#),
-        ("committed g1 --output json", 0, r#""by":"payments""#),
+        ("log committed g2 --output json", 0, r#""by":"payments""#),
+        ("txn show held --output json", 0, r#""by":"payments""#),
+        ("log committed g1 --output json", 0, r#""by":"payments""#),
         ("log g2", 0, "Start> by payments"),
-        ("audit", 0, "clean"),
+        ("cluster audit", 0, "clean"),
         ("account move 1001 g1 --timeout 30s", 0, "1 account moved"),
-        ("events --output json", 0, r#""by":"ops""#),
+        ("cluster events --output json", 0, r#""by":"ops""#),
     ];
     for (command, status, part) in of_ops {
         assert_says(&rig.cli_as("ops", &Vec::from_iter(command.split(' '))), status, part);

@@ -50,23 +50,27 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     let as_shop = connect("n1", &shop).unwrap();
     assert_eq!(pay(&as_shop, 1), Status::Committed);
     assert_eq!(rig.block_on(as_shop.grant(PATIENCE)).unwrap().roles().len(), 1, "not the node's role as an operator");
-    rig.expect(0, "transfer list --account 1", "shop");
+    rig.expect(0, "log committed g1", "shop");
     assert_refused(connect("owner", &shop), "only a node");
     assert_refused(connect("n1", &format!("drm_{:064}", 7)), "is not in the access.toml of n1");
 
-    let listed = rig.says(0, "token list");
+    let listed = rig.says(0, "access token list");
     let id = listed.lines().find_map(|line| line.strip_prefix("shop")).unwrap().trim();
-    rig.expect(0, &format!("token revoke {id}"), "shop");
+    rig.expect(0, &format!("access token revoke {id}"), "shop");
     rig.edit_access(|text| text);
     assert_eq!(pay(&as_shop, 2), Status::Unavailable);
-    rig.expect(2, &format!("token revoke {shop}"), "no such token");
-    rig.expect(2, "token create nobody", "there is no user nobody");
+    rig.expect(2, &format!("access token revoke {shop}"), "no such token");
+    rig.expect(2, "access token create nobody", "there is no user nobody");
     let log = rig.log(N1);
     assert!(log.contains(&format!("token {id}")) && log.contains("name=\"reports\"") && !log.contains("drm_"), "{log}");
 
     // With this as its certificate, the command cannot learn whether the file still counts.
     let unusable = rig.cluster.tls().access();
-    rig.expect(3, &format!("token revoke {reports} --identity {}", unusable.display()), "cannot ask the cluster");
+    rig.expect(
+        3,
+        &format!("access token revoke {reports} --identity {}", unusable.display()),
+        "cannot ask the cluster",
+    );
 }
 
 #[test]
@@ -128,10 +132,12 @@ fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
         skip("there is no curl for the payment");
     } else {
         assert!(text(&paid.stdout).contains(r#""outcome":"committed""#), "{paid:?}");
-        assert_eq!(text(&scratch.run(&["balance", "2"]).stdout), "15\n");
+        assert_eq!(text(&scratch.run(&["balance", "alice", "--ledger", "demo"]).stdout), "5\n");
     }
     // n2 has the port below, also after a restart.
-    assert!(scratch.run(&["stop", "n2"]).status.success() && scratch.run(&["start", "n2"]).status.success());
+    assert!(
+        scratch.run(&["node", "stop", "n2"]).status.success() && scratch.run(&["node", "start", "n2"]).status.success()
+    );
     assert!(get(TcpStream::connect(("127.0.0.1", port - 2)).unwrap(), "/v1/health", "").starts_with("HTTP/1.1 200"));
 
     let mut console = command(&scratch.0, &["console", "--no-open"]).stdout(Stdio::piped()).spawn().unwrap();

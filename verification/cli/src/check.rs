@@ -1,4 +1,4 @@
-//! `drachma check`: explores a model of a protocol exhaustively within its bounds.
+//! `drachma sim check`: explores a model of a protocol exhaustively within its bounds.
 
 use std::io::IsTerminal;
 use std::net::TcpListener;
@@ -7,10 +7,10 @@ use std::num::NonZeroUsize;
 use clap::Args;
 use drachma_sim::model::{self, Claim, Conclusion, Line, Name, Options, Progress, Report, Search, Verdict};
 
-use drachma::exit::{Exit, Failure, Outcome};
-use drachma::output;
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::output;
 
-/// `drachma check`. What is not given has the model's own default.
+/// `drachma sim check`. What is not given has the model's own default.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckArgs {
     /// The model: `paxos`, `commit`, `bundles`, `move` or `members`

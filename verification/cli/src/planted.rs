@@ -6,7 +6,7 @@ use drachma_sim::planted::{HEAD, Seeds, hunt, overrides};
 use drachma_sim::roles::REAL;
 
 use super::sim::{SimArgs, threads};
-use drachma::exit::{Exit, Failure, Outcome};
+use drachma::cli::exit::{Exit, Failure, Outcome};
 
 /// The number of seeds within which a bug must be found.
 const SEEDS: u64 = 2000;
@@ -27,14 +27,14 @@ pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
         bugs = Bug::ALL.to_vec();
     }
     let seeds = Seeds { from: args.from, count: args.seeds.unwrap_or(SEEDS), threads: threads(args) };
-    drachma::output::line(HEAD)?;
+    drachma::cli::output::line(HEAD)?;
     let mut missed = 0;
     for bug in &bugs {
         let finding = hunt(&REAL, *bug, seeds);
         missed += usize::from(finding.found.is_none());
-        drachma::output::line(finding)?;
+        drachma::cli::output::line(finding)?;
     }
-    drachma::output::line(format!("{} of {} found, from seed {}", bugs.len() - missed, bugs.len(), seeds.from))?;
+    drachma::cli::output::line(format!("{} of {} found, from seed {}", bugs.len() - missed, bugs.len(), seeds.from))?;
     Ok(if missed == 0 { Exit::Done } else { Exit::Failed })
 }
 

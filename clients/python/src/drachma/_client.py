@@ -26,7 +26,7 @@ class Client:
     """
 
     def __init__(self, endpoints: str | Sequence[str], token: str, **options: Unpack[Options]) -> None:
-        """Takes the URLs of some nodes, as a list or with commas, and a token from `drachma token create`.
+        """Takes the URLs of some nodes, as a list or with commas, and a token from `drachma access token create`.
 
         It sends nothing, and raises `InvalidRequest` for a malformed argument. The options are:
 

@@ -62,7 +62,7 @@ class Request(Generic[R]):
     query: Mapping[str, object] = field(default_factory=dict)
     body: object = None
     # The name of a payment.
-    key: str | None = None
+    name: str | None = None
     error: Callable[[api.Problem, bool], DrachmaError] = lambda problem, _: refusal(problem)
     # Whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time.
     is_long: bool = False
@@ -112,7 +112,7 @@ class Transport:
         if not urls or not all(map(_is_url, urls)):
             raise Refused("invalid_request", "expected URLs of the HTTP API, as in http://127.0.0.1:7100", "endpoints")
         if not isinstance(token, str) or not re.fullmatch(r"[!-~]+", token.strip()):
-            raise Refused("invalid_request", "expected a token from `drachma token create`", "token")
+            raise Refused("invalid_request", "expected a token from `drachma access token create`", "token")
         if unknown := options.keys() - Options.__annotations__.keys():
             raise TypeError(f"unknown option {min(unknown)}; expected any of {', '.join(Options.__annotations__)}")
         self.io = io
@@ -243,7 +243,7 @@ class Call:
             is_hopeless = last.code == "report_failed" or (last.code == "unavailable" and is_too_long)
             if is_hopeless or not await self.pause(last.retry_after):
                 break
-        raise _not_final(last, request.key) from last.cause
+        raise _not_final(last, request.name) from last.cause
 
     def doubted(self, error: DrachmaError) -> DrachmaError:
         """After an attempt that may have taken effect, a refusal proves nothing: the rights may have changed since."""
@@ -320,12 +320,12 @@ class Call:
         transport = self._transport
         limit, wait = (LONGEST_REPORT + 1, LONGEST_REPORT) if request.is_long else (self._limit, wait)
         limit = max(min(limit, self._deadline - time.monotonic()), 0.001)
-        prefer = f"wait={min(max(int(limit) - 1, 1), wait)}, handling=strict"
+        prefer = f"wait={min(max(int(limit) - 1, 1), wait)}"
         headers = {"Authorization": transport.authorization, "Prefer": prefer}
         if transport.cluster is not None:
             headers["Drachma-Cluster"] = transport.cluster
-        if request.key is not None:
-            headers["Idempotency-Key"] = request.key
+        if request.name is not None:
+            headers["Idempotency-Key"] = request.name
         if content is not None:
             headers["Content-Type"] = "application/json"
         url = transport.endpoints[self._endpoint] + target
@@ -380,7 +380,7 @@ def _encode(request: Request[R]) -> tuple[str, bytes | None]:
         raise Refused("invalid_request", str(error)) from None
 
 
-def _not_final(last: _Failure, key: str | None) -> NotFinal:
-    advice = f" Money may have moved: repeat the call with the name {key}, or cancel it." if key else ""
+def _not_final(last: _Failure, name: str | None) -> NotFinal:
+    advice = f" Money may have moved: repeat the call with the name {name}, or cancel it." if name else ""
     kind = Unavailable if last.code in ("no_response", "unavailable") else Unknown
     return kind(f"No final answer in time ({last.text}).{advice}", last.code, last.problem)

@@ -1,6 +1,7 @@
 //! Defines and looks up ledgers, and adds them up.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -22,8 +23,68 @@ const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for the user's rights, if the call has no deadline.
 pub(super) const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The numbers that [`Books::define_ledger`] chooses from. They fit a signed 32-bit integer, and are far from those that
+/// people choose, which a user's rights or a program may contain before their ledger has any account.
+const CHOSEN_NUMBERS: Range<u32> = 1_000_000_000..2_000_000_000;
+/// How many of them it tries for one name.
+const CANDIDATES: u32 = 16;
+
+/// The numbers to try for a ledger. They follow from its name, so it normally gets the same one in every cluster.
+fn candidates(name: &LedgerName) -> Range<u32> {
+    let choices = CHOSEN_NUMBERS.end - CHOSEN_NUMBERS.start - CANDIDATES;
+    let first = CHOSEN_NUMBERS.start + (name.account().0 % u128::from(choices)) as u32;
+    first..first + CANDIDATES
+}
+
+fn check_scale(scale: u8) -> Result<(), Error> {
+    if scale > SCALE_LIMIT {
+        return Err(Error::refused(Code::Invalid, format!("a scale is at most {SCALE_LIMIT}")).at("/scale"));
+    }
+    Ok(())
+}
+
+fn different(detail: String) -> Error {
+    Error::refused(Code::ExistsDifferent, detail + "; a definition never changes")
+}
+
 impl Books {
-    /// Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.
+    /// Defines a new, empty ledger with this many digits after the point, for good. It needs a manager of all ledgers,
+    /// and a response from every group. Repeating it is harmless, also concurrently.
+    ///
+    /// # Errors
+    /// [`Code::ExistsDifferent`] if the name is defined with another scale.
+    pub async fn define_ledger(
+        &self,
+        name: &LedgerName,
+        scale: u8,
+        deadline: Option<Duration>,
+    ) -> Result<Made<Ledger>, Error> {
+        check_scale(scale)?;
+        let until = self.until(deadline);
+        let mut numbers = candidates(name);
+        loop {
+            match self.named(name, until.left()).await? {
+                Some(value) if value.scale == scale => return Ok(Made { value, is_new: false }),
+                Some(known) => return Err(different(format!("{name} has the scale {}", known.scale))),
+                None => {}
+            }
+            let Some(number) = numbers.next() else {
+                let detail = format!("the numbers that follow from the name {name} are in use; give a free number");
+                return Err(Error::refused(Code::ExistsDifferent, detail));
+            };
+            // A definition would turn the balances of raw accounts into money of the new ledger.
+            if self.has_accounts(number, until).await? {
+                continue;
+            }
+            // One transaction takes the name and the number, so the loser of a race for either has changed nothing.
+            match self.define(&LedgerDefinition { name: name.clone(), number, scale }, until.left()).await {
+                Err(error) if error.code() == Some(Code::ExistsDifferent) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// As [`Books::define_ledger`], but with a given number. Raw accounts that have this number become the ledger's.
     ///
     /// # Errors
     /// [`Code::ExistsDifferent`] if the name or the number has another definition.
@@ -32,11 +93,8 @@ impl Books {
         definition: &LedgerDefinition,
         deadline: Option<Duration>,
     ) -> Result<Made<Ledger>, Error> {
-        if definition.scale > SCALE_LIMIT {
-            return Err(Error::refused(Code::Invalid, format!("a scale is at most {SCALE_LIMIT}")).at("/scale"));
-        }
+        check_scale(definition.scale)?;
         let (until, value) = (self.until(deadline), Ledger::from(definition.clone()));
-        let different = |detail: String| Error::refused(Code::ExistsDifferent, detail + "; a definition never changes");
         match self.named(&definition.name, until.left()).await? {
             Some(known) if known == value => return Ok(Made { value, is_new: false }),
             Some(it) => return Err(different(format!("{it} is ledger {} with scale {}", it.number, it.scale))),
@@ -123,7 +181,7 @@ impl Books {
                 Error::refused(Code::NoSuchLedger, format!("no ledger is named {name}; {}", advice("define it first")))
             }
             Ok(_) => {
-                let advice = advice("`whoami` shows the user's ledgers");
+                let advice = advice("`access whoami` shows the user's ledgers");
                 Error::refused(Code::Denied, format!("the user may read no ledger named {name}; {advice}"))
             }
             Err(_) => Status::Unavailable.into(),

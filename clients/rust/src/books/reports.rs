@@ -53,7 +53,7 @@ impl Books {
         match answer.status {
             Status::Committed => Ok(()),
             status if answer.is_too_early || status == Status::Rejected(Reason::Cancelled) => {
-                invalid("charts need format level 2; an operator enables it with `drachma upgrade finish`")
+                invalid("charts need format level 2; an operator enables it with `drachma cluster upgrade finish`")
             }
             Status::Rejected(Reason::KeyBytesLimit) => invalid("the group is full: raise [limits] key_bytes"),
             status => Err(status.into()),

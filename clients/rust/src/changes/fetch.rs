@@ -284,7 +284,7 @@ impl Fetcher {
     }
 }
 
-/// Tells a node of a row that ends the stream, so that `health` and the alerts show it.
+/// Tells a node of a row that ends the stream, so that `cluster health` and the alerts show it.
 async fn report(client: &Client, error: StreamError) -> ChangesError {
     let StreamError::Unpaired(row) = error else { return error.into() };
     let (inner, call) = (&*client.inner, ChangesCall::Rows(RowsQuestion::report(row.at.timestamp)));

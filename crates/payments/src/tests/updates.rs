@@ -105,7 +105,7 @@ fn before_level_2_an_update_is_refused_unless_its_name_has_an_outcome() {
     for payment in [updating([freeze("a")]), forcing(pay("a b 1.00"), &[0])] {
         let early = || payer("u", payment.clone(), [euros(), Answer::TooEarly]);
         let refused = end(early(), Answer::Record(RecordReply::Absent)).unwrap_err();
-        assert!(refused.code() == Some(Code::Invalid) && refused.to_string().contains("upgrade finish"), "{refused}");
+        assert!(refused.code() == Some(Code::Invalid) && refused.to_string().contains("cluster upgrade finish"), "{refused}");
         assert!(matches!(end(early(), found(&made("u", &pay("a b 1.00"), None))), Err(Error::Conflict(_))));
     }
 }

@@ -6,7 +6,7 @@ use super::command::Capacity;
 use crate::format::SECOND;
 
 /// The limits that a leader gives its group, by format level. Those that follow from a node's memory only apply from level 2 on,
-/// so that a new version rejects nothing before `upgrade finish` has checked them.
+/// so that a new version rejects nothing before `cluster upgrade finish` has checked them.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Capacities {
     /// At level 1. Holds have no limit there.

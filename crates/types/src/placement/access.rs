@@ -111,7 +111,7 @@ impl ClusterMap {
             && held.is_none_or(|held| version.replaces(held))
     }
 
-    /// The same, or the list is of a group that the node does not know, as if it had missed a `placement reset`.
+    /// The same, or the list is of a group that the node does not know, as if it had missed a `cluster placement reset`.
     fn may_prefer(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
         self.prefers(version, held) || self.group(version.group).is_none_or(|fact| fact.stage == GroupStage::Reserved)
     }

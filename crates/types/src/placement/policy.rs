@@ -1,4 +1,4 @@
-//! The settings of balancing and repair, which operators change with `drachma placement set`, and the rest of moved shards.
+//! The settings of balancing and repair, which operators change with `drachma cluster placement set`, and the rest of moved shards.
 
 use crate::ids::GroupId;
 use crate::planted::{Bug, planted};

@@ -57,7 +57,7 @@ pub enum StreamError {
     #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade this program")]
     Level(u8),
     /// A transfer or a hold has only one side.
-    #[error("one side of a transfer is missing from the history; run `drachma audit`. The other side is {0:?}")]
+    #[error("one side of a transfer is missing from the history; run `drachma cluster audit`. The other side is {0:?}")]
     Unpaired(Box<Change>),
     /// No replica of a group knows the question.
     #[error("the nodes of {0} are too old for this request; upgrade them")]

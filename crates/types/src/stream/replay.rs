@@ -117,7 +117,7 @@ impl Replay {
     /// Removes the reserved keys that were not set as charts, and returns their number. At format level 1, any poster could write
     /// them (hazard R20). A backup does not know the level, but it has the digest of every commit, and [`Chart::put`] only commits
     /// from level 2 on. So does an update, which comes with all metadata and before all kept totals. It proves every key, because
-    /// `upgrade finish` has found none.
+    /// `cluster upgrade finish` has found none.
     pub fn remove_planted_keys(&mut self) -> usize {
         if self.has_updates {
             return 0;

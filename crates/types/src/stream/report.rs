@@ -137,7 +137,7 @@ pub enum Step {
 pub enum ReportError {
     /// It would have more than [`LINES_LIMIT`] lines.
     #[error(
-        "the report has more than {LINES_LIMIT} lines; lower its depth, narrow it by a pattern, or use `drachma report`"
+        "the report has more than {LINES_LIMIT} lines; lower its depth, narrow it by a pattern, or use `drachma ledger report`"
     )]
     TooManyLines,
     /// The replica that was asked has no memory for the ledger's names (hazard R34).
@@ -147,10 +147,10 @@ pub enum ReportError {
     )]
     NoMemory(GroupId),
     /// A replica lacks an account that has postings, or its name (hazard R32).
-    #[error("the history lacks the creation of account {0}, so its money has no line; run `drachma audit`")]
+    #[error("the history lacks the creation of account {0}, so its money has no line; run `drachma cluster audit`")]
     Missing(AccountId),
     /// The sums contradict each other, so the history lacks postings (hazard R32).
-    #[error("the postings do not add up to the accounts' totals; run `drachma audit`")]
+    #[error("the postings do not add up to the accounts' totals; run `drachma cluster audit`")]
     Unbalanced,
     /// An answer does not fit its question.
     #[error("a node has answered with something else than was asked for")]

@@ -14,7 +14,7 @@ pub fn cancel_reason(reason: Option<CancelReason>, target: GroupId) -> String {
     match reason {
         Some(CancelReason::TargetFull) => format!("{target} has no room for it; see [limits] in the configuration"),
         Some(CancelReason::TargetDiskFull) => format!("a node of {target} has too little free disk space for it"),
-        Some(CancelReason::CopyDiffers) => "the copy differed from its source; run `drachma audit`".to_owned(),
+        Some(CancelReason::CopyDiffers) => "the copy differed from its source; run `drachma cluster audit`".to_owned(),
         Some(CancelReason::TargetClosed) => format!("{target} is closed"),
         Some(CancelReason::AllSkipped) => "all its accounts were skipped".to_owned(),
         _ => "by an operator".to_owned(),

@@ -38,7 +38,9 @@ pub fn detail(status: &MoveStatus) -> Option<String> {
         (MovePhase::Paused, _) => format!("{copied}; `drachma shard move {shard} {target}` resumes"),
         (MovePhase::Waiting, Some(group)) if group != target => format!("a transaction in doubt needs {group}"),
         (MovePhase::Waiting, _) => {
-            format!("no response from {target}; `drachma health` or `drachma upgrade status` may say why")
+            format!(
+                "no response from {target}; `drachma cluster health` or `drachma cluster upgrade status` may say why"
+            )
         }
         (MovePhase::DatesDiffer, _) => format!("the clocks of {target} are behind those of the source"),
         (MovePhase::Draining | MovePhase::Frozen, _) => format!("handover attempt {attempts}"),

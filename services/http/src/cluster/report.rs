@@ -24,7 +24,7 @@ pub(crate) struct ClusterReport {
     /// All open events and the last 20 ended ones, the newest first. Absent if the placement group has no leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events: Option<Vec<ClusterEvent>>,
-    /// Everything that needs an operator, as `drachma health` lists it.
+    /// Everything that needs an operator, as `drachma cluster health` lists it.
     pub problems: Vec<ClusterProblem>,
     /// The transactions across groups that are not decided everywhere.
     pub in_doubt: InDoubtList,
@@ -143,7 +143,7 @@ pub(crate) struct ClusterMove {
     pub detail: Option<String>,
 }
 
-/// A change of groups, members or shards, as `drachma events` lists it.
+/// A change of groups, members or shards, as `drachma cluster events` lists it.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterEvent {
@@ -197,7 +197,7 @@ pub(crate) struct ClusterProblem {
 /// The transactions in doubt. Under load there are always some, each for milliseconds.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct InDoubtList {
+pub struct InDoubtList {
     /// Their number. Above 1,000, one that several groups hold may count several times.
     pub total: u64,
     /// The groups of which no replica responds. They may hold further ones.
@@ -209,7 +209,7 @@ pub(crate) struct InDoubtList {
 /// A transaction in doubt.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct InDoubtTransaction {
+pub struct InDoubtTransaction {
     /// Its name, or else its raw id.
     pub id: String,
     /// Whether `id` is a name.

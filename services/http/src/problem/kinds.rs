@@ -18,16 +18,16 @@ kinds! {
         "The body must be one JSON object, in UTF-8.";
     INVALID_AMOUNT 400 "invalid_amount" "Invalid amount"
         "An amount is a string, with a point if its ledger has a scale, and is never rounded: \"50.00\" in EUR, \"5000\" in JPY.";
-    IDEMPOTENCY_KEY_REQUIRED 400 "idempotency_key_required" "Idempotency key required"
-        "Name the transaction in the header Idempotency-Key, such as order-4711, and send the same key with every retry.";
+    IDEMPOTENCY_KEY_REQUIRED 400 "idempotency_key_required" "Name required"
+        "Name the transaction in the header Idempotency-Key, such as order-4711, and send the same name with every retry.";
     TOO_MANY_LINES 400 "too_many_lines" "Too many lines"
-        "A report has at most 10,000 lines. Ask for a smaller `depth` or a narrower `match`, or use `drachma report`.";
+        "A report has at most 10,000 lines. Ask for a smaller `depth` or a narrower `match`, or use `drachma ledger report`.";
     UNAUTHENTICATED 401 "unauthenticated" "Not authenticated"
-        "Send the header `Authorization: Bearer drm_...`; `drachma token create USER` issues a token.";
+        "Send the header `Authorization: Bearer drm_...`; `drachma access token create USER` issues a token.";
     DENIED 403 "denied" "Denied"
         "GET /v1/whoami shows the user's rights. A user who is limited to some ledgers also gets this for an account that is missing.";
     NOT_FOUND 404 "not_found" "No such path"
-        "/v1/openapi.json lists the paths of the API.";
+        "/v1/openapi.json lists the paths of the API. In a name, write / as %2F.";
     NO_SUCH_LEDGER 404 "no_such_ledger" "No such ledger"
         "No ledger has this name. Define it with PUT /v1/ledgers/{ledger}.";
     NO_SUCH_ACCOUNT 404 "no_such_account" "No such account"
@@ -66,18 +66,18 @@ kinds! {
         "This server listens on loopback, so the header Host must be localhost or a loopback address. A proxy must rewrite it.";
     WRONG_CLUSTER 421 "wrong_cluster" "Wrong cluster"
         "The header Drachma-Cluster names another cluster, where this request may have committed. Check the address, and do not repeat the request here.";
-    IDEMPOTENCY_CONFLICT 422 "idempotency_conflict" "Key used for another request"
-        "This key belongs to another request, which may have moved money. Find out why they differ before you take a new key.";
+    IDEMPOTENCY_CONFLICT 422 "idempotency_conflict" "Name used for another request"
+        "This name belongs to another request, which may have moved money. Find out why they differ before you take a new name.";
     OVERLOADED 429 "overloaded" "Overloaded"
-        "Too many requests are in progress on this node. Repeat the request after Retry-After, with the same key.";
+        "Too many requests are in progress on this node. Repeat the request after Retry-After, with the same name.";
     REPORT_FAILED 503 "report_failed" "Report failed"
         "The nodes lack memory for the names, are too old, or have an inconsistent history. Show `detail` to an operator.";
     UNAVAILABLE 503 "unavailable" "No final answer"
-        "If this was a payment, money may have moved: repeat it with the same key, or cancel it.";
+        "If this was a payment, money may have moved: repeat it with the same name, or cancel it.";
 }
 
-/// Follows the cause of every rejection, since users expect to retry under the same key (hazard H7).
-pub(super) const AFTER_REJECTION: &str = "No money moved. Another attempt needs a new key.";
+/// Follows the cause of every rejection, since users expect to retry under the same name (hazard H7).
+pub(super) const AFTER_REJECTION: &str = "No money moved. Another attempt needs a new name.";
 
 const fn rejection(code: &'static str, title: &'static str, advice: &'static str) -> Kind {
     Kind { status: 402, code, title, advice }

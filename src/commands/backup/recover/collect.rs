@@ -1,4 +1,4 @@
-//! `drachma recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
+//! `drachma backup recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};

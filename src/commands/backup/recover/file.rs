@@ -131,7 +131,7 @@ impl SalvageFile {
 
     fn flawed(&self, flaw: Flaw) -> Failure {
         Failure::failed(format!("{} {flaw}", self.path.display()))
-            .hint("copy it again, or repeat `drachma recover collect` for that node with this release")
+            .hint("copy it again, or repeat `drachma backup recover collect` for that node with this release")
     }
 }
 

@@ -1,4 +1,4 @@
-//! `drachma recover merge`: turns salvage files into a verified backup and a report.
+//! `drachma backup recover merge`: turns salvage files into a verified backup and a report.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,7 +62,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let (_lock, result, report_path) = (occupy(directory)?, directory.join(BACKUP), directory.join(REPORT));
     if result.exists() || report_path.exists() && !unfinished(&result).exists() {
         return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
-            "restore it with `drachma restore`. To merge again, first move the backup and its report elsewhere",
+            "restore it with `drachma backup restore`. To merge again, first move the backup and its report elsewhere",
         ));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -122,7 +122,7 @@ fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure
     }
     let Some(map) = map else {
         return Err(Failure::usage(format!("{} has no salvage files", directory.display()))
-            .hint("`drachma recover collect` writes them"));
+            .hint("`drachma backup recover collect` writes them"));
     };
     let absent = Vec::from_iter(map.present_nodes().map(|it| it.node).filter(|node| !files.contains_key(node)));
     if !absent.is_empty() {

@@ -1,4 +1,4 @@
-//! `drachma recover`: builds a new cluster from the surviving disks of one that has lost a majority, or cannot apply an entry.
+//! `drachma backup recover`: builds a new cluster from the surviving disks of one that has lost a majority, or cannot apply an entry.
 //!
 //! [`drachma_protocol::recover`] makes every decision. This module has the files, the questions and the report.
 
@@ -21,16 +21,16 @@ use crate::cli::globals::Globals;
 use crate::cli::output;
 use crate::cli::progress::Progress;
 
-/// The arguments of `drachma recover`.
+/// The arguments of `drachma backup recover`.
 #[derive(Args, Debug)]
 #[command(
     subcommand_negates_reqs = true,
     args_conflicts_with_subcommands = true,
     after_help = "Stop all nodes first. With --into, one command collects, merges and restores; the new cluster gets the nodes and \
                   groups of --config. If the disks are on several machines, run `collect` on each, then `merge`, then `drachma \
-                  restore`. Acknowledged payments may be lost: read docs/guides/recover.md first."
+                  backup restore`. Acknowledged payments may be lost: read docs/guides/recover.md first."
 )]
-pub struct RecoverArgs {
+pub(crate) struct RecoverArgs {
     #[command(subcommand)]
     command: Option<RecoverCommand>,
     /// A surviving data directory, or a directory that contains some; can be repeated
@@ -93,25 +93,25 @@ fn suspense(text: &str) -> Result<(u32, AccountId), String> {
     pair.ok_or_else(|| advice.to_owned())
 }
 
-/// Runs `drachma recover`.
+/// Runs `drachma backup recover`.
 ///
 /// # Errors
 /// Exit status 1 if a file is damaged or the merge fails, 2 if a node runs, a directory is unusable or the user does not confirm.
-pub fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
+pub(crate) fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
     match (&args.command, &args.into) {
         (Some(RecoverCommand::Collect { data, out, yes }), _) => {
             collect::collect(collect::survivors(data)?, out, *yes, globals.output)?;
             let out = out.display();
             output::remark(format!(
                 "Collect every other surviving node, and copy all salvage files into one directory. Then run:\n  \
-                 drachma recover merge {out}"
+                 drachma backup recover merge {out}"
             ));
         }
         (Some(RecoverCommand::Merge { dir, merge }), _) => {
             merge::merge(dir, merge, globals.output)?;
             let backup = dir.join(merge::BACKUP);
             output::remark(format!(
-                "Restore it into a new cluster, with the nodes and groups of --config:\n  drachma restore {} --prepare new.toml",
+                "Restore it into a new cluster, with the nodes and groups of --config:\n  drachma backup restore {} --prepare new.toml",
                 backup.display()
             ));
         }
@@ -131,7 +131,7 @@ fn occupy(directory: &Path) -> Result<File, Failure> {
     let file = private::make_directory(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
     match file.try_lock() {
         Err(std::fs::TryLockError::WouldBlock) => {
-            Err(Failure::usage(format!("another `drachma recover` is using {}", directory.display())))
+            Err(Failure::usage(format!("another `drachma backup recover` is using {}", directory.display())))
         }
         // Not all network file systems have locks.
         _ => Ok(file),

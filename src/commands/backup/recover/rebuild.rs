@@ -1,4 +1,4 @@
-//! `drachma recover --into`: collects, merges, and restores into new data directories.
+//! `drachma backup recover --into`: collects, merges, and restores into new data directories.
 //!
 //! Each step ends with a rename, so a repeated command continues after the last finished step.
 
@@ -73,7 +73,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     let (config, data, report) = (config.display(), data.display(), into.join(REPORT));
     output::remark(format!(
         "The new cluster is in {data}. Start it, audit it, and resend what {} says:\n  \
-         drachma --config {config} up --detach\n  drachma --config {config} audit\n\
+         drachma --config {config} up --detach\n  drachma --config {config} cluster audit\n\
          To run a node on another machine instead, move {data}/NODE into a directory DIR there, copy the configuration, and run:\n  \
          drachma --config {CONFIG} --data DIR node --id NODE",
         report.display()
@@ -96,7 +96,9 @@ fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Res
             "{} is not from a directory in --data, so it may be outdated",
             other.display()
         ))
-        .hint("choose a new directory with --into. If that node has not run since, use `drachma recover merge`"));
+        .hint(
+            "choose a new directory with --into. If that node has not run since, use `drachma backup recover merge`",
+        ));
     }
     let Some(url) = &args.merge.backup else { return Ok(()) };
     block_on(async { Ok(Backup::open(url, args.merge.key.as_deref()).await.map(drop)?) })

@@ -35,7 +35,7 @@ impl CursorFile {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
         let file = file.map_err(|error| failure(path, error))?;
         file.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => failure(path, "another `drachma webhook` has locked it")
+            TryLockError::WouldBlock => failure(path, "another `drachma changes webhook` has locked it")
                 .hint("stop that one, or give each receiver a file of its own"),
             TryLockError::Error(error) => failure(path, error),
         })?;

@@ -1,4 +1,4 @@
-//! `drachma webhook`: delivers events to an HTTP endpoint, in order and at least once.
+//! `drachma changes webhook`: delivers events to an HTTP endpoint, in order and at least once.
 //!
 //! It is a command, so nodes have no secrets, no queues, and make no calls to arbitrary addresses. The change stream is its queue,
 //! and a cursor is all its state.
@@ -32,13 +32,13 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from
 /// The longest pause that a receiver can ask for with `Retry-After`.
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 
-/// The arguments of `drachma webhook`.
+/// The arguments of `drachma changes webhook`.
 #[derive(Args, Debug)]
 #[command(
     after_help = "It sends one event at a time, signed by Standard Webhooks, and repeats it until the receiver answers 2xx. A \
                   redirect is a failure. After a restart, events may be repeated with the same id."
 )]
-pub struct WebhookArgs {
+pub(crate) struct WebhookArgs {
     /// The receiver: an http:// or https:// URL
     #[arg(long, value_parser = receiver::url)]
     url: Url,
@@ -79,12 +79,12 @@ struct Activity {
     failures: u64,
 }
 
-/// Runs `drachma webhook` until a signal stops it.
+/// Runs `drachma changes webhook` until a signal stops it.
 ///
 /// # Errors
 /// Exit status 2 if a file or the cursor is unusable; 1 if the user may not read, or a change is unreadable; 3 if the cluster does
 /// not respond at the start.
-pub fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
+pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     args.selection.check().map_err(Failure::usage)?;
     if args.request_timeout.is_zero() {
         return Err(Failure::usage("--request-timeout must be above zero"));

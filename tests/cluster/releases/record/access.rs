@@ -18,7 +18,7 @@ pub(super) const TOKENS: [&str; 4] = [TOKEN, REVOKED, DENIED, BOUNDED];
 
 /// Adds a user to the list, and writes the token to a file.
 fn add_user(rig: &Rig, file: &str, user: &str) -> String {
-    let token = rig.says(0, &format!("token create {user}")).lines().next().unwrap().to_owned();
+    let token = rig.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned();
     rig.scratch.file(file, &token);
     token
 }
@@ -28,14 +28,14 @@ pub(super) fn adopt(rig: &Rig) -> String {
     let [token] = rig.tokens(["former --role reader"]);
     rig.scratch.file(REVOKED, &token);
     rig.says(0, "access adopt");
-    rig.says(0, &format!("token revoke {token}"));
+    rig.says(0, &format!("access token revoke {token}"));
     add_user(rig, TOKEN, "shop --role importer,manager,forcer --keys all")
 }
 
 /// Changes the list after the snapshots. Returns requests that depend on the users' rights.
 pub(super) fn change(rig: &Rig) -> Vec<Step> {
     let token = add_user(rig, DENIED, "stolen --role reader");
-    rig.says(0, &format!("token revoke {token} --direct"));
+    rig.says(0, &format!("access token revoke {token} --direct"));
     add_user(rig, BOUNDED, "till --role manager --max-amount 5");
     let allowed = first_payment("JPY", "till");
     let mut excess = allowed.clone();

@@ -31,8 +31,8 @@ pub(super) fn raw_writes(n: u32) -> Vec<Step> {
         command(0, format!("transfer void {n}07 {a} {b} --id {n}08")),
         command(0, format!("transfer {b} {c} 50 --id {n}09 --pending")),
         command(0, format!("account close {} --id {n}10", 5 + n)),
-        command(0, format!("put greeting/{n} hello --id {n}11")),
-        command(6, format!("put greeting/{n} goodbye --id {n}11")),
+        command(0, format!("kv put greeting/{n} hello --id {n}11")),
+        command(6, format!("kv put greeting/{n} goodbye --id {n}11")),
         command(0, format!("txn mixed.txn --id {n}12")).with(transaction),
         command(0, format!("run raw.csv --deadline 30s --run-id raw-{n}"))
             .with(format!("from,to,amount\n{a},{c},5\n{a},{c},5\n")),
@@ -82,7 +82,7 @@ pub(super) fn named_writes(n: u32) -> Vec<Step> {
         follow("release", "released", "release", json!({})),
         // For 95 years.
         pay(201, "open", hold("3.00", json!({"seconds": 3_000_000_000u32}))),
-        command(0, format!("transfer {alice} {bob} 0.50 --ledger EUR --name typed-{n}")),
+        command(0, format!("pay {alice} {bob} 0.50 --ledger EUR --name typed-{n}")),
         command(0, format!("run named.csv --deadline 30s --ledger EUR --run-id named-{n}"))
             .with(format!("from,to,amount\n{alice},{bob},0.25\n")),
         pay(201, "expired", hold("4.00", json!({"seconds": 1}))),
@@ -97,7 +97,7 @@ pub(super) fn reads(n: u32) -> Vec<Step> {
     for name in ["alice", "bob"] {
         paths.extend(["", "/entries", "/holds"].map(|part| format!("ledgers/EUR/accounts/{name}-{n}{part}")));
     }
-    let mut lines = vec![format!("account statement {}", 30 + n), format!("get greeting/{n}")];
+    let mut lines = vec![format!("account statement {}", 30 + n), format!("kv get greeting/{n}")];
     for account in [n, 10 + n, 20 + n, 30 + n] {
         lines.extend([format!("account show {account}"), format!("transfer list --account {account}")]);
     }
@@ -110,7 +110,7 @@ pub(super) fn totals(cursor: &str) -> Vec<Step> {
     vec![
         Step::new(200, "GET /v1/ledgers/EUR/trial-balance"),
         Step::new(200, "GET /v1/ledgers/PTS/trial-balance"),
-        command(0, "mget count orders basket"),
+        command(0, "kv mget count orders basket"),
         command(0, "changes --ledger 1"),
         command(0, "changes --ledger EUR"),
         command(0, format!("changes --ledger EUR --code 2 --from {cursor}")),

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::{YEN, fill_log, key_in, slots};
 use crate::http::api::Api;
+use crate::releases::old_commands::raw_transaction;
 use crate::releases::step::{Step, command};
 use crate::releases::{MOVE, copied_bytes};
 use crate::support::{Rig, until};
@@ -47,7 +48,7 @@ fn decided(rig: &Rig, api: &Api) -> (Step, Vec<Step>) {
         Step::new(200, format!("GET /v1/transactions/{name}")).gives(json!({"outcome": "committed"})),
         account(&payer).gives(json!({"balance": "-70"})),
         account(&payee).gives(json!({"balance": "70", "frozen": "debits", "overdraft_limit": "9"})),
-        command(0, format!("get {key}")).gives(json!([{"value": "1"}])),
+        command(0, format!("kv get {key}")).gives(json!([{"value": "1"}])),
     ];
     let checks = effects.iter().chain([&payment]).chain(&effects).cloned().collect();
     (payment, checks)
@@ -56,7 +57,7 @@ fn decided(rig: &Rig, api: &Api) -> (Step, Vec<Step>) {
 /// The transaction that g3 begins while g1 is down, and its checks. Its attempt may commit or abort, so they begin with a retry.
 fn undecided(rig: &Rig) -> (Step, Vec<Step>) {
     // 41 is in g3, and 39 in a shard that has moved to g1.
-    rig.says(0, &format!("account create 41 39 --ledger {YEN} --rule none"));
+    rig.says(0, "account create ~41 ~39 --ledger JPY --rule none --no-history");
     let key = key_in(rig, IN_G3, "undecided");
     let transaction = command(0, "txn undecided.txn --id 302").with(format!(
         "[[operations]]\ntransfer = {{ debit = 41, credit = 39, amount = 30, ledger = {YEN} }}\n\
@@ -66,7 +67,7 @@ fn undecided(rig: &Rig) -> (Step, Vec<Step>) {
         transaction.clone(),
         command(0, "balance 41").gives(json!([{"balance": "-30"}])),
         command(0, "balance 39").gives(json!([{"balance": "30"}])),
-        command(0, format!("get {key}")).gives(json!([{"value": "1"}])),
+        command(0, format!("kv get {key}")).gives(json!([{"value": "1"}])),
     ];
     (transaction, checks)
 }
@@ -93,7 +94,10 @@ pub(super) fn stop_halfway(rig: &mut Rig, api: &Api) -> Vec<Step> {
     assert!(rig.log(N1).contains("reached a failpoint"), "{}", rig.log(N1));
     assert_eq!(rig.totals(N2, G3).in_doubt, 1, "g3 waits for the decision");
 
-    let _client = undecided.begin(rig);
+    let transaction = raw_transaction(0x302, undecided.file().unwrap());
+    let client = rig.client.clone();
+    // It makes progress whenever the rig waits for a node.
+    rig.runtime.spawn(async move { client.transact(&transaction, None).await });
     until("g3 has begun its transaction", || rig.totals(N2, G3).coordinated > 0);
     let begun = rig.totals(N2, G3).applied.0;
     until("g3 has a snapshot of all this", || {

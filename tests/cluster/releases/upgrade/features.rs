@@ -43,13 +43,15 @@ fn access_list(rig: &Rig, api: &Api) {
     rig.expect(1, "access adopt", "needs the role admin");
     rig.edit_access(|text| text.replace("roles = [", r#"roles = ["admin", "forcer", "#));
     rig.expect(0, "access adopt", "in force on 9 of 9 nodes");
-    let created = rig.says(0, "token create shop --role manager --ledgers EUR --names all");
+    let created = rig.says(0, "access token create shop --role manager --ledgers EUR --names all");
     let token = created.lines().next().unwrap();
     let shop = api.as_user(token);
     assert_eq!(shop.balance("alice-1"), api.balance("alice-1"));
-    // Unlike the owner's old token, a new one is strict.
-    shop.pay("all", &one("bob-1", "alice-1", "all")).fails(400, "invalid_amount");
-    rig.expect(0, &format!("token revoke {token}"), "in force on 9 of 9 nodes");
+    // The owner's token is from the earlier release, and gets no exception.
+    for caller in [api, &shop] {
+        caller.pay("all", &one("bob-1", "alice-1", "all")).fails(400, "invalid_amount");
+    }
+    rig.expect(0, &format!("access token revoke {token}"), "in force on 9 of 9 nodes");
     shop.get("/v1/whoami").is(401);
 }
 
@@ -64,7 +66,7 @@ fn lists(rig: &Rig, api: &Api) {
     ] {
         assert_eq!(column(&api.list("/v1/transactions", query, 100), "id"), names, "{query}");
     }
-    rig.expect(0, "transactions --reference invoice-1", "refund-1");
+    rig.expect(0, "txn list --reference invoice-1", "refund-1");
     let accounts = api.list("/v1/ledgers/EUR/accounts", "match=alice-*", 100);
     assert_eq!(column(&accounts, "name"), json!(["alice-1", "alice-2"]));
     let entries = api.list("/v1/ledgers/EUR/accounts/alice-1/entries", "", 100);
@@ -76,7 +78,8 @@ fn webhook(rig: &Rig) {
     receiver.set_nonblocking(true).unwrap();
     let secret = rig.scratch.file("hook.secret", &format!("whsec_{}", "a".repeat(32)));
     let options = format!("--url http://{}/ --secret-file {secret}", receiver.local_addr().unwrap());
-    let _hook = Running(rig.spawn(&format!("webhook {options} --cursor-file hook --ledger EUR --type hold.expired")));
+    let _hook =
+        Running(rig.spawn(&format!("changes webhook {options} --cursor-file hook --ledger EUR --type hold.expired")));
     let mut connection = None;
     until("the webhook connects", || {
         connection = receiver.accept().ok();
@@ -100,21 +103,21 @@ fn apply_settings(rig: &Rig) {
     let settings = fs::read_to_string(&path).unwrap();
     let settings = settings.replace("[limits]\n", "[limits]\nholds = 1\nkey_change_seconds = 2\n");
     fs::write(path, settings.replace("[storage]\n", "[storage]\nscrub_every = \"20s\"\n")).unwrap();
-    rig.says(0, "rolling-restart --wait 2m");
+    rig.says(0, "cluster rolling-restart --wait 2m");
 }
 
 /// An old key changes twice, and both changes are erased before the backup reads them.
 fn restore_in_a_gap(rig: &Rig, api: &Api) {
-    rig.says(0, "put greeting/1 goodbye");
+    rig.says(0, "kv put greeting/1 goodbye");
     api.pay("in-gap", &one("bank", "bob-1", "1.00")).is(201);
     let cursor = cursor_of_now(api);
-    rig.says(0, "del greeting/1");
+    rig.says(0, "kv del greeting/1");
     until("the changes are erased", || api.get(&format!("/v1/changes?from={cursor}&keys=greeting/")).status == 410);
     rig.says(0, &format!("backup {BACKUP}"));
 
     let (scratch, backup) = (Scratch::new("gap"), rig.scratch.path(BACKUP));
     let shape = scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
-    let prepare = ["--config", &shape, "restore", &backup, "--before", "in-gap", "--prepare", "new.toml"];
+    let prepare = ["--config", &shape, "backup", "restore", &backup, "--before", "in-gap", "--prepare", "new.toml"];
     scratch.refused(&prepare, 2, &["lacks the keys of", "`greeting`"]);
     let prepared = scratch.run(&[&prepare[..], &["--without-lost-keys"]].concat());
     assert!(prepared.status.success(), "{prepared:?}");
@@ -131,7 +134,7 @@ fn holds_limit(rig: &Rig, api: &Api) {
 fn controls(rig: &Rig, api: &Api) {
     rig.says(0, "account update alice-1 --ledger EUR --frozen debits --metadata tier=gold --name freeze");
     api.pay("frozen", &one("alice-1", "bob-1", "1.00")).fails(402, "frozen");
-    rig.says(0, "transfer alice-1 bob-1 1.00 --ledger EUR --force --name forced");
+    rig.says(0, "pay alice-1 bob-1 1.00 --ledger EUR --force --name forced");
     rig.says(0, "account update alice-1 --ledger EUR --frozen no --overdraft-limit 500.00 --name thaw");
     api.pay("overdrawn", &one("alice-1", "bob-1", "400.00")).is(201);
     let account = json!([{"balance": "-312.75", "spendable": "187.25", "metadata": {"tier": "gold"}}]);
@@ -141,17 +144,19 @@ fn controls(rig: &Rig, api: &Api) {
 }
 
 fn new_forms(rig: &Rig, api: &Api) {
-    rig.expect(0, "transfer bob-2 alice-2 --sweep --ledger EUR --name sweep", "12.75");
-    rig.expect(0, "transfer reverse typed-1 --full --name undo", "0.50");
+    rig.expect(0, "pay bob-2 alice-2 --sweep --ledger EUR --name sweep", "12.75");
+    rig.expect(0, "txn reverse typed-1 --full --name undo", "0.50");
     api.pay("-dash", &one("bank", "bob-1", "1.00")).is(201).has(json!({"id": "-dash"}));
 }
 
 /// The only payments of 2020 are two old top-ups of 100.00.
 fn reports_and_closing(rig: &Rig, api: &Api) {
-    let by_name = rows(rig, "report --ledger EUR --by name --effective --until 2020-03-01");
-    assert_eq!(column(&by_name, "closing"), json!(["100.00", "100.00", "-200.00", "0.00"]));
-    let by_code = rows(rig, "trial-balance --ledger EUR --effective --at 2020-03-01");
-    assert_eq!(column(&by_code, "balance"), json!(["-200.00", "200.00", "0.00"]));
+    let by_name = rows(rig, "ledger report --ledger EUR --by name --effective --until 2020-03-01");
+    assert_eq!(column(by_name[0]["lines"].as_array().unwrap(), "closing"), json!(["100.00", "100.00", "-200.00"]));
+    assert_eq!(by_name[0]["totals"]["all"]["closing"], "0.00");
+    let by_code = rows(rig, "ledger trial-balance --ledger EUR --effective --at 2020-03-01");
+    assert_eq!(column(by_code[0]["codes"].as_array().unwrap(), "balance"), json!(["-200.00", "200.00"]));
+    assert_eq!(by_code[0]["balance"], "0.00");
     let cash = json!({"label": "Cash", "type": "asset", "match": "bank"});
     let deposits = json!({"label": "Deposits", "type": "liability", "code": 2});
     api.put("/v1/ledgers/EUR/chart", json!({"lines": [cash, deposits]})).is(200);
@@ -181,7 +186,7 @@ fn events_and_export(rig: &Rig) {
         position("period.closed", None),
     ];
     assert!(order.is_sorted(), "{order:?}");
-    rig.says(0, "export books");
+    rig.says(0, "ledger export books");
     for (file, name) in [("books/transfers.csv", "top-up-1"), ("books/updates.csv", "freeze")] {
         assert!(fs::read_to_string(rig.scratch.path(file)).unwrap().contains(name), "{file} lacks {name}");
     }
@@ -190,14 +195,14 @@ fn events_and_export(rig: &Rig) {
 /// One node loses a page of its history, and the copy of its map that the raise has added.
 fn repair(rig: &Rig) {
     let (node, directory) = (NodeId(2), rig.cluster.data().join("n2"));
-    let check = format!("disk check {}", directory.display());
-    rig.says(0, "stop n2");
+    let check = format!("node disk check {}", directory.display());
+    rig.says(0, "node stop n2");
     rig.expect(0, &check, "no damage in");
     let (damaged, twin) = (history(rig, node).remove(0), directory.join("twins/map"));
     flip(&damaged, 9);
     fs::remove_file(&twin).unwrap();
     rig.expect(1, &check, "damaged page 0");
-    rig.says(0, "start n2");
+    rig.says(0, "node start n2");
     let is_replaced = || history(rig, node).iter().all(|file| file.file_name() != damaged.file_name());
     until("n2 is repaired", || twin.exists() && is_replaced() && rig.replica(node, 1).damage.open == 0);
 }
@@ -209,7 +214,7 @@ pub(super) fn recover(rig: &Rig) -> String {
         fs::remove_dir_all(rig.cluster.data().join(node)).unwrap();
     }
     flip(&history(rig, NodeId(1))[0], 9);
-    rig.says(0, "recover collect --data data salvage --yes");
-    rig.says(0, &format!("recover merge salvage --backup {BACKUP} --yes"));
+    rig.says(0, "backup recover collect --data data salvage --yes");
+    rig.says(0, &format!("backup recover merge salvage --backup {BACKUP} --yes"));
     rig.scratch.path("salvage/backup")
 }

@@ -79,7 +79,7 @@ fn cursor_of_now(api: &Api) -> String {
 /// Asserts how many nodes run this build, and the level of all groups.
 #[track_caller]
 fn assert_versions(rig: &Rig, upgraded: usize, level: u8) {
-    let status = rows(rig, "upgrade status");
+    let status = rows(rig, "cluster upgrade status");
     let nodes_with = |version: &str| status.iter().filter(|row| row["version"] == version).count();
     assert_eq!([nodes_with(super::VERSION), nodes_with(PREVIOUS)], [upgraded, usize::from(NODES) - upgraded]);
     let levels: Vec<&Value> = status.iter().filter(|row| row["group"].is_string()).map(|row| &row["level"]).collect();
@@ -162,7 +162,7 @@ fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Back
     load.paused(|| {
         answers.check(rig, api, is_run);
         // This also compares the digests of old and new replicas (hazard G48).
-        rig.says(0, "audit");
+        rig.says(0, "cluster audit");
     });
     load.await_progress();
 }
@@ -171,17 +171,17 @@ fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Back
 fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::Paid) {
     let scratch = Scratch::new("shape");
     let shape = scratch.file("shape.toml", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
-    let prepared = scratch.run(&["--config", &shape, "restore", backup, "--prepare", "new.toml"]);
+    let prepared = scratch.run(&["--config", &shape, "backup", "restore", backup, "--prepare", "new.toml"]);
     assert!(prepared.status.success(), "{prepared:?}");
     let rig = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    rig.says(0, &format!("restore {backup}"));
+    rig.says(0, &format!("backup restore {backup}"));
     let api = Api::new(&rig);
     answers.check(&rig, &api, is_wanted);
     paid.check(&api);
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
 }
 
-/// The only way back after `upgrade finish`: the old program restores the backup as far as it has the old level.
+/// The only way back after `cluster upgrade finish`: the old program restores the backup as far as it has the old level.
 fn check_way_back(old: &Path, backup: &str, answers: &Answers) {
     let scratch = Scratch::new("shape");
     let shape = scratch.file("shape.toml", &with_nodes(CLUSTER));
@@ -191,9 +191,9 @@ fn check_way_back(old: &Path, backup: &str, answers: &Answers) {
     let prepared = prepare().args(["--cursor", cursor]).output().unwrap();
     assert!(prepared.status.success(), "{prepared:?}");
     let rig = Rig::up_as(old, "way_back", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    rig.says(0, &format!("restore {backup}"));
+    rig.says(0, &format!("backup restore {backup}"));
     answers.check(&rig, &Api::new(&rig), |_| true);
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
         ("upgrade again", "", new, 9),
     ] {
         println!("== {step}");
-        rig.says(0, &format!("rolling-restart{nodes} --wait 2m --binary {}", program.display()));
+        rig.says(0, &format!("cluster rolling-restart{nodes} --wait 2m --binary {}", program.display()));
         assert_versions(&rig, upgraded, 1);
         check(&rig, &api, &answers, &load, &mut backup, &mut reader);
     }
@@ -232,7 +232,7 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     let mut backup = Backup::follow(&rig);
     backup.await_object();
     // It waits for snapshots. With small tables, each move has left them thousands of files to sync.
-    let finished = rig.command(&["upgrade", "finish", "--timeout", "5m"]).output().unwrap();
+    let finished = rig.command(&["cluster", "upgrade", "finish", "--timeout", "5m"]).output().unwrap();
     assert!(finished.status.success(), "{finished:?}");
     assert_versions(&rig, 9, 2);
     println!("== the new clients join");
@@ -250,7 +250,7 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     let paid = load.stop();
     paid.check(&api);
     reader.assert_complete(&api);
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
     assert_eq!(backup.stop(), Some(0));
     rig.says(0, &format!("backup {BACKUP}"));
     rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
@@ -262,7 +262,7 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     let is_retry = |request: &str| request.starts_with("POST");
     answers.check(&rig, &api, is_retry);
     paid.check(&api);
-    rig.says(0, "audit");
+    rig.says(0, "cluster audit");
     rig.says(0, &format!("backup {BACKUP}"));
     rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
 

@@ -55,8 +55,8 @@ pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
     for line in ["account move 11 g2", "account move 12 g3", "shard move s0 g2", "shard move s3 g1"] {
         rig.says(0, line);
     }
-    rig.says(0, "member add g1 n9 --read-only");
-    rig.says(0, "placement set balance=off");
+    rig.says(0, "group member add g1 n9 --read-only");
+    rig.says(0, "cluster placement set balance=off");
     Answers(steps.into_iter().map(|(request, step)| (request, step.recorded(rig, api))).collect())
 }
 
@@ -81,7 +81,7 @@ pub(super) fn force_snapshots(rig: &Rig) {
     let (long, mut key) = ("x".repeat(100_000), 0);
     until("every voter has a snapshot", || {
         key += 1;
-        rig.says(1, &format!("cas filler-{key} {long} never"));
+        rig.says(1, &format!("kv cas filler-{key} {long} never"));
         rig.nodes().into_iter().all(has_history)
     });
 }

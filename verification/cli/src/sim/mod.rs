@@ -20,8 +20,8 @@ use drachma_sim::shrink::Limits;
 use drachma_sim::trace::Keep;
 use drachma_sim::world::{Outcome as Run, scale};
 
-use drachma::exit::{Exit, Failure, Outcome};
-use drachma::output::{self, Cell, Format};
+use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::output::{self, Cell, Format};
 use report::Totals;
 use watch::Watch;
 

@@ -10,7 +10,7 @@ use drachma_sim::run::{Failure, Summary};
 use drachma_sim::world::Outcome;
 use serde_json::json;
 
-use drachma::output::Format;
+use drachma::cli::output::Format;
 
 /// The totals that a summary does not have.
 pub(super) struct Totals {

@@ -9,7 +9,7 @@ use drachma_sim::run::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::signal::unix::{SignalKind, signal};
 
-use drachma::exit::Exit;
+use drachma::cli::exit::Exit;
 
 /// Update interval on a terminal.
 const DRAWN: Duration = Duration::from_millis(200);

@@ -1,6 +1,6 @@
 //! Restores a cut of a backup into a second world, with other groups and nodes. [`Restored`] judges the result.
 //!
-//! The operator takes the decisions of `drachma restore` with the same [`Copies`]. It is killed and started again, while leaders
+//! The operator takes the decisions of `drachma backup restore` with the same [`Copies`]. It is killed and started again, while leaders
 //! crash. As soon as the first shard may serve, clients of the old cluster repeat some of their requests, each twice.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -189,7 +189,7 @@ fn next_group(world: &mut World<'_>) -> GroupId {
     GroupId(FIRST_GROUP.saturating_sub(world.operator.submitter.planned))
 }
 
-/// Gives up the first placement group, as `placement reset` does. It still works, so its placer may go on for a while.
+/// Gives up the first placement group, as `cluster placement reset` does. It still works, so its placer may go on for a while.
 fn replace(world: &mut World<'_>, group: GroupId) {
     // Faults have no budget for a closed group, so all its nodes must learn of its end.
     let is_sound =

@@ -1,7 +1,7 @@
 //! Upgrades and downgrades nodes, raises format levels, and checks that no node meets a level too early.
 //!
 //! The old version knows the level at which the cluster is founded, and the new one also the next: this build's level, or the
-//! test level. The operator is more careless than `drachma upgrade finish`:
+//! test level. The operator is more careless than `drachma cluster upgrade finish`:
 //! it orders raises group by group, whatever the nodes run, so only the leaders protect them. It also goes back too late. Such a
 //! node must abstain or refuse to start, and catch up once it is upgraded again.
 

@@ -4,7 +4,7 @@
 //! cancel of the id before the request, with the rights of its user. That changes nothing if the id has an outcome, and otherwise
 //! rejects the request as `cancelled`. It costs one more decoding of each request, until the level is raised.
 //!
-//! It also keeps values out of reserved keys, which that level does not protect. So none appears after `upgrade finish` has looked
+//! It also keeps values out of reserved keys, which that level does not protect. So none appears after `cluster upgrade finish` has looked
 //! for them (hazard R20).
 
 use crate::format::FIRST;

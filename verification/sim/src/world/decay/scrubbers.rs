@@ -36,7 +36,7 @@ struct Process {
 }
 
 impl Scrubbers {
-    /// Why `disk check` would not pass on a node.
+    /// Why `node disk check` would not pass on a node.
     pub(super) fn flaw_of(&self, node: usize) -> Option<&String> {
         self.unclean.get(&node)
     }
@@ -109,7 +109,7 @@ pub(in crate::world) fn tell_log(world: &mut World<'_>, node: usize) -> Result<(
     Ok(())
 }
 
-/// Once the faults have ended and a node's wounds are gone, checks all its files as `drachma disk check` does. A repair may have
+/// Once the faults have ended and a node's wounds are gone, checks all its files as `drachma node disk check` does. A repair may have
 /// written a file with holes.
 fn check_all(world: &mut World<'_>, node: usize) {
     let (host, unclean) = (&mut world.nodes[node], &mut world.newest.decay.scrubbers.unclean);

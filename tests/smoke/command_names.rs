@@ -1,0 +1,68 @@
+//! Checks that the commands which docs, scripts and messages name exist. Many of them run in no other test.
+
+use drachma::program::{command_tree, moved};
+
+use crate::docs::Repository;
+
+/// The files and folders that have the commands of earlier releases.
+const HISTORICAL: [&str; 4] = ["CHANGELOG.md", "tests/releases/", "tests/cluster/releases/", file!()];
+
+/// What is wrong with the commands in a text.
+fn mistakes(tree: &clap::Command, text: &str) -> Vec<String> {
+    let text = text.replace("\\\n", " ");
+    let mut mistakes = Vec::new();
+    for (start, name) in text.match_indices("drachma") {
+        let before = &text[..start];
+        // A script may have the program in a quoted variable.
+        let Some(after) = text[start + name.len()..].trim_start_matches('"').strip_prefix(' ') else { continue };
+        let line = after.split(['\n', '`', '"', '\'', ';', ')', '|', '\\']).next().unwrap();
+        let words: Vec<&str> = line.split_whitespace().collect();
+        // Elsewhere the word may also be a user, a service or a package.
+        let is_program = ["`", "\n", "$ ", "$(", "\"$"].iter().any(|mark| before.ends_with(mark));
+        if let Err(failure) = moved::check(&words) {
+            mistakes.push(failure.message);
+        } else if let Some(position) = unknown_word(tree, &words)
+            && (is_program || position > 0)
+        {
+            mistakes.push(format!("there is no `{}`", words[..=position].join(" ")));
+        }
+    }
+    mistakes
+}
+
+/// The position of a word that can only be a subcommand, but is none.
+fn unknown_word(tree: &clap::Command, words: &[&str]) -> Option<usize> {
+    let mut command = tree;
+    for (position, word) in words.iter().enumerate() {
+        let Some(subcommand) = command.find_subcommand(word) else {
+            let is_name = !word.starts_with('-') && word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+            let needs_subcommand = command.has_subcommands() && command.get_positionals().next().is_none();
+            return (is_name && needs_subcommand && *word != "help").then_some(position);
+        };
+        command = subcommand;
+    }
+    None
+}
+
+#[test]
+fn every_command_that_the_repository_names_exists() {
+    let tree = command_tree();
+    let mut problems = Vec::new();
+    for (file, text) in Repository::read().0 {
+        // The TypeScript client's build output may be out of date.
+        if !HISTORICAL.iter().any(|path| file.starts_with(path)) && !file.contains("/dist/") {
+            problems.extend(mistakes(&tree, &text).iter().map(|mistake| format!("{file}: {mistake}")));
+        }
+    }
+    assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
+}
+
+#[test]
+fn moved_and_unknown_commands_are_found() {
+    let text = "`drachma cluster audit` and `drachma backup vault`; chown drachma data\n\
+                drachma frobnicate\n\"$drachma\" --config a.toml \\\n audit\nssh n1 drachma group member swap";
+    assert_eq!(
+        mistakes(&command_tree(), text),
+        ["there is no `frobnicate`", "`audit` is now `cluster audit`", "there is no `group member swap`"]
+    );
+}
