@@ -8,6 +8,7 @@ import { grossByLedger, paymentTable, textsOf } from './payments.js';
 import { card, empty, failure, heading, hrefs, icon, listed, loading, shown } from './ui.js';
 
 const NAME = /^~?[\w-][\w.:=@~-]*$/;
+const TRANSACTION_NAME = /^[\w+/~{(-][\w.:=@+/~{}()-]*$/;
 /** An account or an amount is looked for in this many ledgers. `LEDGER/NAME` reaches the others. */
 const LEDGERS = 20;
 /** The cluster indexes whole texts. Parts are looked for in this many of the latest transactions. */
@@ -42,7 +43,7 @@ function searcher(options) {
 /** What has exactly this name, and the ledgers and the name with which to look for accounts. */
 async function named(word, options) {
   const { ask, gaps } = searcher(options);
-  const transaction = NAME.test(word) && ask(path`/transactions/${word}`);
+  const transaction = TRANSACTION_NAME.test(word) && ask(path`/transactions/${word}`);
   const { data = [], next } = (await ask('/ledgers')) ?? {};
   const [, only, name = word] = /^([\w-][\w.:=-]*)\/(.*)/.exec(word) ?? [];
   const ledgers = only ? [{ name: only }] : data.slice(0, LEDGERS);
@@ -133,7 +134,7 @@ export function search(word) {
           more.map(it => h('a', { href: hrefs.payments(it) }, `All payments of ${amount(it.amount)} ${it.ledger}`)))),
     ].filter(Boolean);
     const advice = `Whole names, references and metadata values are found at any age${among ? `, and parts of them ${among}` : ''}. `
-      + 'A raw account number begins with a tilde, as in ~42. A transaction that is not found may still arrive.';
+      + 'A transaction that is not found may still arrive.';
     const isBusy = resources.some(it => it.isBusy && !it.data);
     return [
       names.problem ? shown(names, gapOf) : [names, accounts, payments].map(it => gapOf(it.data ?? {})).find(Boolean),

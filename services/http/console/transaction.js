@@ -84,7 +84,7 @@ function outcome(it) {
     return banner('good', 'Committed', `Final since ${date(it.at)} UTC.${held}`);
   }
   const headline = it.code === 'cancelled' ? 'Cancelled' : `Rejected: ${reason(it.code)}${it.account ? ` (${it.account})` : ''}`;
-  return banner('bad', headline, `Final since ${date(it.at)} UTC. No money moved. Another attempt needs a new key.`);
+  return banner('bad', headline, `Final since ${date(it.at)} UTC. No money moved. Another attempt needs a new name.`);
 }
 
 function legs({ transfers, pointer, code }) {
@@ -152,7 +152,7 @@ function withoutRecord(id, { problem }) {
     return [banner('warn', 'In doubt', detail, 'clock'), open.transfers.length > 0 && card({ title: 'Legs', note: 'all or nothing' }, legs(open))];
   }
   return problem?.status === 404
-    && banner('plain', 'Not found yet', 'Not final: a request with this key may still arrive and commit. Only a cancel rules that out. This page keeps looking.');
+    && banner('plain', 'Not found yet', 'Not final: a request with this name may still arrive and commit. Only a cancel rules that out. This page keeps looking.');
 }
 
 export function transaction(id) {

@@ -12,9 +12,7 @@
 //! | `ffffff04`: the home of a named account's names; never an account | those of that account |
 //! | `ffffff05`: the home of a raw account's names; never an account | that account |
 //!
-//! On the wire and on disk, a name begins with a letter or digit, and every release checks that. So one that begins with `-` or
-//! `_` is *stored* after `0==.`, and numbers are derived from that spelling. Older nodes, clients and backups take it for an
-//! ordinary name, so it needs no format level.
+//! A name that begins with `-` or `_` is *stored* after `0==.`, and numbers are derived from that spelling.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -37,6 +35,11 @@ pub const SCALE_LIMIT: u8 = 38;
 /// The characters of all names, besides letters and digits.
 const SIGNS: &str = "-_.:=";
 const ACCOUNT_SIGNS: &str = "-_.:=@";
+/// Transactions are often named by generators, so their names have the characters of base64 and of URLs, too.
+const TRANSACTION_SIGNS: &str = "-_.:=+/~";
+
+/// The length of a UUID with its hyphens.
+const UUID_LENGTH: usize = 36;
 
 /// Precedes a stored name that begins with `-` or `_`. No encoding of random bytes produces it.
 const ESCAPE: &str = "0==.";
@@ -165,15 +168,39 @@ fn length(stored: &str) -> String {
     format!("{}{reason}", stored.len())
 }
 
-/// Checks the length and the characters of a stored name. `signs` are allowed besides letters and digits, but not at the start.
+/// Checks the stored name of a transaction without its home.
+///
+/// Brackets may only enclose a UUID, as Windows writes it. Elsewhere they are the sign of a template that was not
+/// filled in: under `order-{id}`, every order but the first would be a replay or a conflict.
+fn check_transaction(text: &str) -> Result<(), NameError> {
+    if text.split('/').skip(1).any(|segment| segment.starts_with('.')) {
+        // A proxy that decodes paths would turn the cancel of `a/../b` into that of `b`.
+        return Err(NameError { of: TRANSACTION, problem: "must not contain `/.`".to_owned() });
+    }
+    let plain = check(text, TRANSACTION, TRANSACTION_SIGNS);
+    if plain.is_ok() || text.len() > LONGEST_NAME {
+        return plain;
+    }
+    let mut masked = text.to_owned();
+    for (start, window) in text.as_bytes().windows(UUID_LENGTH + 2).enumerate() {
+        if let [b'{', uuid @ .., b'}'] | [b'(', uuid @ .., b')'] = window
+            && uuid.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
+        {
+            masked.replace_range(start..start + window.len(), &"0".repeat(window.len()));
+        }
+    }
+    check(&masked, TRANSACTION, TRANSACTION_SIGNS)
+}
+
+/// Checks the length and the characters of a stored name. `signs` are allowed besides letters and digits.
 fn check(text: &str, of: &'static str, signs: &str) -> Result<(), NameError> {
     let is_wrong = |letter: &char| !letter.is_ascii_alphanumeric() && !signs.contains(*letter);
     let problem = if let Some(wrong) = text.chars().find(is_wrong) {
         format!("may only contain ASCII letters, digits and the signs `{signs}`, not {wrong:?}")
     } else if !(1..=LONGEST_NAME).contains(&text.len()) {
         format!("must have 1 to {LONGEST_NAME} characters, not {}", length(text))
-    } else if !text.as_bytes()[0].is_ascii_alphanumeric() {
-        format!("must begin with a letter, a digit, `-` or `_`, not with `{}`", &text[..1])
+    } else if matches!(text.as_bytes()[0], b'-' | b'_' | b'.' | b':' | b'=' | b'@') {
+        format!("must not begin with `{}`", &text[..1])
     } else {
         return Ok(());
     };
@@ -238,8 +265,8 @@ names!(
     LedgerName alone "the name of a ledger"
 );
 
-/// The name of a transaction, such as `order-4711`: 1 to 255 letters, digits and `-_.:=`, not beginning with `.`, `:` or `=`.
-/// A leading `-` or `_` counts as 5 characters.
+/// The name of a transaction, such as `order-4711`: 1 to 255 letters, digits and `-_.:=+/~`, not beginning with
+/// `.`, `:` or `=`. A UUID in it may be in braces or parentheses. A leading `-` or `_` counts as 5 characters.
 ///
 /// It may go on to say its *home*, the account with which its outcome is recorded: `order-4711@978:customer:alice` for a named
 /// account of ledger 978, `order-4711@~42` for a raw account. The home is part of the name, and counts towards its length.
@@ -303,12 +330,12 @@ impl TxnName {
 
     /// Whether a text is such a name as it is stored, without a home.
     pub(super) fn is_valid(text: &str) -> bool {
-        check(text, TRANSACTION, SIGNS).is_ok()
+        check_transaction(text).is_ok()
     }
 
     fn from_stored(text: &str) -> Result<TxnName, NameError> {
         let (local, home) = text.split_once('@').map_or((text, None), |(local, home)| (local, Some(home)));
-        check(local, TRANSACTION, SIGNS)?;
+        check_transaction(local)?;
         let home = home.map_or(Ok(AccountId(0)), parse_home)?;
         if text.len() > LONGEST_NAME {
             let problem = format!("must have at most {LONGEST_NAME} characters with its home, not {}", length(text));
@@ -328,7 +355,7 @@ fn parse_home(text: &str) -> Result<AccountId, NameError> {
         return number.map(AccountId).ok_or_else(|| wrong(problem));
     }
     let named = text.split_once(':').and_then(|(ledger, name)| Some((canonical::<u32>(ledger)?, name)));
-    let problem = "must have an account after `@`: a ledger's number and a name, as in `@978:alice`, or `@~42`";
+    let problem = "must not contain `@`, unless it has an account after `@`, in the form `LEDGER_NUMBER:ACCOUNT`";
     let (ledger, name) = named.ok_or_else(|| wrong(problem))?;
     check(name, "the account after `@`", ACCOUNT_SIGNS)?;
     Ok(named_account(ledger, name))
@@ -351,8 +378,8 @@ pub(super) fn account_in_note(ledger: u32, text: &str) -> AccountId {
     text.strip_prefix('~').and_then(canonical).map_or_else(|| named_account(ledger, &escape(text)), AccountId)
 }
 
-/// The name of an account within its ledger, such as `customer:alice`: like a [`TxnName`] without a home, and it may contain
-/// `@`. Cheap to clone.
+/// The name of an account within its ledger, such as `customer:alice`: 1 to 255 letters, digits and `-_.:=@`,
+/// beginning with a letter, a digit, `-` or `_`. Cheap to clone.
 #[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct AccountName {
     text: Arc<str>,
@@ -370,8 +397,8 @@ impl AccountName {
     }
 }
 
-/// The name of a ledger, such as `EUR`: like a [`TxnName`] without a home, but not only digits, which would be its number.
-/// Cheap to clone.
+/// The name of a ledger, such as `EUR`: like an [`AccountName`] without `@`, but not only digits, which would be its
+/// number. Cheap to clone.
 #[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct LedgerName {
     text: Arc<str>,
@@ -542,6 +569,34 @@ mod tests {
 
         assert!("-".repeat(251).parse::<TxnName>().is_ok());
         assert!("-".repeat(252).parse::<TxnName>().unwrap_err().to_string().ends_with("counts as 5"));
+    }
+
+    #[test]
+    fn generated_keys_are_names_and_are_stored_as_they_are() {
+        use crate::wire::codec::{from_slice, to_vec};
+        let uuid = "8E03978e-40d5-43e8-bc93-6894a57f9324";
+        let mut keys = vec![format!("{{{uuid}}}"), format!("({uuid})"), format!("urn:uuid:{uuid}"), "f".repeat(128)];
+        let alphabet = || ('0'..='9').chain('a'..='z').chain('A'..='Z').chain(['+', '/', '~']);
+        keys.extend(alphabet().flat_map(|first| alphabet().map(move |second| format!("{first}{second}-_=="))));
+        for key in keys {
+            for text in [format!("shop:{key}"), format!("{key}@978:alice"), key] {
+                let name = name(&text);
+                assert_eq!(name.as_str(), text);
+                assert_eq!(name.id(), TransferId(hash(Sha256::new_with_prefix(&text))));
+                assert_eq!(from_slice(&to_vec(&text)), Ok(name));
+            }
+        }
+        assert!("a/../b".parse::<TxnName>().is_err() && "/./b".parse::<TxnName>().is_err());
+        assert!("a/b".parse::<AccountName>().is_err() && "a+b".parse::<LedgerName>().is_err());
+    }
+
+    #[test]
+    fn a_template_that_was_not_filled_in_is_no_name() {
+        let unpaired = "{8e03978e-40d5-43e8-bc93-6894a57f9324)";
+        let foreign = "é{8e03978e-40d5-43e8-bc93-6894a57f9324}";
+        for text in ["order-{id}", "order-{}", "{{guid}}", "$ORDER", "uuid()", "order-%s", "<id>", unpaired, foreign] {
+            assert!(text.parse::<TxnName>().is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn a_name_says_what_is_wrong_with_it() {
             && problem("é").ends_with("not 'é'")
             && problem("a@b").contains("an account after `@`")
     );
-    assert!(problem("=a").ends_with("begin with a letter, a digit, `-` or `_`, not with `=`"));
+    assert!(problem("=a").ends_with("must not begin with `=`"));
     assert!("A-b_c.d:e=1".parse::<TxnName>().is_ok() && "a".repeat(255).parse::<TxnName>().is_ok());
     assert!("a@b".parse::<AccountName>().is_ok() && "~42".parse::<AccountName>().is_err());
     assert!("978".parse::<LedgerName>().is_err() && "978a".parse::<LedgerName>().is_ok());
