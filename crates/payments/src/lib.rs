@@ -8,7 +8,7 @@
 //! | file | content |
 //! |---|---|
 //! | `request`, `amount`, `cursor` | what callers ask for |
-//! | `caution` | which valid requests are refused as likely mistakes |
+//! | `dates` | which effective dates are refused as likely mistakes |
 //! | `view`, `error` | what they get back |
 //! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
@@ -20,9 +20,9 @@
 //! | `period` | the state machines that close a period, keep its totals, and make a report |
 
 mod amount;
-mod caution;
 mod criteria;
 mod cursor;
+mod dates;
 mod error;
 mod event;
 mod lister;
@@ -42,7 +42,6 @@ mod update;
 mod view;
 
 pub use amount::{Amount, Sum};
-pub use caution::Caution;
 pub use criteria::{METADATA_FILTERS_LIMIT, Outcomes, TransactionFilter};
 pub use cursor::{Cursor, Of};
 pub use error::{Code, Error, Refusal};

@@ -157,6 +157,16 @@ impl Rule {
         rules.into_iter().find(|rule| flags.has(rule.flags())).unwrap_or(Rule::None)
     }
 
+    /// Its name in the HTTP API and in exports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Rule::NoOverdraft => "no_overdraft",
+            Rule::NeverPositive => "no_credit_balance",
+            Rule::AlwaysZero => "always_zero",
+            Rule::None => "none",
+        }
+    }
+
     /// The rule as flags.
     pub fn flags(self) -> Flags {
         match self {
@@ -423,7 +433,7 @@ pub struct Payment {
     /// Your own data. It can never be changed or erased, so keep personal data out of it.
     pub metadata: BTreeMap<String, String>,
     /// The date for which the transfers count, if that is not the date of posting. Needs the role `importer`. Not for holds,
-    /// captures and releases. Strict callers may date it at most a year ahead, and a reversal not before its payment.
+    /// captures and releases. It is at most a year ahead, and a reversal's is not before that of its payment.
     pub effective_at: Option<Date>,
 }
 

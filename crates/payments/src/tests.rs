@@ -506,7 +506,7 @@ fn the_vectors_are_current() {
 
 #[test]
 fn every_client_forms_the_same_names_with_a_home() {
-    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/tests/homes.json")).unwrap();
+    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/tests/names.json")).unwrap();
     let vectors: serde_json::Value = serde_json::from_str(&text).unwrap();
     for case in vectors["formed"].as_array().unwrap() {
         let (name, account) = (case["name"].as_str().unwrap().parse(), case["account"].as_str().unwrap().parse());

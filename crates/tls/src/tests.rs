@@ -145,10 +145,8 @@ fn a_token_has_one_form_and_never_shows_in_debug_output() {
     let token = Token::generate().unwrap();
     assert_eq!(token.as_str().parse(), Ok(token.clone()));
     assert!(!format!("{token:?}").contains(&token.as_str()[12..20]));
-    let lenient = Token::generate_lenient().unwrap();
-    assert!(token.is_strict() && !lenient.is_strict() && lenient.as_str().parse() == Ok(lenient.clone()));
     let ending_in = |digit: u8| format!("drm_{digit:064}").parse::<Token>().unwrap();
-    assert!(token != lenient && ending_in(1) != ending_in(2));
+    assert!(token != Token::generate().unwrap() && ending_in(1) != ending_in(2));
     for wrong in ["", "drm_", &token.as_str()[..67], &format!("drm_{}", "é".repeat(32)), &format!("drm_+{:063}", 0)] {
         assert!(wrong.parse::<Token>().is_err(), "{wrong}");
     }

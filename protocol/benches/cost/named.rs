@@ -7,6 +7,7 @@ use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::Transaction;
+use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::to_vec;
 
 use crate::cluster::Cluster;
@@ -78,7 +79,7 @@ fn leg(from: &AccountRef, to: &AccountRef, amount: &str) -> Leg {
 /// The transaction of a payment whose name says its home.
 fn plan(name: &str, home: &AccountRef, payment: &Payment) -> Transaction {
     let name = with_home(&name.parse().expect("it is valid"), LEDGER, home).expect("it is short");
-    let mut payer = Payer::new(&name, Cow::Borrowed(payment)).expect("it is valid");
+    let mut payer = Payer::new(&name, Cow::Borrowed(payment), Date(0)).expect("it is valid");
     payer.on_answer(Ok(Answer::Ledger(Ledger { name: "EUR".parse().ok(), number: LEDGER, scale: 2 })));
     let Question::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };
     transaction.clone()

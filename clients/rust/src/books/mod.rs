@@ -2,11 +2,11 @@
 //!
 //! ```no_run
 //! use drachma_client::Client;
-//! use drachma_client::books::{Action, Amounts, Books, Create, Error, LedgerDefinition, Leg, Payment, Rule};
+//! use drachma_client::books::{Action, Amounts, Books, Create, Error, Leg, Payment, Rule};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let books = Books::new(Client::connect("127.0.0.1:7101").await?);
-//! books.define(&LedgerDefinition { name: "EUR".parse()?, number: 978, scale: 2 }, None).await?;
+//! books.define_ledger(&"EUR".parse()?, 2, None).await?;
 //! books.create(&Create { rule: Rule::None, ..Create::new("EUR".parse()?, "bank".parse()?) }, None).await?;
 //! books.create(&Create::new("EUR".parse()?, "customer:alice".parse()?), None).await?;
 //!
@@ -31,13 +31,10 @@
 //! client and through HTTP; another request gets [`Error::Conflict`]. So take the name from your own data, and repeat the call
 //! until it returns a receipt or [`Error::Rejected`].
 //!
-//! With several groups, let the name say its home: [`with_home`] makes `order-4711@978:customer:alice`, which needs no group
-//! besides those of the payment's accounts.
-//!
 //! # Nothing missing means "everything"
 //!
 //! Text never stands for more than its number: [`Leg::sweep`], [`Amounts::Full`] and [`Hold::Forever`] must be written out. An
-//! effective date more than a year ahead is refused, and so is a reversal that is dated before its payment; see [`Books::lenient`].
+//! effective date more than a year ahead is refused, and so is a reversal that is dated before its payment.
 //!
 //! # Accounts that change
 //!
@@ -51,7 +48,8 @@
 //! # Costs
 //!
 //! A payment takes one request, once its ledgers are cached. A sweep first reads the account. A capture or release first reads the
-//! hold's record, and a reversal also the earlier reversals.
+//! hold's record, and a reversal also the earlier reversals. With several groups, [`with_home`] saves most payments a
+//! group.
 
 mod accounts;
 mod events;
@@ -96,23 +94,12 @@ pub struct Books {
     ledgers: Arc<Mutex<Cache>>,
     /// Limits the records that are read at once after conflicts: a small request may conflict with a large one.
     conflicts: Arc<Semaphore>,
-    is_strict: bool,
 }
 
 impl Books {
     /// The books that this client's user may see.
     pub fn new(client: Client) -> Books {
-        Books {
-            client,
-            ledgers: Arc::default(),
-            conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
-            is_strict: true,
-        }
-    }
-
-    /// The same books, whose payments may have any effective date.
-    pub fn lenient(&self) -> Books {
-        Books { is_strict: false, ..self.clone() }
+        Books { client, ledgers: Arc::default(), conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)) }
     }
 
     /// The client, for raw calls.

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, SystemTime};
 
-use drachma_payments::{Answer, Caution, Ledgers, Lookup, Payer, Question, Titles, preview, title};
+use drachma_payments::{Answer, Ledgers, Lookup, Payer, Question, Titles, preview, title};
 use drachma_types::ids::{Epoch, TxnId};
 use drachma_types::message::client::{Call, CancelCall, Response};
 use drachma_types::message::level::Level;
 use drachma_types::model::{RecordReply, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 
-use super::{Books, Cancellation, Date, Details, Error, LedgerRef, Line, Payment, Receipt, Refusal, Until};
+use super::{Books, Cancellation, Date, Details, Error, LedgerRef, Line, Payment, Receipt, Until};
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::history::{Asked, Ended};
@@ -81,21 +81,7 @@ impl Books {
     /// See [`Error`]. [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction) if the earlier payment has no record yet. If it has one of the wrong kind, or
     /// was rejected, this one is rejected with `not_a_hold` or `not_reversible`.
     pub async fn pay(&self, name: &TxnName, payment: &Payment, deadline: Option<Duration>) -> Result<Receipt, Error> {
-        self.pay_until(name, payment, self.caution(payment), self.until(deadline)).await
-    }
-
-    /// Returns the outcome that a payment already has under its name, and never sends it.
-    ///
-    /// # Errors
-    /// As [`Books::pay`]; `otherwise` if the name has no record that the user may see.
-    pub async fn replay(
-        &self,
-        name: &TxnName,
-        payment: &Payment,
-        otherwise: Refusal,
-        deadline: Option<Duration>,
-    ) -> Result<Receipt, Error> {
-        self.pay_until(name, payment, Caution::Refuse(otherwise), self.until(deadline)).await
+        self.pay_until(name, payment, self.until(deadline)).await
     }
 
     /// Makes any number of independent payments, concurrently and in any order. Returns one result for each, in order.
@@ -119,28 +105,16 @@ impl Books {
     }
 
     async fn pay_of_batch(&self, name: &TxnName, payment: &Payment, until: Until) -> Result<Receipt, Error> {
-        match self.pay_until(name, payment, self.caution(payment), until).await {
+        match self.pay_until(name, payment, until).await {
             Err(Error::Conflict(_)) => Err(Error::Conflict(None)),
             result => result,
         }
     }
 
-    fn caution(&self, payment: &Payment) -> Caution {
-        // Only a dated payment needs the clock.
-        if !self.is_strict || payment.effective_at.is_none() {
-            return Caution::Lenient;
-        }
-        Caution::Strict(Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64))
-    }
-
-    async fn pay_until(
-        &self,
-        name: &TxnName,
-        payment: &Payment,
-        caution: Caution,
-        until: Until,
-    ) -> Result<Receipt, Error> {
-        let (mut payer, mut driver) = (Payer::with(name, Cow::Borrowed(payment), caution)?, Driver::new(self, until));
+    async fn pay_until(&self, name: &TxnName, payment: &Payment, until: Until) -> Result<Receipt, Error> {
+        let now = Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+        let mut payer = Payer::new(name, Cow::Borrowed(payment), now)?;
+        let mut driver = Driver::new(self, until);
         loop {
             let answer = driver.answer(payer.question()).await;
             if let Some(result) = payer.on_answer(answer) {

@@ -28,7 +28,7 @@ pub(super) fn balance(cents: u128, rule: Rule) -> Answer {
 
 /// A payer that has taken these answers without ending.
 pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = Answer>) -> Payer<'static> {
-    let mut payer = Payer::new(&parse(name), Cow::Owned(payment)).unwrap();
+    let mut payer = Payer::new(&parse(name), Cow::Owned(payment), Date::LAST).unwrap();
     answers.into_iter().for_each(|answer| assert_eq!(payer.on_answer(Ok(answer)), None));
     payer
 }
@@ -220,15 +220,14 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
 }
 
 #[test]
-fn a_strict_caller_is_refused_a_mistaken_date_unless_the_name_has_an_outcome() {
+fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
     const DAY: u64 = 86_400_000_000;
     let dated = |payment, day| Payment { effective_at: Some(Date(day * DAY)), ..payment };
     let (paid, imported) = (made("p", &pay("a b 1.00"), None), made("p", &dated(pay("a b 1.00"), 50), None));
     let paid =
         Stored::from(Record { decision: Decision { at: Date(90 * DAY), ..paid.record.decision }, ..paid.record });
     let start = |payment: &Payment, original: Option<&Stored>| {
-        let caution = Caution::Strict(Date(100 * DAY));
-        let mut payer = Payer::with(&parse("n"), Cow::Owned(payment.clone()), caution).unwrap();
+        let mut payer = Payer::new(&parse("n"), Cow::Owned(payment.clone()), Date(100 * DAY)).unwrap();
         original.map(found).into_iter().chain([euros()]).for_each(|it| assert_eq!(payer.on_answer(Ok(it)), None));
         payer
     };

@@ -29,6 +29,7 @@ use orders::Orders;
 pub use orders::{CODE, LEDGER, Order, accounts, ledger};
 use transport::{CORRELATIONS, Got, Transport, Wanted};
 
+use crate::clock::EPOCH;
 use crate::draw::{between, exponential};
 use crate::faults::Swarm;
 use crate::history::{Asked, CallRecord, Ended, History};
@@ -302,7 +303,7 @@ impl Shop {
     fn begin(&mut self, now: u64, Order { name, asked, .. }: Order, history: &mut History) {
         let machine = match &asked {
             Asked::Pay(payment) => {
-                let payer = Payer::new(&name, Cow::Owned((**payment).clone()));
+                let payer = Payer::new(&name, Cow::Owned((**payment).clone()), Date(EPOCH + now));
                 Machine::Pay(Box::new(payer.expect("the shop draws valid payments")))
             }
             Asked::Lookup => Machine::Lookup(Box::new(Lookup::new(&name))),
