@@ -2,7 +2,7 @@
 //!
 //! `DRACHMA_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102 cargo run -p drachma-client --example payment`
 
-use drachma_client::books::{Action, Amounts, Books, Create, LedgerDefinition, Leg, Paging, Payment, Period, Rule};
+use drachma_client::books::{Action, Amounts, Books, Create, Leg, Paging, Payment, Period, Rule};
 use drachma_client::{Client, Options};
 
 #[tokio::main(flavor = "current_thread")]
@@ -10,7 +10,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let options = std::env::var("DRACHMA_ENDPOINTS").map_or_else(|_| Options::default(), Options::from);
     let books = Books::new(Client::connect(options).await?);
 
-    books.define(&LedgerDefinition { name: "EUR".parse()?, number: 978, scale: 2 }, None).await?;
+    books.define_ledger(&"EUR".parse()?, 2, None).await?;
     books.create(&Create { rule: Rule::None, ..Create::new("EUR".parse()?, "bank".parse()?) }, None).await?;
     for name in ["customer:alice", "seller:bob", "fees"] {
         books.create(&Create::new("EUR".parse()?, name.parse()?), None).await?;

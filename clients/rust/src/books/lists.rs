@@ -112,6 +112,20 @@ impl Books {
             .ok_or_else(|| Error::refused(Code::CursorExpired, "a shard or an account has moved; begin the list again"))
     }
 
+    /// Whether any group has an account, open or closed, in the ledger with this number.
+    pub(super) async fn has_accounts(&self, ledger: u32, until: Until) -> Result<bool, Error> {
+        let mut from = None;
+        loop {
+            from = match self.walk(&[ListOf::Accounts((ledger, None))], from, 1, until).await {
+                Ok((pages, _)) if pages.iter().any(|rows| rows.len() > 0) => return Ok(true),
+                Ok((_, None)) => return Ok(false),
+                Ok((_, next)) => next,
+                Err(error) if error.code() == Some(Code::CursorExpired) => None,
+                Err(error) => return Err(error),
+            };
+        }
+    }
+
     /// Up to `list.limit` rows of an account's list, and the next cursor.
     async fn fill(&self, mut list: List, until: Until) -> Result<(Vec<ListedRows>, Option<model::Cursor>), Error> {
         let mut pages = Vec::new();
