@@ -22,7 +22,7 @@ UNUSED = {"Session", "SessionRequest", "Dates", "Format", "Order", "AccountOrder
 # Go omits optional members with the zero value. In these, "" or false means something else than a missing member.
 POINTERS = {"put", "append", "equals", "not_equals", "value", "exists", "history", "expires", "delete", "keep_totals"}
 # The same for 0 and "", only in these types.
-POINTERS_IN = {"ScanRead": {"to", "limit"}} | {
+POINTERS_IN = {"ScanRead": {"to", "limit"}, "LedgerRequest": {"number"}} | {
     name: {"code"} for name in ["NewTransfer", "NewAccount", "AccountRequest", "ChartLine", "ReportLine"]
 }
 # The Python client has no calls for operators.

@@ -9,7 +9,7 @@ import (
 
 const accountPath = "/ledgers/%s/accounts/%s"
 
-// DefineLedger defines a ledger for good. Repeating it with the same content is harmless.
+// DefineLedger defines a ledger for good. Repeating it with the same content is harmless. Only Scale is needed.
 func (c *Client) DefineLedger(ctx context.Context, ledger string, definition LedgerRequest) (*Ledger, error) {
 	return fetch[Ledger](ctx, c, request{method: "PUT", path: path("/ledgers/%s", ledger), body: definition, writes: true})
 }

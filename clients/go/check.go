@@ -67,7 +67,7 @@ func check(value reflect.Value) (err error) {
 	return err
 }
 
-// checkForm refuses the forms that mean everything to a node of version 0.2.0, which has no strict tokens.
+// checkForm refuses incomplete requests before a node does, so that the advice can name Go's fields.
 func checkForm(part any) error {
 	switch it := part.(type) {
 	case NewTransfer:

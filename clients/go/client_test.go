@@ -220,7 +220,7 @@ func TestAGroupThatIsDownOccupiesSlotsBrieflyAndTurnsNoCallAwayFromItsNode(t *te
 	}
 	var visits []string
 	for _, r := range seen() {
-		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1, handling=strict"))
+		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1"))
 	}
 	// The retry shows that the other node can do better. A node that has not even waited is at fault itself.
 	equal(t, visits, []string{"a true", "a true", "b false", "b true", "a true"})
@@ -248,14 +248,14 @@ func TestH25NoNameAddressesAnythingElse(t *testing.T) {
 	equal(t, seen()[0].RequestURI, "/a/v1/transactions/a%3Fb%2F..%2Fc%23/cancel")
 }
 
-func TestAKeyCanSayItsHome(t *testing.T) {
+func TestANameCanSayItsHome(t *testing.T) {
 	homes := load[struct {
 		Formed []struct {
 			Name, Account, Result string
 			Ledger                int64
 		}
 		Malformed []string
-	}]("../tests/homes.json")
+	}]("../tests/names.json")
 	for _, it := range homes.Formed {
 		key, err := WithHome(it.Name, it.Ledger, it.Account)
 		equal(t, key, it.Result)
@@ -269,7 +269,7 @@ func TestAKeyCanSayItsHome(t *testing.T) {
 	client, seen := fake(t, Config{}, bodies(`{"id": "refund@978:b", "outcome": "committed"}`))
 	for _, key := range homes.Malformed {
 		_, err := client.Pay(t.Context(), key, payment)
-		equal(t, strings.Contains(fmt.Sprint(err), "@978:alice"), true)
+		equal(t, strings.Contains(fmt.Sprint(err), "a name has 1 to 255"), true)
 	}
 	equal(t, result(client.Reverse(t.Context(), "refund@978:b", "order@~42", AmountsRequest{Full: true})), "committed")
 	equal(t, len(seen()), 1)
@@ -398,7 +398,7 @@ func TestAReportPassesANodeThatHangsAndGetsAllOfItsTimeInOneAttemptOutsideTheSlo
 	c.slots.mutex.Unlock()
 	equal(t, string(<-report), "label\r\n")
 	equal(t, seen()[0].URL.String(), "/b/v1/ledgers/EUR/report?balances=false&format=csv")
-	equal(t, seen()[0].Header.Get("Prefer"), "wait=900, handling=strict")
+	equal(t, seen()[0].Header.Get("Prefer"), "wait=900")
 }
 
 func TestAReportThatHasFailedOrHasTakenMostOfItsTimeIsNotBegunAgain(t *testing.T) {
@@ -421,7 +421,7 @@ func TestAClosingGetsAllOfItsTimeAndAfterALostResponseOnlyALaterClosingSettlesIt
 		equal(t, result(nil, err)+" "+Code(err), want)
 	}
 	equal(t, seen()[0].body, `{"before":"1970-01-01T00:00:01Z","keep_totals":false}`)
-	equal(t, seen()[0].Header.Get("Prefer"), "wait=900, handling=strict")
+	equal(t, seen()[0].Header.Get("Prefer"), "wait=900")
 }
 
 func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {

@@ -7,18 +7,18 @@ import (
 
 // Every error of a call matches exactly one of these with [errors.Is].
 var (
-	// ErrRejected is final: no money moved, and none ever will under this key. Another attempt needs a new key.
+	// ErrRejected is final: no money moved, and none ever will under this name. Another attempt needs a new name.
 	ErrRejected = errors.New("rejected")
-	// ErrConflict means that the key belongs to another request, which may have moved money. Find out why before you
-	// take a new key.
+	// ErrConflict means that the name belongs to another request, which may have moved money. Find out why before you
+	// take a new name.
 	ErrConflict = errors.New("conflict")
 	// ErrRefused means that the request is invalid or not allowed, or names something that does not exist. This call
-	// had no effect and left the key free, but an earlier call with the same key may have committed.
+	// had no effect and left the name free, but an earlier call with the same name may have committed.
 	ErrRefused = errors.New("refused")
 	// ErrNotFinal means that there is no final answer: money may have moved, or may still move. Repeat the call with
-	// the same key, or cancel it.
+	// the same name, or cancel it.
 	ErrNotFinal = errors.New("not final")
-	// ErrAlreadyCommitted comes from [Client.Cancel]: the key has committed, and nothing was undone.
+	// ErrAlreadyCommitted comes from [Client.Cancel]: the name has committed, and nothing was undone.
 	ErrAlreadyCommitted = errors.New("already committed")
 	// ErrKeysTrimmed comes from a [ChangeStream]: the changes of keys after the cursor are no longer kept. Scan the
 	// keys again, or continue without them.
@@ -35,7 +35,7 @@ type Error struct {
 	// Code is the reason as a stable word, such as "exceeds_credits"; "no_response" if no node answered.
 	Code string
 	// Problem is the node's response, or nil. Its Pointer and Account name what is at fault, and for a conflict
-	// Existing is the transaction that has the key.
+	// Existing is the transaction that has the name.
 	Problem *Problem
 
 	detail string

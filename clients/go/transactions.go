@@ -16,43 +16,42 @@ type Receipt struct {
 	Replayed bool `json:"replayed"`
 }
 
-// Pay makes a payment, or with Hold reserves one. It takes effect at most once, however often you call Pay with its key.
+// Pay makes a payment, or with Hold reserves one. It takes effect at most once, however often you call Pay with its name.
 // With Update, it freezes accounts, or sets their overdraft limits and metadata; it then needs no transfers.
 //
-// The key names the transaction for good, such as "order-4711". Derive it from the business event, or store it before
-// you call. It has 1 to 255 letters, digits and -_.:=, and begins with none of .:=. With several groups, form it
-// with [WithHome].
+// The name, such as "order-4711", identifies the transaction for good. Derive it from the business event, or store it
+// before you call. It has 1 to 255 letters, digits and -_.:=+/~, and begins with none of .:=.
 //
 // An error is [ErrRejected], [ErrConflict], [ErrRefused] or [ErrNotFinal]. Ending ctx does not cancel the payment.
-func (c *Client) Pay(ctx context.Context, key string, payment TransactionRequest) (*Receipt, error) {
-	return c.transact(ctx, key, path("/transactions"), payment)
+func (c *Client) Pay(ctx context.Context, name string, payment TransactionRequest) (*Receipt, error) {
+	return c.transact(ctx, name, path("/transactions"), payment)
 }
 
-// Capture posts the hold with the key of, in Full or by Amounts, and releases the rest. It has its own key, and fails
+// Capture posts the hold with the name of, in Full or by Amounts, and releases the rest. It has its own name, and fails
 // like [Client.Pay].
-func (c *Client) Capture(ctx context.Context, key, of string, capture AmountsRequest) (*Receipt, error) {
-	return c.transact(ctx, key, path("/transactions/%s/capture", of), capture)
+func (c *Client) Capture(ctx context.Context, name, of string, capture AmountsRequest) (*Receipt, error) {
+	return c.transact(ctx, name, path("/transactions/%s/capture", of), capture)
 }
 
-// Release releases the hold with the key of. It has its own key, and fails like [Client.Pay].
-func (c *Client) Release(ctx context.Context, key, of string, release TransactionRequest) (*Receipt, error) {
-	return c.transact(ctx, key, path("/transactions/%s/release", of), release)
+// Release releases the hold with the name of. It has its own name, and fails like [Client.Pay].
+func (c *Client) Release(ctx context.Context, name, of string, release TransactionRequest) (*Receipt, error) {
+	return c.transact(ctx, name, path("/transactions/%s/release", of), release)
 }
 
-// Reverse pays back the payment or capture with the key of, in Full or by Amounts. All reversals of a transfer
-// together never exceed it. It has its own key, and fails like [Client.Pay].
-func (c *Client) Reverse(ctx context.Context, key, of string, reversal AmountsRequest) (*Receipt, error) {
-	return c.transact(ctx, key, path("/transactions/%s/reverse", of), reversal)
+// Reverse pays back the payment or capture with the name of, in Full or by Amounts. All reversals of a transfer
+// together never exceed it. It has its own name, and fails like [Client.Pay].
+func (c *Client) Reverse(ctx context.Context, name, of string, reversal AmountsRequest) (*Receipt, error) {
+	return c.transact(ctx, name, path("/transactions/%s/reverse", of), reversal)
 }
 
-func (c *Client) transact(ctx context.Context, key string, to route, body any) (*Receipt, error) {
-	// A header would lose the spaces or quotes around a key, and so name another transaction.
-	if err := checkKey(key); err != nil {
+func (c *Client) transact(ctx context.Context, name string, to route, body any) (*Receipt, error) {
+	// A header would lose the spaces or quotes around a name, and so name another transaction.
+	if err := checkName(name); err != nil {
 		return nil, err
 	}
 	call, end := c.begin(ctx)
 	defer end()
-	receipt, header, err := send[Receipt](call, request{method: "POST", path: to, body: body, key: key, writes: true})
+	receipt, header, err := send[Receipt](call, request{method: "POST", path: to, body: body, name: name, writes: true})
 	if err != nil {
 		return nil, err
 	}
@@ -60,10 +59,10 @@ func (c *Client) transact(ctx context.Context, key string, to route, body any) (
 	return receipt, nil
 }
 
-// Cancel forces a final outcome after [ErrNotFinal]. If it succeeds, the key will never commit. It undoes nothing: if it
+// Cancel forces a final outcome after [ErrNotFinal]. If it succeeds, the name will never commit. It undoes nothing: if it
 // is too late, the error is [ErrAlreadyCommitted].
-func (c *Client) Cancel(ctx context.Context, key string) (*Cancellation, error) {
-	return fetch[Cancellation](ctx, c, request{method: "POST", path: path("/transactions/%s/cancel", key), writes: true})
+func (c *Client) Cancel(ctx context.Context, name string) (*Cancellation, error) {
+	return fetch[Cancellation](ctx, c, request{method: "POST", path: path("/transactions/%s/cancel", name), writes: true})
 }
 
 // BatchOutcome is the result of one transaction of a batch: what [Client.Pay] would have returned.
@@ -127,11 +126,11 @@ func outcomeOf(id string, result BatchResult, inDoubt bool) BatchOutcome {
 	return BatchOutcome{ID: id, Err: &Error{Kind: ErrNotFinal, Code: "no_response", detail: "the response has no result for " + id}}
 }
 
-// Transaction returns the record of a key, also if it was rejected, with the state of its hold and the amounts reversed.
+// Transaction returns the record of a name, also if it was rejected, with the state of its hold and the amounts reversed.
 //
 // Without a record, the error has the code "no_such_transaction". That is not final: only [Client.Cancel] is.
-func (c *Client) Transaction(ctx context.Context, key string) (*Transaction, error) {
-	return fetch[Transaction](ctx, c, request{method: "GET", path: path("/transactions/%s", key)})
+func (c *Client) Transaction(ctx context.Context, name string) (*Transaction, error) {
+	return fetch[Transaction](ctx, c, request{method: "GET", path: path("/transactions/%s", name)})
 }
 
 // TransactionFilter selects the transactions that match all its fields. Its zero value selects all committed ones.
@@ -140,9 +139,9 @@ type TransactionFilter struct {
 	Ledger string
 	// Account is on either side of a transfer, or created by the transaction. It needs Ledger.
 	Account string
-	// Outcome is "committed" (the default), "rejected", which includes cancelled keys, or "any".
+	// Outcome is "committed" (the default), "rejected", which includes cancelled names, or "any".
 	Outcome OutcomeFilter
-	// Text is a whole key, reference or value of metadata, in any case. A key also finds its captures, releases and
+	// Text is a whole name, reference or value of metadata, in any case. A name also finds its captures, releases and
 	// reversals.
 	Text string
 	// Reference selects exactly this reference.

@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -27,7 +28,7 @@ const (
 	longestResponse = 256 << 20
 )
 
-var validName = regexp.MustCompile(`^[\w~-]`)
+var validSegment = regexp.MustCompile(`^[\w+/~{(-]`)
 
 // route is a path after /v1, or the reason why there is none.
 type route struct {
@@ -39,10 +40,11 @@ type route struct {
 func path(format string, names ...string) route {
 	escaped := make([]any, len(names))
 	for index, name := range names {
-		if !validName.MatchString(name) {
+		if !validSegment.MatchString(name) {
 			return route{err: invalid("%q is not a name", name)}
 		}
-		escaped[index] = url.PathEscape(name)
+		// Some proxies take a plus sign for a space.
+		escaped[index] = strings.ReplaceAll(url.PathEscape(name), "+", "%2B")
 	}
 	return route{text: fmt.Sprintf(format, escaped...)}
 }
@@ -52,7 +54,7 @@ type request struct {
 	path   route
 	query  url.Values
 	body   any
-	key    string
+	name   string
 	// writes says whether the request can change anything.
 	writes bool
 	// polls says whether the node holds it until there is something new.
@@ -215,8 +217,8 @@ func (c *call) giveUp(r request, problem *Problem, err error) *Error {
 	default:
 		e.detail = "the call ended before it was its turn"
 	}
-	if r.key != "" {
-		e.detail = fmt.Sprintf("money may have moved: repeat the call with the key %s, or cancel it; %s", r.key, e.detail)
+	if r.name != "" {
+		e.detail = fmt.Sprintf("money may have moved: repeat the call with the name %s, or cancel it; %s", r.name, e.detail)
 	}
 	if c.ctx.Err() != nil {
 		e.causes = append(e.causes, c.ctx.Err())
@@ -287,12 +289,12 @@ func (c *call) exchange(r request, body []byte, result any) (answer, error) {
 	deadline, _ := ctx.Deadline()
 	wait := min(max(int(time.Until(deadline).Round(time.Second).Seconds())-1, 1), longest)
 	out.Header.Set("Authorization", "Bearer "+c.client.token())
-	out.Header.Set("Prefer", fmt.Sprintf("wait=%d, handling=strict", wait))
+	out.Header.Set("Prefer", fmt.Sprintf("wait=%d", wait))
 	if cluster := c.client.cluster.Load(); cluster != nil {
 		out.Header.Set("Drachma-Cluster", *cluster)
 	}
-	if r.key != "" {
-		out.Header.Set("Idempotency-Key", r.key)
+	if r.name != "" {
+		out.Header.Set("Idempotency-Key", r.name)
 	}
 	if body != nil {
 		out.Header.Set("Content-Type", "application/json")
@@ -337,7 +339,7 @@ func (c *call) read(r request, response *http.Response, result any) (*Problem, e
 	if err := json.Unmarshal(text, result); err != nil {
 		return nil, err
 	}
-	if paid, is := result.(*Receipt); is && (paid.ID != r.key || paid.Outcome != OutcomeCommitted) {
+	if paid, is := result.(*Receipt); is && (paid.ID != r.name || paid.Outcome != OutcomeCommitted) {
 		return nil, errors.New("an unexpected body")
 	}
 	return nil, nil

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import json
+import random
 import select
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -73,7 +76,7 @@ class Run:
 
     def define_ledger(self, number: int) -> None:
         self.ledger = f"CASE{number}"
-        assert self.cluster.request("PUT", f"/ledgers/{self.ledger}", {"number": number, "scale": 2})[0] in (200, 201)
+        assert self.cluster.request("PUT", f"/ledgers/{self.ledger}", {"scale": 2})[0] in (200, 201)
 
     def create_accounts(self) -> None:
         create = [*map(self.account, ACCOUNTS), self.account("bank") | {"rule": "none"}]
@@ -162,3 +165,35 @@ def test_case(case: Json, client: str, cluster: Cluster, drivers: Drivers) -> No
         for caller in drivers if step.get("by") == "all" else [client]:
             run.step(step, caller)
     assert run.balances() == case["balances"]
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_generated_names(client: str, cluster: Cluster, drivers: Drivers) -> None:
+    if client not in drivers:
+        pytest.skip(f"the tools for {client} are missing")
+    run = Run(cluster, drivers, client, f"{client}-generated:")
+    run.create_accounts()
+    source = random.Random(client)
+    generators = [
+        # These bytes begin with `+/`, `//` and `-_`.
+        lambda: base64.b64encode(b"\xfb\xff" + source.randbytes(14)).decode(),
+        lambda: base64.b64encode(b"\xff\xff" + source.randbytes(30)).decode(),
+        lambda: base64.urlsafe_b64encode(b"\xfb\xff" + source.randbytes(14)).decode(),
+        lambda: f"{{{uuid.UUID(bytes=source.randbytes(16))}}}",
+        lambda: f"({uuid.UUID(bytes=source.randbytes(16))})",
+        lambda: uuid.UUID(bytes=source.randbytes(16)).urn,
+        lambda: source.randbytes(64).hex(),
+    ]
+    for generate in generators:
+        hold, capture, refund, unused = (generate() for _ in range(4))
+        for call, name, of, body, outcome in [
+            ("pay", hold, hold, {"transfers": run.legs(["alice bob 3.00"]), "hold": {"seconds": 600}}, "committed"),
+            ("capture", capture, hold, {"full": True}, "committed"),
+            ("reverse", refund, capture, {"amounts": ["2.00"]}, "committed"),
+            ("get", refund, refund, {}, "committed"),
+            ("cancel", hold, hold, {}, "already_committed"),
+            ("cancel", unused, unused, {}, "rejected"),
+        ]:
+            request = {"call": call, "ledger": "EUR", "key": name, "of": of, "body": body, "query": {}, "lines": None}
+            assert run.ask(client, "owner", request)["outcome"] == outcome
+    assert run.balances() == ["93.00", "7.00", "0.00"]

@@ -20,7 +20,7 @@ def main(endpoints: str) -> None:
     """A day in the life of a customer and a shop."""
     with drachma.Client(endpoints, os.environ["DRACHMA_TOKEN"]) as client:
         books = client.books
-        books.define("EUR", number=978, scale=2)
+        books.define("EUR", scale=2)
         books.create("EUR", BANK, rule="none")
         for name in (ALICE, SHOP, FEES):
             books.create("EUR", name)

@@ -19,7 +19,7 @@ from drachma.books import BlockingBooks, Books, Hold, Leg, Payment, PaymentRejec
 from drachma.changes import AsyncChangeStream, ChangeStream
 from drachma.events import AsyncEventStream, EventStream
 
-HOMES = json.loads((ROOT / "clients/tests/homes.json").read_text())
+HOMES = json.loads((ROOT / "clients/tests/names.json").read_text())
 
 
 def paying(amount: Any) -> Callable[[Any], object]:
@@ -94,7 +94,7 @@ def test_a_closing_gets_all_its_time_and_a_later_one_settles_it_after_a_lost_res
     fake.give({"fault": "cut"}, {"status": 409, "body": {"code": "already_closed", "outcome": "refused"}})
     with drachma.Client(fake.urls, "t") as client, pytest.raises(Refused, match="already_closed"):
         client.books.close_period("EUR", datetime(2026, 1, 1, tzinfo=timezone.utc), timeout=3600)
-    assert [it.headers["Prefer"] for it in fake.seen] == ["wait=900, handling=strict"] * 2
+    assert [it.headers["Prefer"] for it in fake.seen] == ["wait=900"] * 2
 
 
 def test_a_misspelt_argument_is_not_ignored(fake: Fake) -> None:

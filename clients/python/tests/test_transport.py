@@ -95,7 +95,7 @@ async def test_later_calls_keep_the_endpoint_and_the_connection_that_worked(fake
         await it.pay()
         await it.pay()
     first, second, third = fake.seen
-    assert first.headers["Prefer"] == "wait=5, handling=strict"
+    assert first.headers["Prefer"] == "wait=5"
     assert (third.path, third.port) == ("/b/v1/transactions", second.port)
     with pytest.raises(Refused, match="client_closed"):
         await it.pay()
@@ -113,7 +113,7 @@ async def test_a_group_that_is_down_does_not_turn_new_calls_away_from_a_node(fak
         with pytest.raises(drachma.Unavailable):
             await it.pay("down")
         await it.pay(timeout=1.5)
-    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1, handling=strict")] * 2
+    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1")] * 2
 
 
 async def test_waiting_calls_share_one_back_off_and_few_connections(fake: Fake, connect: Connect) -> None:
@@ -155,7 +155,7 @@ async def test_a_report_passes_a_node_that_hangs_and_gets_all_its_time_in_one_at
         asyncio.get_running_loop().call_later(0.6, done.set)
         assert await report == Report((), {}, True)
     asked = [(seen.path, seen.headers["Prefer"]) for seen in fake.seen if not seen.body]
-    assert asked == [("/b/v1/ledgers/EUR/report", "wait=900, handling=strict")]
+    assert asked == [("/b/v1/ledgers/EUR/report", "wait=900")]
 
 
 def test_a_report_that_has_failed_or_has_taken_most_of_its_time_is_not_begun_again(fake: Fake) -> None:

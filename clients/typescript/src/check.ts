@@ -7,7 +7,7 @@ function refuse(rule: string, code = "invalid_request"): never {
   throw new RefusedError(`${code}: ${rule}`, code);
 }
 
-/** Refuses the forms that mean everything to a node of version 0.2.0, which has no strict tokens, or nothing to any. */
+/** Refuses a request in which a missing value or a word stands where an amount or a term belongs. */
 export function checkForms({ transfers, hold, update }: api.TransactionRequest): void {
   // JSON leaves out a pair whose value is `undefined`, so data that the caller means to delete would stay.
   if (Array.isArray(update)) for (const it of update) pairs("metadata", it?.metadata ?? {});

@@ -3,7 +3,7 @@
 import { type ChangeStream, type ChangesOptions, type EventStream, type EventsOptions, Stream } from "./changes.js";
 import { checkForms, pairs, unchanged, withAmounts } from "./check.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
-import { checkKey } from "./keys.js";
+import { checkName } from "./names.js";
 import { List } from "./list.js";
 import { Call, type CallOptions, type Options, type Request, Transport } from "./transport.js";
 import type * as api from "./types.js";
@@ -17,7 +17,7 @@ export interface Receipt extends api.Transaction {
 
 /** Names the transaction that a capture, release or reversal applies to. */
 export interface Of {
-  /** The key of the earlier transaction. */
+  /** The name of the earlier transaction. */
   of: string;
 }
 
@@ -64,9 +64,9 @@ export interface TransactionsOptions extends ListOptions, Period {
   ledger?: string | number;
   /** An account on either side of a transfer, or one that the transaction creates. Needs `ledger`. */
   account?: string;
-  /** `rejected` includes cancelled keys. Default: `committed`. */
+  /** `rejected` includes cancelled names. Default: `committed`. */
   outcome?: api.OutcomeFilter;
-  /** A whole key, reference or value of metadata, in any case. A key also finds its captures, releases and reversals. */
+  /** A whole name, reference or value of metadata, in any case. A name also finds its captures, releases and reversals. */
   text?: string;
   /** Exactly this reference. */
   reference?: string;
@@ -122,44 +122,47 @@ export class Drachma {
   }
 
   /**
-   * Makes a payment, or with `hold` reserves one. It takes effect at most once, however often you call this with its key.
+   * Makes a payment, or with `hold` reserves one. It takes effect at most once, however often you call this with its name.
    * With `update`, it freezes accounts, or sets their overdraft limits and metadata; it then needs no transfers.
    *
-   * @param key Names the transaction for good, such as `order-4711`. Derive it from the business event, or store it
-   * before you call. It has 1 to 255 letters, digits and `-_.:=`, and begins with none of `.:=`. With several groups,
-   * form it with `withHome`.
-   * @throws `RejectedError` if it will never commit; `ConflictError` if the key belongs to another request;
+   * @param name Identifies the transaction for good, such as `order-4711`. Derive it from the business event, or store it
+   * before you call. It has 1 to 255 letters, digits and `-_.:=+/~`, and begins with none of `.:=`.
+   * @throws `RejectedError` if it will never commit; `ConflictError` if the name belongs to another request;
    * `RefusedError` if the request is invalid or not allowed; `NotFinalError` if the outcome is not known.
    */
-  async pay(key: string, request: api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(key, "/transactions", request, options);
+  async pay(name: string, request: api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(name, "/transactions", request, options);
   }
 
-  /** Posts a hold, in `full` or by `amounts`, and releases the rest. `key` is the capture's own. Throws like `pay`. */
-  async capture(key: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(key, path`/transactions/${of}/capture`, withAmounts(request), options);
+  /** Posts a hold, in `full` or by `amounts`, and releases the rest. `name` is the capture's own. Throws like `pay`. */
+  async capture(name: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(name, path`/transactions/${of}/capture`, withAmounts(request), options);
   }
 
-  /** Releases a hold. `key` is the release's own. Throws like `pay`. */
-  async release(key: string, { of, ...request }: Of & api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(key, path`/transactions/${of}/release`, request, options);
+  /** Releases a hold. `name` is the release's own. Throws like `pay`. */
+  async release(
+    name: string,
+    { of, ...request }: Of & api.TransactionRequest,
+    options?: CallOptions,
+  ): Promise<Receipt> {
+    return this.#transact(name, path`/transactions/${of}/release`, request, options);
   }
 
   /**
    * Pays back a payment or a capture, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
-   * `key` is the reversal's own. Throws like `pay`.
+   * `name` is the reversal's own. Throws like `pay`.
    */
-  async reverse(key: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(key, path`/transactions/${of}/reverse`, withAmounts(request), options);
+  async reverse(name: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(name, path`/transactions/${of}/reverse`, withAmounts(request), options);
   }
 
   /**
-   * Forces a final outcome after a `NotFinalError`. If it returns, the key will never commit. It undoes nothing.
+   * Forces a final outcome after a `NotFinalError`. If it returns, the name will never commit. It undoes nothing.
    *
    * @throws `AlreadyCommittedError` if it is too late.
    */
-  async cancel(key: string, options?: CallOptions): Promise<api.Cancellation> {
-    return this.#send({ method: "POST", path: path`/transactions/${key}/cancel`, writes: true }, options);
+  async cancel(name: string, options?: CallOptions): Promise<api.Cancellation> {
+    return this.#send({ method: "POST", path: path`/transactions/${name}/cancel`, writes: true }, options);
   }
 
   /**
@@ -193,12 +196,12 @@ export class Drachma {
   }
 
   /**
-   * The record of a key, also if it was rejected, with the state of its hold and the amounts reversed.
+   * The record of a name, also if it was rejected, with the state of its hold and the amounts reversed.
    *
    * @throws `RefusedError` with the code `no_such_transaction` if it has none. That is not final: only `cancel` is.
    */
-  async transaction(key: string, options?: CallOptions): Promise<api.Transaction> {
-    return this.#get(path`/transactions/${key}`, {}, options);
+  async transaction(name: string, options?: CallOptions): Promise<api.Transaction> {
+    return this.#get(path`/transactions/${name}`, {}, options);
   }
 
   /** Named transactions, newest first. A `page()` that is not the last says in `searched_to` how far it got. */
@@ -389,12 +392,12 @@ export class Drachma {
     return this.#get("/health", {}, options);
   }
 
-  async #transact(key: string, path: string, body: api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
-    // A header would lose the spaces or quotes around a key, and so name another transaction.
-    checkKey(key);
+  async #transact(name: string, path: string, body: api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
+    // A header would lose the spaces or quotes around a name, and so name another transaction.
+    checkName(name);
     checkForms(body);
     const call = new Call(this.#transport, options);
-    const answer = await call.send<Receipt>({ method: "POST", path, body, key, writes: true });
+    const answer = await call.send<Receipt>({ method: "POST", path, body, name, writes: true });
     return { ...answer.body, replayed: answer.headers.get("Idempotent-Replayed") === "true" };
   }
 
@@ -430,7 +433,7 @@ function outcomeOf(id: string, result: api.BatchResult | undefined, inDoubt: boo
 /** Builds a path in which no name can address anything else, as `a?b` or `..` would (hazard H25). */
 function path(parts: TemplateStringsArray, ...names: string[]): string {
   const escape = (name: string) => {
-    if (typeof name === "string" && /^[\w~-][ -~]*$/.test(name)) return encodeURIComponent(name);
+    if (typeof name === "string" && /^[\w+/~{(-][ -~]*$/.test(name)) return encodeURIComponent(name);
     throw new RefusedError(`invalid_request: ${JSON.stringify(name)} is not a name`, "invalid_request");
   };
   return String.raw(parts, ...names.map(escape));

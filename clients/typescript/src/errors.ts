@@ -18,30 +18,30 @@ export abstract class DrachmaError extends Error {
   }
 }
 
-/** Final: no money moved, and none ever will under this key. Another attempt needs a new key. */
+/** Final: no money moved, and none ever will under this name. Another attempt needs a new name. */
 export class RejectedError extends DrachmaError {
   override readonly name = "RejectedError";
   readonly outcome = "rejected";
 }
 
-/** The key belongs to another request, which may have moved money. Find out why before you take a new key. */
+/** The name belongs to another request, which may have moved money. Find out why before you take a new name. */
 export class ConflictError extends DrachmaError {
   override readonly name = "ConflictError";
   readonly outcome = "conflict";
-  /** The transaction that has the key, if the user may see it. */
+  /** The transaction that has the name, if the user may see it. */
   readonly existing: Transaction | undefined = this.problem?.existing;
 }
 
 /**
  * The request is invalid or not allowed, or names something that does not exist. This call had no effect and left the
- * key free, but an earlier call with the same key may have committed.
+ * name free, but an earlier call with the same name may have committed.
  */
 export class RefusedError extends DrachmaError {
   override readonly name = "RefusedError";
   readonly outcome = "refused";
 }
 
-/** From `cancel`: the key has committed, and nothing was undone. To undo it, `release` or `reverse` it. */
+/** From `cancel`: the name has committed, and nothing was undone. To undo it, `release` or `reverse` it. */
 export class AlreadyCommittedError extends DrachmaError {
   override readonly name = "AlreadyCommittedError";
   readonly outcome = "refused";
@@ -59,7 +59,7 @@ export class CursorDivergedError extends DrachmaError {
   readonly outcome = "refused";
 }
 
-/** There is no final answer: money may have moved, or may still move. Repeat the call with the same key, or `cancel` it. */
+/** There is no final answer: money may have moved, or may still move. Repeat the call with the same name, or `cancel` it. */
 export class NotFinalError extends DrachmaError {
   override readonly name = "NotFinalError";
   readonly outcome = "unknown";

@@ -12,7 +12,7 @@ export {
   RefusedError,
   RejectedError,
 } from "./errors.js";
-export { withHome } from "./keys.js";
+export { withHome } from "./names.js";
 export type { List } from "./list.js";
 export type { CallOptions, Options } from "./transport.js";
 export type * from "./types.js";

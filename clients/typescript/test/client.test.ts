@@ -105,10 +105,7 @@ test("later calls begin at the endpoint that worked", async (t) => {
   const { drachma, seen } = await fake(t, named("cut", "committed"), { attemptTimeoutMs: undefined });
   await drachma.pay("k", payment);
   await drachma.pay("k", payment);
-  assert.deepEqual(
-    [seen.at(-1)?.request.url, seen[0]?.request.headers.prefer],
-    ["/b/v1/transactions", "wait=5, handling=strict"],
-  );
+  assert.deepEqual([seen.at(-1)?.request.url, seen[0]?.request.headers.prefer], ["/b/v1/transactions", "wait=5"]);
   assert.equal(seen.length, 3);
 });
 
@@ -142,7 +139,7 @@ test("a group that is down occupies slots briefly, and turns no call away from i
   }
   // The retry shows that the other node can do better. A node that has not even waited is at fault itself.
   assert.deepEqual(
-    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1, handling=strict"}`),
+    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1"}`),
     ["a true", "a true", "b false", "b true", "a true"],
   );
 });
@@ -167,8 +164,8 @@ test("H25: no name addresses anything else", async (t) => {
   );
 });
 
-test("a key can say its home", async (t) => {
-  const { formed, malformed } = JSON.parse(readFileSync("../tests/homes.json", "utf8"));
+test("a name can say its home", async (t) => {
+  const { formed, malformed } = JSON.parse(readFileSync("../tests/names.json", "utf8"));
   for (const { name, ledger, account, result } of formed) {
     if (result === null) assert.throws(() => withHome(name, ledger, account), RefusedError);
     else assert.equal(withHome(name, ledger, account), result);
@@ -177,7 +174,7 @@ test("a key can say its home", async (t) => {
   assert.throws(() => withHome("k", 978, undefined as never), RefusedError);
 
   const { drachma, seen } = await fake(t, [{ body: { id: "refund@978:b", outcome: "committed" } }]);
-  for (const key of malformed) await assert.rejects(drachma.pay(key, payment), /@978:alice/);
+  for (const key of malformed) await assert.rejects(drachma.pay(key, payment), /a name has 1 to 255/);
   await drachma.reverse("refund@978:b", { of: "order@~42", full: true });
   assert.deepEqual(
     seen.map(({ request }) => [request.url, request.headers["idempotency-key"]]),
@@ -209,7 +206,6 @@ test("nothing missing means everything, and no value arrives as another", async 
   }
   assert.equal(seen.length, 0);
   await drachma.pay("k", { transfers: [{ ...leg, sweep: true }], hold: { expires: false }, reference: "\u{1f600}" });
-  assert.match(String(seen[0]?.request.headers.prefer), /handling=strict/);
 });
 
 test("a batch repeats only what has no final answer", async (t) => {
@@ -289,10 +285,7 @@ test("a report passes a node that hangs, and gets all of its time in one attempt
   const drachma = new Drachma({ endpoints, token: "t", attemptTimeoutMs: 200, concurrency: 1 });
   assert.equal(await drachma.reportCsv("EUR", { balances: false, timeoutMs: 3_600_000 }), "label\r\n");
   const { url: path, headers } = seen[0]!.request;
-  assert.deepEqual(
-    [path, headers.prefer],
-    ["/b/v1/ledgers/EUR/report?balances=false&format=csv", "wait=900, handling=strict"],
-  );
+  assert.deepEqual([path, headers.prefer], ["/b/v1/ledgers/EUR/report?balances=false&format=csv", "wait=900"]);
 
   const abort = new AbortController();
   const endless = assert.rejects(drachma.report("EUR", { timeoutMs: 3_600_000, signal: abort.signal }), NotFinalError);
@@ -315,7 +308,7 @@ test("a closing gets all of its time, and after a lost response only a later clo
   const close = () => drachma.closePeriod("EUR", { before: "2026-01-01T00:00:00Z" }, { timeoutMs: 3_600_000 });
   await assert.rejects(close, { name: "NotFinalError", code: "denied" });
   await assert.rejects(close, { name: "RefusedError", code: "already_closed" });
-  assert.equal(seen[0]?.request.headers.prefer, "wait=900, handling=strict");
+  assert.equal(seen[0]?.request.headers.prefer, "wait=900");
 });
 
 test("every request of the OpenAPI document has a method", async (t) => {
@@ -327,7 +320,7 @@ test("every request of the OpenAPI document has a method", async (t) => {
     ...[d.capture, d.reverse].map((method) => method.call(d, "x", { of: "x", full: true })),
     d.release("x", { of: "x" }),
     ...[d.pay("x", {}), d.cancel("x"), d.transaction("x"), d.batch([{ id: "x" }]), d.read({}), d.whoami(), d.cluster()],
-    ...[d.defineLedger("x", { number: 1, scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
+    ...[d.defineLedger("x", { scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
     ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x"), d.updates("x", "x").page()],
     ...[d.closePeriod("x", { before: "" }), d.closing("x")],
   ]);

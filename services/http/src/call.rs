@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use drachma_client::Grant;
-use drachma_client::books::{Books, Refusal, TxnName};
+use drachma_client::books::{Books, TxnName};
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -163,33 +163,14 @@ impl Call {
         preferred_seconds(&self.headers).is_some_and(|seconds| seconds > 0)
     }
 
-    pub(crate) fn has_strict_token(&self) -> bool {
-        self.session.is_strict()
-    }
-
-    /// Whether the token is strict, or the request asks to be treated so (RFC 7240, section 4.4).
-    pub(crate) fn is_strict(&self) -> bool {
-        self.has_strict_token() || preferences(&self.headers, "handling").any(|value| value == "strict")
-    }
-
-    /// Returns the refusal of an old form if the caller is strict, and otherwise logs the caller.
-    pub(crate) fn judge(&self, old_form: Option<Refusal>) -> Option<Refusal> {
-        let refusal = old_form?;
-        if self.is_strict() {
-            return Some(refusal);
-        }
-        self.session.log_old_form(self.grant.as_ref(), &refusal.detail);
-        None
-    }
-
     /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
-    pub(crate) fn key(&self) -> Result<TxnName, Problem> {
+    pub(crate) fn name(&self) -> Result<TxnName, Problem> {
         let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
         let mut values = self.headers.get_all(IDEMPOTENCY_KEY).into_iter();
         let missing = || kinds::IDEMPOTENCY_KEY_REQUIRED.problem().in_parameter("Idempotency-Key");
         let text = String::from_utf8_lossy(values.next().ok_or_else(missing)?.as_bytes());
         if values.next().is_some() {
-            return Err(invalid("the request has several keys".to_owned()));
+            return Err(invalid("the request has several names".to_owned()));
         }
         let name = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(&text);
         name.parse::<TxnName>().map_err(|error| invalid(error.to_string()))
@@ -207,17 +188,6 @@ impl Call {
     /// The same as `body`, but a missing body counts as `{}`.
     pub(crate) fn optional_body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         if self.body.is_empty() { strict::body(b"{}") } else { self.body() }
-    }
-
-    /// The same where `{}` means all the money to a lenient caller, whose body must be there if it is declared:
-    /// `curl --json "$UNSET"` sends none.
-    pub(crate) fn body_if_declared<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        if self.body.is_empty() && self.headers.contains_key(CONTENT_TYPE) && !self.is_strict() {
-            return Err(
-                kinds::MALFORMED_JSON.because("the request has a Content-Type, but no body; send `amounts`, or `full`")
-            );
-        }
-        self.optional_body()
     }
 
     /// Whether `Accept` names CSV, and not JSON.
@@ -359,18 +329,13 @@ async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
     Ok(pairs)
 }
 
-/// The values of a preference in `Prefer`. RFC 7240 has a server ignore those that it does not understand.
-fn preferences<'a>(headers: &'a HeaderMap, wanted: &'a str) -> impl Iterator<Item = &'a str> {
-    let values = headers.get_all(PREFER).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split([',', ';'])).filter_map(move |preference| {
-        let (name, value) = preference.split_once('=')?;
-        name.trim().eq_ignore_ascii_case(wanted).then(|| value.trim().trim_matches('"'))
-    })
-}
-
-/// The time in `Prefer: wait=SECONDS`.
+/// The time in `Prefer: wait=SECONDS`. Other preferences are ignored, as RFC 7240 requires.
 fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
-    preferences(headers, "wait").find_map(|value| value.parse().ok())
+    let values = headers.get_all(PREFER).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split([',', ';'])).find_map(|preference| {
+        let (_, seconds) = preference.split_once('=').filter(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
+        seconds.trim().trim_matches('"').parse().ok()
+    })
 }
 
 fn wait(headers: &HeaderMap) -> Duration {

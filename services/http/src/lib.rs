@@ -19,7 +19,7 @@ mod call;
 mod cluster;
 mod console;
 mod guard;
-mod json;
+pub mod json;
 #[cfg(test)]
 mod openapi;
 mod problem;
@@ -41,10 +41,13 @@ use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
+pub use crate::cluster::in_doubt::list as list_in_doubt;
+pub use crate::cluster::report::{InDoubtList, InDoubtTransaction};
 use crate::guard::Guard;
 pub use crate::json::changes::ChangeTransaction;
 pub use crate::json::events::Event;
-pub use crate::json::reports::chart_of_json;
+pub use crate::problem::Problem;
+pub use crate::strict::body as parse_body;
 use crate::users::Users;
 
 /// The configuration of a front.

@@ -17,7 +17,10 @@ use serde_path_to_error::{Path, Segment};
 use crate::problem::{Problem, kinds};
 
 /// Parses a JSON body.
-pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+///
+/// # Errors
+/// Where it is wrong, and how.
+pub fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let bytes = unmarked(bytes);
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let error = match T::deserialize(Strict(&mut json)).and_then(|value| json.end().map(|()| value)) {

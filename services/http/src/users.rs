@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -36,7 +36,6 @@ pub(crate) struct Session {
     /// A token's trial balances wait for each other here. Those of different users take turns in the groups.
     pub(crate) trial_balance: Arc<Semaphore>,
     idle_checks: AtomicU32,
-    has_used_old_form: AtomicBool,
 }
 
 impl Session {
@@ -49,20 +48,7 @@ impl Session {
             tail: Tail::new(),
             trial_balance: Arc::new(Semaphore::new(1)),
             idle_checks: AtomicU32::new(0),
-            has_used_old_form: AtomicBool::new(false),
         })
-    }
-
-    pub(crate) fn is_strict(&self) -> bool {
-        self.options.token.as_ref().is_some_and(Token::is_strict)
-    }
-
-    /// Names a lenient token in the log, once for each session, so that operators know which programs are not ready for a strict one.
-    pub(crate) fn log_old_form(&self, grant: Option<&Grant>, advice: &str) {
-        if let Some(token) = self.options.token.as_ref().filter(|_| !self.has_used_old_form.swap(true, Relaxed)) {
-            let (user, token) = (grant.and_then(Grant::user).map(ToString::to_string), token.digest().id());
-            tracing::warn!(user, token, advice, "a lenient token uses a form that strict tokens refuse");
-        }
     }
 
     /// Connects at the first call. That needs one node, and no quorum (hazard H17).
@@ -175,6 +161,8 @@ async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicBool;
+
     use axum::http::HeaderValue;
 
     use super::*;

@@ -11,6 +11,7 @@ mod erasure;
 mod events;
 mod failures;
 mod lists;
+mod names;
 mod payments;
 mod periods;
 mod reports;

@@ -142,11 +142,6 @@ impl<'a> Comparison<'a> {
                 "enum" => !sent.is_null() && is_subset(&old["enum"], &new["enum"]),
                 "maximum" | "maxLength" | "maxItems" => bounds.is_some_and(|(sent, allowed)| sent <= allowed),
                 "minimum" | "minLength" | "minItems" => bounds.is_some_and(|(sent, allowed)| sent >= allowed),
-                // Since 0.3.0, a name may begin with a sign. A response only has one if a request had it.
-                "pattern" => {
-                    let widened = old[keyword].as_str().map(|it| it.replace("[A-Za-z0-9][", "[A-Za-z0-9_-]["));
-                    sent == allowed || widened.is_some_and(|it| new[keyword] == it)
-                }
                 // Such as formats: any change counts, because its effect cannot be judged here.
                 _ => sent == allowed,
             };
@@ -181,11 +176,31 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
     comparison.breaks
 }
 
+/// The document of an earlier release, with the changes that were made on purpose since.
+fn with_intended_changes(old: &Value) -> Value {
+    const UUID: &str = "[{][0-9A-Fa-f-]{36}[}]|[(][0-9A-Fa-f-]{36}[)]";
+    let text = old
+        .to_string()
+        // More names are valid. A response only has one of them if a request had it.
+        .replace("[A-Za-z0-9][", "[A-Za-z0-9_-][")
+        .replace(
+            "[A-Za-z0-9_-][A-Za-z0-9_.:=-]*(@",
+            &format!("([A-Za-z0-9_+/~-]|{UUID})([A-Za-z0-9_.:=+/~-]|{UUID})*(@"),
+        )
+        // Only lenient tokens could send the amount `all`, and `strict` told them from the others.
+        .replace(r"^(all|[0-9]+(\\.[0-9]+)?)$", r"^[0-9]+(\\.[0-9]+)?$");
+    let mut document: Value = serde_json::from_str(&text).unwrap();
+    let whoami = &mut document["components"]["schemas"]["Whoami"];
+    whoami["properties"].as_object_mut().unwrap().remove("strict");
+    whoami["required"].as_array_mut().unwrap().retain(|name| name != "strict");
+    document
+}
+
 #[test]
 fn the_api_of_every_release_is_still_served() {
     Release::each(|release| {
         let [old, new] = release.then_and_now(OPENAPI);
-        let breaks = breaks(&old, &new);
+        let breaks = breaks(&with_intended_changes(&old), &new);
         assert!(breaks.is_empty(), "incompatible changes in {OPENAPI}:\n{}", breaks.join("\n"));
     });
 }

@@ -347,7 +347,7 @@ class LedgerPage(TypedDict):
 
 
 class LedgerRequest(TypedDict):
-    number: int
+    number: NotRequired[int]
     scale: int
 
 
@@ -568,7 +568,6 @@ class Whoami(TypedDict):
     names: NotRequired[list[str]]
     read_only: bool
     roles: list[str]
-    strict: bool
     user: NotRequired[str]
 
 

@@ -4,7 +4,7 @@ use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderValue, StatusCode};
 use drachma_client::books::{AccountType, Entry, Figures, ReportLine};
 use drachma_formats::date;
-use drachma_formats::escape::{defuse, escape};
+use drachma_formats::escape::{csv_quoted, defuse, escape};
 
 use crate::call::{Answer, Call};
 
@@ -39,16 +39,16 @@ pub(super) fn respond(call: Call, disposition: &'static str, text: String) -> An
     Ok(response)
 }
 
-/// A name as a cell. It has no separators, but a spreadsheet would evaluate a leading `-`.
+/// A name as a cell. It has no separators, but a spreadsheet would evaluate a leading `-` or `+`.
 fn name(name: &impl ToString) -> String {
     let name = name.to_string();
-    if name.starts_with('-') { cell(&name) } else { name }
+    if name.starts_with(['-', '+']) { cell(&name) } else { name }
 }
 
 /// Free text as a cell that no spreadsheet evaluates (hazard H15).
 fn cell(text: &str) -> String {
     let text = escape(text, |it| it.is_control() && !matches!(it, '\t' | '\r' | '\n'));
-    format!("\"{}\"", defuse(&text).replace('"', "\"\""))
+    csv_quoted(&defuse(&text))
 }
 
 #[cfg(test)]
@@ -72,5 +72,6 @@ mod tests {
             assert_eq!(cell(text), written);
         }
         assert_eq!(["-A1", "_a", "~7"].map(|text| name(&text)), ["\"'-A1\"", "_a", "~7"]);
+        assert_eq!(name(&"+A1/B2"), "\"'+A1/B2\"");
     }
 }

@@ -34,8 +34,12 @@ pub(crate) struct Named {
 ))]
 pub(crate) async fn define_ledger(With(call, Named { ledger }): With<Named>) -> Answer {
     let LedgerRequest { number, scale } = call.body()?;
-    let definition = LedgerDefinition { name: ledger.0, number, scale };
-    let ledger = call.books().await?.define(&definition, Some(call.time_left())).await?;
+    let books = call.books().await?;
+    let deadline = Some(call.time_left());
+    let ledger = match number {
+        Some(number) => books.define(&LedgerDefinition { name: ledger.0, number, scale }, deadline).await?,
+        None => books.define_ledger(&ledger.0, scale, deadline).await?,
+    };
     call.json(made(ledger.is_new), &Ledger::from(ledger.value))
 }
 

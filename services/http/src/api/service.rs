@@ -57,7 +57,7 @@ pub(crate) async fn get_cluster(With(call, Recent { activity }): With<Recent>) -
 ))]
 pub(crate) async fn whoami(With(call, Nothing {}): With<Nothing>) -> Answer {
     let (cluster, is_read_only) = (call.shared.cluster.clone(), call.shared.users.is_read_only());
-    let whoami = Whoami::new(&call.grant().await?, cluster, is_read_only, call.has_strict_token());
+    let whoami = Whoami::new(&call.grant().await?, cluster, is_read_only);
     call.ok(&whoami)
 }
 

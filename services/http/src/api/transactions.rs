@@ -1,20 +1,18 @@
 //! Payments, holds, captures, releases, reversals, cancels and batches.
 
-use std::borrow::Cow;
-
 use axum::http::header::LOCATION;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use drachma_client::books::{self, Action, Amounts, Books, Error, Payment, Receipt, Refusal, TxnName};
-use futures_util::future::{join, join_all};
+use drachma_client::books::{Action, Amounts, Error, Payment, Receipt, TxnName};
 use serde::Deserialize;
 
+use super::TRANSACTIONS;
 use crate::call::{Answer, Call, Nothing, With, to_json};
 use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
-use crate::json::responses::{BatchResponse, Cancellation, Outcome, Transaction};
+use crate::json::responses::{BatchResponse, Cancellation, Transaction};
 use crate::json::text::TransactionId;
-use crate::problem::{PROBLEM_JSON, Problem, kinds};
+use crate::problem::{PROBLEM_JSON, Problem};
 
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
@@ -27,14 +25,14 @@ pub(crate) struct Named {
 
 /// Pay, or reserve money
 ///
-/// Executes a transaction exactly once under its `Idempotency-Key`. A repeat gets the same status and body. Only 201 and 402
-/// end a payment: after a 429, a 5xx or no response, repeat the request with the same key, or cancel it.
+/// Executes a transaction exactly once under its name, the `Idempotency-Key`. A repeat gets the same status and body.
+/// Only 201 and 402 end a payment: after a 429, a 5xx or no response, repeat it under the same name, or cancel it.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/transactions", tag = "payments", request_body = TransactionRequest,
     responses((status = 201, description = "It has committed.", body = Transaction)),
 ))]
 pub(crate) async fn pay(With(call, Nothing {}): With<Nothing>) -> Answer {
-    execute(call, |call| parsed(call.body()?, Action::Pay)).await
+    execute(call, |call| call.body::<TransactionRequest>()?.payment(Action::Pay)).await
 }
 
 /// Capture a hold
@@ -58,7 +56,7 @@ pub(crate) async fn capture(With(call, Named { id }): With<Named>) -> Answer {
     responses((status = 201, description = "The release has committed.", body = Transaction)),
 ))]
 pub(crate) async fn release(With(call, Named { id }): With<Named>) -> Answer {
-    execute(call, |call| parsed(call.optional_body()?, Action::Release { of: id.0 })).await
+    execute(call, |call| call.optional_body::<TransactionRequest>()?.payment(Action::Release { of: id.0 })).await
 }
 
 /// Refund a payment or a capture
@@ -72,43 +70,39 @@ pub(crate) async fn reverse(With(call, Named { id }): With<Named>) -> Answer {
     execute(call, |call| with_amounts(call, |amounts| Action::Reverse { of: id.0, amounts })).await
 }
 
-/// A request, and what a strict caller gets for it if it has an old form.
-type Parsed = Result<(Option<Refusal>, Payment), Problem>;
-
-fn parsed(request: TransactionRequest, action: Action) -> Parsed {
-    Ok((request.old_form(), request.payment(action)?))
+fn with_amounts(call: &Call, action: impl FnOnce(Amounts) -> Action) -> Result<Payment, Problem> {
+    // A missing body gets the same advice as one without amounts.
+    let mut request: AmountsRequest = call.optional_body()?;
+    let amounts = request.take_amounts()?;
+    request.payment(action(amounts))
 }
 
-fn with_amounts(call: &Call, action: impl FnOnce(Amounts) -> Action) -> Parsed {
-    let mut request: AmountsRequest = call.body_if_declared()?;
-    let (amounts, old_form) = request.take_amounts()?;
-    Ok((old_form.or_else(|| request.old_form()), request.payment(action(amounts))?))
-}
-
-/// The caller's books, which check effective dates if it is strict.
-async fn books_of(call: &Call) -> Result<Cow<'_, Books>, Problem> {
-    let books = call.books().await?;
-    Ok(if call.is_strict() { Cow::Borrowed(books) } else { Cow::Owned(books.lenient()) })
-}
-
-async fn execute(call: Call, parse: impl FnOnce(&Call) -> Parsed) -> Answer {
-    let name = call.key()?;
-    let about = |problem: Problem| problem.about(&name);
-    let (old_form, payment) = parse(&call).map_err(about)?;
-    let result = {
-        let (books, deadline) = (books_of(&call).await.map_err(about)?, Some(call.time_left()));
-        match call.judge(old_form) {
-            None => books.pay(&name, &payment, deadline).await,
-            // A retry must get its outcome, also if the token was replaced by a strict one meanwhile.
-            Some(refusal) => Box::pin(books.replay(&name, &payment, refusal, deadline)).await,
+/// The path of a transaction. A path may contain `+`, but some proxies and libraries take it for a space.
+fn location(name: &TxnName) -> HeaderValue {
+    let mut path = String::with_capacity(TRANSACTIONS.len() + 1 + name.as_str().len());
+    path.extend([TRANSACTIONS, "/"]);
+    for character in name.as_str().chars() {
+        match character {
+            '+' => path.push_str("%2B"),
+            '/' => path.push_str("%2F"),
+            '{' => path.push_str("%7B"),
+            '}' => path.push_str("%7D"),
+            _ => path.push(character),
         }
-    };
+    }
+    HeaderValue::from_maybe_shared(Bytes::from(path)).expect("names are ASCII")
+}
+
+async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Problem>) -> Answer {
+    let name = call.name()?;
+    let about = |problem: Problem| problem.about(&name);
+    let payment = parse(&call).map_err(about)?;
+    let result = call.books().await.map_err(about)?.pay(&name, &payment, Some(call.time_left())).await;
     let (result, is_replay) = render(&name, result);
     let mut response = match result {
         Ok(transaction) => {
             let mut response = call.json(StatusCode::CREATED, &transaction).map_err(about)?;
-            let location = Bytes::from(["/v1/transactions/", name.as_str()].concat());
-            response.headers_mut().insert(LOCATION, HeaderValue::from_maybe_shared(location).expect("names are ASCII"));
+            response.headers_mut().insert(LOCATION, location(&name));
             response
         }
         // These contain a transaction, so they stay charged.
@@ -144,32 +138,14 @@ fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction
 pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
     let named = |problem: Problem| problem.in_batch(|index| call.name_in_batch(index));
     let items = call.body::<BatchRequest>().map_err(named)?.transactions;
-    let (mut names, mut payments) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
-    let mut refused = Vec::new();
+    let mut payments = Vec::with_capacity(items.len());
     for (index, item) in items.into_iter().enumerate() {
         let within = |problem: Problem| named(problem.within(&format!("/transactions/{index}")));
-        let (refusal, name) = (call.judge(item.old_form()), item.id.0.clone());
-        let payment = item.payment(Action::Pay).map_err(within)?;
-        names.push(name.clone());
-        match refusal {
-            None => payments.push((name, payment)),
-            Some(refusal) => refused.push((index, name, payment, refusal)),
-        }
+        payments.push((item.id.0.clone(), item.payment(Action::Pay).map_err(within)?));
     }
-    let results = {
-        let (books, deadline) = (&*books_of(&call).await?, Some(call.time_left()));
-        let replays = Vec::from_iter(refused.into_iter().map(|(index, name, payment, refusal)| async move {
-            let result = books.replay(&name, &payment, refusal, deadline).await;
-            // As in `pay_all`: the other transaction may be far larger than the request.
-            (index, result.map_err(|error| if let Error::Conflict(_) = error { Error::Conflict(None) } else { error }))
-        }));
-        let (mut results, replayed) = join(books.pay_all(&payments, deadline), join_all(replays)).await;
-        replayed.into_iter().for_each(|(index, result)| results.insert(index, result));
-        results
-    };
-    drop(payments);
-    let mut response = BatchResponse::with_capacity(names.len());
-    for (name, result) in names.into_iter().zip(results) {
+    let results = call.books().await?.pay_all(&payments, Some(call.time_left())).await;
+    let mut response = BatchResponse::with_capacity(payments.len());
+    for ((name, _), result) in payments.into_iter().zip(results) {
         let (result, is_replay) = render(&name, result);
         response.push(TransactionId(name), result, is_replay);
     }
@@ -191,12 +167,7 @@ pub(crate) async fn cancel(With(call, Named { id }): With<Named>) -> Answer {
     let about = |problem: Problem| problem.about(&id.0);
     let Nothing {} = call.optional_body().map_err(about)?;
     let result = call.books().await.map_err(about)?.cancel(&id.0, Some(call.time_left())).await;
-    match result.map_err(|error| about(error.into()))? {
-        books::Cancellation::Never(reason) => {
-            call.ok(&Cancellation { id, outcome: Outcome::Rejected, is_final: true, code: reason.to_string() })
-        }
-        books::Cancellation::AlreadyCommitted => Err(about(kinds::ALREADY_COMMITTED.problem())),
-    }
+    call.ok(&Cancellation::new(&id.0, result.map_err(|error| about(error.into()))?)?)
 }
 
 /// Get a transaction

@@ -21,7 +21,8 @@ const LEDGERS: usize = 16;
 /// A definition may be in the very group that is down.
 const DEFINITION_TIMEOUT: Duration = Duration::from_millis(300);
 
-pub(super) async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList {
+/// The oldest transactions in doubt, as `GET /v1/cluster` has them. It needs the role `operator`, but no quorum.
+pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList {
     let Survey { mut transactions, omitted, silent } = Survey::take(admin, health).await;
     let total = omitted.saturating_add(transactions.len() as u64);
     transactions.truncate(LISTED);

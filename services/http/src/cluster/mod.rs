@@ -1,7 +1,7 @@
 //! Surveys the cluster for `GET /cluster`. No part needs a quorum: what a node or a group cannot tell is left out (hazard H17).
 
-mod in_doubt;
-mod report;
+pub(crate) mod in_doubt;
+pub(crate) mod report;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

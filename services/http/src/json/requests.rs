@@ -5,7 +5,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use drachma_client::books::{
-    self, Action, Amounts, Bound, Check, Code, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read, Refusal,
+    self, Action, Amounts, Bound, Check, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read,
 };
 use drachma_client::{Add, Key, KeyIs, Put, Scan, Value};
 use drachma_formats::bytes::{from_hex, key_of, value_of};
@@ -26,7 +26,7 @@ macro_rules! payment_request {
         #[derive(Deserialize)]
         #[cfg_attr(test, derive(utoipa::ToSchema))]
         #[serde(deny_unknown_fields)]
-        pub(crate) struct $name {
+        pub struct $name {
             $($own)*
             /// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
@@ -55,18 +55,17 @@ macro_rules! payment_request {
             /// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
             #[serde(default, deserialize_with = "metadata")]
             metadata: BTreeMap<String, String>,
-            /// The date for which the transfers count, if that is not today. Needs the role `importer`. With a strict token, it is
+            /// The date for which the transfers count, if that is not today. Needs the role `importer`. It is
             /// at most a year ahead, and a reversal is not dated before its payment.
             effective_at: Option<DateTime>,
         }
 
         impl $name {
-            /// What a strict caller gets for these members, if one of them has a form that only lenient callers may use.
-            pub(crate) fn old_form(&self) -> Option<Refusal> {
-                old_form(&self.transfers, self.hold.as_ref())
-            }
-
-            pub(crate) fn payment(self, action: Action) -> Result<Payment, Problem> {
+            /// The request for the client library.
+            ///
+            /// # Errors
+            /// If members contradict each other, or one is missing.
+            pub fn payment(self, action: Action) -> Result<Payment, Problem> {
                 Ok(Payment {
                     action,
                     transfers: each("transfers", self.transfers, NewTransfer::leg)?,
@@ -96,44 +95,43 @@ payment_request! {
         #[serde(default, deserialize_with = "amounts")]
         #[cfg_attr(test, schema(max_items = 1000))]
         amounts: Option<Vec<Amount>>,
-        /// `true` takes everything that is held, or not yet reversed. Only a lenient token may leave out both this and `amounts`.
+        /// `true` takes everything that is held, or not yet reversed.
         full: Option<bool>,
     }
 }
 
 impl AmountsRequest {
-    /// Takes out the amounts, and says what a strict caller gets if the request leaves them open.
-    pub(crate) fn take_amounts(&mut self) -> Result<(Amounts, Option<Refusal>), Problem> {
+    /// Takes out the amounts.
+    ///
+    /// # Errors
+    /// Unless the request has exactly one of `amounts` and `full`.
+    pub fn take_amounts(&mut self) -> Result<Amounts, Problem> {
         const ADVICE: &str = "a capture or a reversal has either `amounts`, or `\"full\": true` for everything";
         // Generated clients send an empty list for one that was never set.
         match (self.amounts.take().filter(|amounts| !amounts.is_empty() || self.full != Some(true)), self.full) {
             (Some(amounts), None | Some(false)) => {
-                Ok((Amounts::Each(amounts.into_iter().map(|it| it.0).collect()), None))
+                Ok(Amounts::Each(amounts.into_iter().map(|amount| amount.0).collect()))
             }
-            (None, Some(true)) => Ok((Amounts::Full, None)),
-            (None, None) => Ok((Amounts::Full, Some(refusal(Code::Invalid, "/amounts".to_owned(), ADVICE)))),
+            (None, Some(true)) => Ok(Amounts::Full),
+            (None, None) => Err(kinds::INVALID_REQUEST.because(ADVICE).at("/amounts")),
             _ => Err(kinds::INVALID_REQUEST.because(ADVICE).at("/full")),
         }
     }
 }
 
-fn refusal(code: Code, field: String, detail: &str) -> Refusal {
-    Refusal { code, field: Some(field), detail: detail.to_owned() }
-}
-
-fn old_form(transfers: &[NewTransfer], hold: Option<&NewHold>) -> Option<Refusal> {
-    if let Some(index) = transfers.iter().position(|it| matches!(it.amount, Some(Quantity(books::Quantity::Sweep)))) {
-        let advice = "`all` is not an amount; to pay everything that is available, write `\"sweep\": true` instead";
-        return Some(refusal(Code::InvalidAmount, format!("/transfers/{index}/amount"), advice));
-    }
-    let is_open = hold.is_some_and(|hold| hold.seconds.is_none() && hold.expires.is_none());
-    is_open.then(|| refusal(Code::Invalid, "/hold".to_owned(), NewHold::ADVICE))
-}
-
 payment_request! {
     /// A transaction of a batch.
     BatchItem {
-        pub(crate) id: TransactionId,
+        /// The name of the transaction.
+        pub id: TransactionId,
+    }
+}
+
+payment_request! {
+    /// A transaction in a file for `drachma txn run`.
+    FileItem {
+        /// Its name. Without one, it is named after its run.
+        pub id: Option<TransactionId>,
     }
 }
 
@@ -180,11 +178,11 @@ fn each<T, U>(name: &str, items: Vec<T>, convert: fn(T) -> Result<U, String>) ->
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BatchRequest {
+pub struct BatchRequest {
     /// The transactions, each with its name.
     #[serde(deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
     #[cfg_attr(test, schema(max_items = 1000))]
-    pub(crate) transactions: Vec<BatchItem>,
+    pub transactions: Vec<BatchItem>,
 }
 
 /// A transfer between two accounts of a ledger, with either `amount` or `sweep`.
@@ -213,9 +211,7 @@ impl NewTransfer {
     fn leg(self) -> Result<Leg, String> {
         let NewTransfer { ledger, from, to, amount, sweep, code, force } = self;
         let amount = match (amount, sweep) {
-            (Some(Quantity(amount)), None) | (Some(Quantity(amount @ books::Quantity::Exactly(_))), Some(false)) => {
-                amount
-            }
+            (Some(Quantity(amount)), None | Some(false)) => books::Quantity::Exactly(amount),
             (None, Some(true)) => books::Quantity::Sweep,
             _ => return Err("a transfer has either an `amount`, or `\"sweep\": true`".to_owned()),
         };
@@ -379,15 +375,15 @@ pub(crate) struct AccountChange {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LedgerRequest {
-    /// A number that no other ledger has, such as the currency's in ISO 4217. Rights name ledgers by it.
-    #[cfg_attr(test, schema(format = Int64, maximum = 4294967295u32, example = 978))]
-    pub(crate) number: u32,
+    /// Leave it out, and the ledger gets an unused number. If you give one, its raw accounts become the ledger's.
+    #[cfg_attr(test, schema(format = Int64, maximum = 4294967295u32))]
+    pub(crate) number: Option<u32>,
     /// The number of digits after the point.
     #[cfg_attr(test, schema(maximum = 38, example = 2))]
     pub(crate) scale: u8,
 }
 
-/// The terms of a hold: either `seconds`, or `"expires": false`. Only a lenient token may leave out both.
+/// The terms of a hold: either `seconds`, or `"expires": false`.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -405,7 +401,7 @@ impl NewHold {
     fn hold(self) -> Result<books::Hold, Problem> {
         match (self.seconds, self.expires) {
             (Some(seconds), None | Some(true)) => Ok(books::Hold::Seconds(seconds.get())),
-            (None, None | Some(false)) => Ok(books::Hold::Forever),
+            (None, Some(false)) => Ok(books::Hold::Forever),
             _ => Err(kinds::INVALID_REQUEST.because(NewHold::ADVICE).at("/hold")),
         }
     }

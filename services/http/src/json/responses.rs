@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::requests::{Freeze, Rule};
 use super::text::{AccountName, Amount, Cursor, DateTime, LedgerId, TransactionId};
-use crate::problem::{Problem, fragment};
+use crate::problem::{Problem, fragment, kinds};
 
 /// Defines the pages of lists.
 macro_rules! pages {
@@ -73,7 +73,7 @@ pub(crate) enum Outcome {
 /// The record of a transaction. Members marked *current* are only in `GET /v1/transactions/{id}`; all others never change.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Transaction {
+pub struct Transaction {
     id: TransactionId,
     outcome: Outcome,
     /// Always true: the outcome never changes.
@@ -214,7 +214,7 @@ enum Effect {
 /// A transfer of a transaction.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Transfer {
+pub struct Transfer {
     ledger: LedgerId,
     /// The debit account. In a reversal, it is the account that pays back.
     from: AccountName,
@@ -294,7 +294,7 @@ impl From<books::Terms> for Terms {
 /// A committed update of an account.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-struct TermsChange {
+pub struct TermsChange {
     /// When it took effect.
     at: DateTime,
     /// Its transaction, if that has a name that the user may see.
@@ -356,15 +356,33 @@ struct HoldTerms {
 /// The promise that a name will never commit.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Cancellation {
-    pub(crate) id: TransactionId,
+pub struct Cancellation {
+    id: TransactionId,
     /// Always `rejected`.
-    pub(crate) outcome: Outcome,
+    outcome: Outcome,
     /// Always true.
     #[serde(rename = "final")]
-    pub(crate) is_final: bool,
+    is_final: bool,
     /// `cancelled`, or the reason for which it was rejected before.
-    pub(crate) code: String,
+    code: String,
+}
+
+impl Cancellation {
+    /// The response to a request to cancel this name.
+    ///
+    /// # Errors
+    /// If the transaction has committed.
+    pub fn new(name: &books::TxnName, result: books::Cancellation) -> Result<Cancellation, Problem> {
+        match result {
+            books::Cancellation::Never(reason) => Ok(Cancellation {
+                id: TransactionId(name.clone()),
+                outcome: Outcome::Rejected,
+                is_final: true,
+                code: reason.to_string(),
+            }),
+            books::Cancellation::AlreadyCommitted => Err(kinds::ALREADY_COMMITTED.problem().about(name)),
+        }
+    }
 }
 
 /// The results of a batch, and their number by outcome.
@@ -425,7 +443,7 @@ struct BatchResult {
 /// A ledger: a currency, or another unit.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Ledger {
+pub struct Ledger {
     name: LedgerId,
     /// The number by which rights and raw transfers name it.
     #[cfg_attr(test, schema(format = Int64))]
@@ -443,7 +461,7 @@ impl From<books::Ledger> for Ledger {
 /// The sums of a ledger's accounts at one moment. They may exceed 128 bits.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct TrialBalance {
+pub struct TrialBalance {
     ledger: LedgerId,
     /// The number of accounts.
     accounts: u64,
@@ -502,7 +520,7 @@ impl From<books::TrialBalance> for TrialBalance {
 /// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the terms.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Account {
+pub struct Account {
     ledger: LedgerId,
     name: AccountName,
     /// Its number, as the command line and the wire protocol know it.
@@ -551,11 +569,15 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    pub(crate) fn with(self, metadata: books::Metadata) -> Account {
+    /// Adds its metadata.
+    #[must_use]
+    pub fn with(self, metadata: books::Metadata) -> Account {
         Account { metadata: Some(metadata.pairs), metadata_truncated: metadata.is_truncated.then_some(true), ..self }
     }
 
-    pub(crate) fn at(self, at: DateTime) -> Account {
+    /// Marks it as the account at a past date, of which only the balance is known.
+    #[must_use]
+    pub fn at(self, at: DateTime) -> Account {
         let bare = Account { frozen: None, overdraft_limit: None, spendable: None, at: Some(at), ..self };
         Account { available: None, held: None, incoming: None, debits: None, credits: None, ..bare }
     }
@@ -590,7 +612,7 @@ impl From<books::Account> for Account {
 /// A transfer that is reserved.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Hold {
+pub struct Hold {
     /// The transaction to capture or release, if it has a name that the user may see.
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction: Option<TransactionId>,
@@ -629,7 +651,7 @@ impl From<OpenHold> for Hold {
 /// A page of an account's statement.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Statement {
+pub struct Statement {
     /// The balance at the start of the period.
     opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.
@@ -660,7 +682,7 @@ impl From<books::Statement> for Statement {
 /// A posted transfer in a statement.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Entry {
+pub struct Entry {
     /// When it was posted.
     at: DateTime,
     /// The date for which it counts, if the request gave one.
@@ -720,7 +742,7 @@ pub(crate) struct ReadsResponse {
 /// A key with its value.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct KeyValue {
+pub struct KeyValue {
     /// The key.
     key: String,
     /// Missing if the key does not exist.
@@ -732,7 +754,8 @@ pub(crate) struct KeyValue {
 }
 
 impl KeyValue {
-    pub(crate) fn new(key: &Key, value: Option<&Value>, wants_hex: bool) -> KeyValue {
+    /// Uses hexadecimal digits on request, or if the bytes are not UTF-8.
+    pub fn new(key: &Key, value: Option<&Value>, wants_hex: bool) -> KeyValue {
         let (key, value) = (key.as_bytes(), value.map(Value::as_bytes));
         let is_hex = wants_hex || [Some(key), value].into_iter().flatten().any(|bytes| str::from_utf8(bytes).is_err());
         let text = |bytes| if is_hex { to_hex(bytes) } else { String::from_utf8_lossy(bytes).into_owned() };
@@ -765,7 +788,7 @@ impl ScanPage {
 /// The user of a token, and its rights. A missing list means all.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Whoami {
+pub struct Whoami {
     /// Missing in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
@@ -788,12 +811,11 @@ pub(crate) struct Whoami {
     cluster: String,
     /// Whether this server refuses all changes, as `drachma console` does.
     read_only: bool,
-    /// Whether the token is strict: it must write `sweep`, `full` and `expires` out, and its effective dates are checked.
-    strict: bool,
 }
 
 impl Whoami {
-    pub(crate) fn new(grant: &Grant, cluster: String, read_only: bool, strict: bool) -> Whoami {
+    /// Describes a user of the cluster with this id.
+    pub fn new(grant: &Grant, cluster: String, read_only: bool) -> Whoami {
         Whoami {
             user: grant.user().map(ToString::to_string),
             roles: grant.roles().iter().map(ToString::to_string).collect(),
@@ -803,7 +825,6 @@ impl Whoami {
             max_amount: grant.max_amount().map(|most| most.to_string()),
             cluster,
             read_only,
-            strict,
         }
     }
 }

@@ -91,16 +91,17 @@ macro_rules! shown_by_name {
 
 shown_by_name!(LedgerId LedgerRef, AccountName AccountRef);
 
-/// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires. It may end in its home account,
-/// as in `order-4711@978:customer:alice`.
+/// The name of a transaction. It is unique in the cluster, and never expires. In a URL, percent-encode it.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(
     value_type = String,
-    pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*(@((0|[1-9][0-9]*):[A-Za-z0-9_-][A-Za-z0-9_.:=@-]*|~[1-9][0-9]*))?$",
+    pattern = "^([A-Za-z0-9_+/~-]|[{][0-9A-Fa-f-]{36}[}]|[(][0-9A-Fa-f-]{36}[)])\
+        ([A-Za-z0-9_.:=+/~-]|[{][0-9A-Fa-f-]{36}[}]|[(][0-9A-Fa-f-]{36}[)])*\
+        (@((0|[1-9][0-9]*):[A-Za-z0-9_-][A-Za-z0-9_.:=@-]*|~[1-9][0-9]*))?$",
     max_length = 255,
     example = "order-4711"
 ))]
-pub(crate) struct TransactionId(pub(crate) TxnName);
+pub struct TransactionId(pub TxnName);
 
 /// The name of a ledger. It is not all digits.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -155,23 +156,23 @@ pub(crate) struct Flag(pub(crate) bool);
 #[cfg_attr(test, schema(value_type = String, pattern = "^-?[0-9]+(\\.[0-9]+)?$", example = "20.00"))]
 pub(crate) struct Amount(pub(crate) books::Amount);
 
-/// An amount that is not negative. Only a lenient token may write `all` instead of `sweep`.
+/// An amount that is not negative.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[cfg_attr(test, schema(value_type = String, pattern = "^(all|[0-9]+(\\.[0-9]+)?)$", example = "20.00"))]
-pub(crate) struct Quantity(pub(crate) books::Quantity);
+#[cfg_attr(test, schema(value_type = String, pattern = "^[0-9]+(\\.[0-9]+)?$", example = "20.00"))]
+pub(crate) struct Quantity(pub(crate) books::Amount);
 
-fn quantity(text: &str) -> Result<books::Quantity, String> {
+fn quantity(text: &str) -> Result<books::Amount, String> {
     match text {
-        "all" => Ok(books::Quantity::Sweep),
+        "all" => Err("`all` is not an amount; to pay everything that is available, write `\"sweep\": true`".to_owned()),
         _ if text.starts_with('-') => Err("a transfer's amount cannot be negative".to_owned()),
-        _ => text.parse().map(books::Quantity::Exactly),
+        _ => text.parse(),
     }
 }
 
 /// A date and time by RFC 3339, from 1970 on. Responses are in UTC, with microseconds.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(value_type = String, format = DateTime, example = "2026-11-01T00:00:00Z"))]
-pub(crate) struct DateTime(pub(crate) Date);
+pub struct DateTime(pub Date);
 
 impl Serialize for DateTime {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -70,10 +70,10 @@ fn cut(text: &str) -> &str {
 
 /// What a problem means for a payment.
 ///
-/// - `rejected`: no money moved, and that is recorded under the key.
-/// - `conflict`: the key belongs to another request, which may have moved money.
-/// - `refused`: this request had no effect, and left the key free. An earlier one may have committed.
-/// - `unknown`: money may have moved, or may still do so. Repeat the request with the same key, or cancel it.
+/// - `rejected`: no money moved, and that is recorded under the name.
+/// - `conflict`: the name belongs to another request, which may have moved money.
+/// - `refused`: this request had no effect, and left the name free. An earlier one may have committed.
+/// - `unknown`: money may have moved, or may still do so. Repeat the request with the same name, or cancel it.
 #[derive(Clone, Copy, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -86,7 +86,7 @@ enum ProblemOutcome {
 
 /// An error response.
 #[derive(Serialize)]
-pub(crate) struct Problem(Box<Members>);
+pub struct Problem(Box<Members>);
 
 /// An error, by RFC 9457.
 #[derive(Serialize)]
@@ -126,7 +126,7 @@ pub(crate) struct Members {
     /// The account that caused a rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<AccountName>,
-    /// After a conflict: the transaction that has the key, if the user may see it.
+    /// After a conflict: the transaction that has the name, if the user may see it.
     #[serde(skip_serializing_if = "Option::is_none")]
     existing: Option<Transaction>,
 }
@@ -137,7 +137,7 @@ impl Problem {
     }
 
     /// Where a body is wrong, and how, for a command that has read it from a file.
-    pub(crate) fn into_text(self) -> String {
+    pub fn into_text(self) -> String {
         let Members { pointer, detail, .. } = *self.0;
         let place = pointer.as_deref().and_then(|it| it.strip_prefix('#')).filter(|it| !it.is_empty());
         place.map_or(String::new(), |place| format!("{place}: "))
@@ -169,7 +169,9 @@ impl Problem {
         self
     }
 
-    pub(crate) fn about(mut self, name: &TxnName) -> Problem {
+    /// Adds the name of the transaction.
+    #[must_use]
+    pub fn about(mut self, name: &TxnName) -> Problem {
         self.0.id = Some(TransactionId(name.clone()));
         self
     }

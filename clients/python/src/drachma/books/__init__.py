@@ -1,7 +1,7 @@
 """Ledgers, accounts and payments by name, with decimal amounts.
 
     books = client.books
-    books.define("EUR", number=978, scale=2)
+    books.define("EUR", scale=2)
     books.create("EUR", "bank", rule="none")
     books.create("EUR", "customer:alice")
     books.pay("deposit-1", [Leg("EUR", "bank", "customer:alice", "100.00")])

@@ -14,7 +14,7 @@ from .._io import Blocking, blocking, iterating
 from .._transport import Call, Request, Timeout, Transport
 from . import _requests as requests
 from . import _responses as responses
-from ._requests import account_path, checked_name, ledger_path
+from ._requests import account_path, checked_name, ledger_path, transaction_path
 from ._types import (
     Account,
     Amount,
@@ -116,9 +116,9 @@ class Books:
         return await self._pay(name, "reversal", of, body, timeout)
 
     async def _pay(self, name: str, kind: str, of: Any, body: api.AmountsRequest, timeout: Timeout) -> Receipt:
-        path = "/transactions" + (f"/{checked_name(of, 'of')}/{_ACTIONS[kind]}" if kind in _ACTIONS else "")
+        path = f"{transaction_path(of, 'of')}/{_ACTIONS[kind]}" if kind in _ACTIONS else "/transactions"
         parse, error = partial(responses.committed, name), partial(responses.failed, name, kind, of)
-        request = Request("POST", path, parse, body=body, key=checked_name(name), error=error)
+        request = Request("POST", path, parse, body=body, name=checked_name(name), error=error)
         return await self._transport.send(request, timeout)
 
     async def batch(self, payments: Sequence[Payment], timeout: Timeout = None) -> list[Receipt | DrachmaError]:
@@ -155,7 +155,7 @@ class Books:
 
         Raises `AlreadyCommitted` if it is too late: this is no refund.
         """
-        path = f"/transactions/{checked_name(name)}/cancel"
+        path = f"{transaction_path(name)}/cancel"
         request = Request("POST", path, responses.cancelled, error=responses.not_cancelled)
         return await self._transport.send(request, timeout)
 
@@ -164,7 +164,7 @@ class Books:
 
         `Refused` with `no_such_transaction` is not final: only `cancel` makes sure that a name never commits.
         """
-        return await self._send("GET", f"/transactions/{checked_name(name)}", responses.details, timeout)
+        return await self._send("GET", transaction_path(name), responses.details, timeout)
 
     def transactions(self, *, timeout: Timeout = None, **selection: Unpack[Filter]) -> AsyncIterator[Receipt]:
         """Named transactions, newest first. They match all of:
@@ -195,9 +195,12 @@ class Books:
 
     # Ledgers
 
-    async def define(self, name: str, *, number: int, scale: int, timeout: Timeout = None) -> Ledger:
-        """Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless."""
-        body: api.LedgerRequest = {"number": number, "scale": scale}
+    async def define(self, name: str, *, scale: int, number: int | None = None, timeout: Timeout = None) -> Ledger:
+        """Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.
+
+        It gets an unused number. If you give a `number`, the raw accounts that have it become the ledger's.
+        """
+        body: api.LedgerRequest = {"scale": scale} if number is None else {"scale": scale, "number": number}
         return await self._send("PUT", ledger_path(name), responses.ledger, timeout, body)
 
     async def ledger(self, ledger: str | int, timeout: Timeout = None) -> Ledger:

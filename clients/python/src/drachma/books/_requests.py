@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timezone
 from decimal import Decimal
+from urllib.parse import quote
 
 from .. import api
 from .._errors import Refused
@@ -31,7 +32,9 @@ from ._types import (
     Update,
 )
 
-_NAME = re.compile(r"[\w-][\w.:=-]*(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?", re.ASCII)
+_BRACKETED_UUID = r"\{[\dA-Fa-f-]{36}\}|\([\dA-Fa-f-]{36}\)"
+_OPTIONAL_HOME = r"(@((0|[1-9]\d*):[\w-][\w.:=@-]*|~[1-9]\d*))?"
+_NAME = re.compile(rf"(?![.:=])([\w.:=+/~-]|{_BRACKETED_UUID})+{_OPTIONAL_HOME}", re.ASCII)
 _SEGMENT = re.compile(r"[\w~-][\w.:=@-]{0,254}", re.ASCII)
 
 
@@ -46,10 +49,11 @@ def _plain(text: str) -> str:
 
 def checked_name(name: str, field: str = "name") -> str:
     """A payment's name. A header would lose the spaces or quotes around one, and so name another payment."""
-    if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name):
+    if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name) and "/." not in name:
         return _plain(name)
-    rule = "a name has 1 to 255 letters, digits and -_.:=, and begins with none of .:="
-    raise _invalid(f"{rule}. It may end in its home, as in @978:alice or @~42", name, field)
+    raise _invalid(
+        "a name has 1 to 255 letters, digits and -_.:=+/~, has no /., and begins with none of .:=", name, field
+    )
 
 
 def with_home(name: str, ledger: int, account: str) -> str:
@@ -78,6 +82,10 @@ def _segment(text: object, field: str) -> str:
     if isinstance(text, str) and _SEGMENT.fullmatch(text):
         return _plain(text)
     raise _invalid("a name has 1 to 255 letters, digits and -_.:=@, and begins with none of .:=@", text, field)
+
+
+def transaction_path(name: str, field: str = "name") -> str:
+    return f"/transactions/{quote(checked_name(name, field), safe=':@=')}"
 
 
 def ledger_path(ledger: str | int) -> str:
