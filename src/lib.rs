@@ -8,8 +8,8 @@
 pub mod cli;
 mod commands;
 pub mod id;
+mod import;
 pub mod local;
-pub mod named;
 pub mod program;
 pub mod run;
 pub mod shell;

@@ -1,16 +1,69 @@
 //! `drachma pay`: a payment with names and decimal amounts.
 
 use clap::Args;
+use drachma_client::books::{AccountRef, Amount, Hold, LedgerName, Leg, Payment, Quantity};
+use drachma_formats::literals::read;
+use drachma_formats::units;
 
+use crate::cli::accounts::ledger_name;
 use crate::cli::action::Action;
 use crate::cli::exit::Failure;
+use crate::cli::payment::RecordArgs;
 
 /// `drachma pay`.
 #[derive(Args, Debug)]
-pub(crate) struct PayArgs {}
+pub(crate) struct PayArgs {
+    /// Account to debit
+    from: AccountRef,
+    /// Account to credit
+    to: AccountRef,
+    /// Decimal amount, such as 20.00
+    #[arg(required_unless_present = "sweep", value_parser = amount)]
+    amount: Option<Amount>,
+    /// The ledger (currency) of both accounts, such as EUR
+    #[arg(long, value_parser = ledger_name)]
+    ledger: LedgerName,
+    #[command(flatten)]
+    record: RecordArgs,
+    /// Instead of an amount, pay everything that the debit account has available
+    #[arg(long, conflicts_with = "amount")]
+    sweep: bool,
+    /// Only reserve the amount, for a time such as 7d; `txn capture` pays it, and `txn release` frees it
+    #[arg(long, value_name = "DURATION|forever", value_parser = hold)]
+    hold: Option<Hold>,
+    /// Pay even if the debit account lacks the money or is frozen; needs the role forcer
+    #[arg(long, conflicts_with = "hold")]
+    force: bool,
+    /// Your own transfer type, such as 10 for top-ups
+    #[arg(long, default_value_t = 1, value_parser = read::<u16>)]
+    code: u16,
+}
 
 impl PayArgs {
     pub(crate) fn action(self) -> Result<Action, Failure> {
-        Err(Failure::usage("use `drachma transfer --ledger`"))
+        let amount = match (self.amount, self.sweep) {
+            (Some(amount), false) => Quantity::Exactly(amount),
+            (None, true) => Quantity::Sweep,
+            _ => return Err(Failure::usage("a payment has either an amount or --sweep")),
+        };
+        let PayArgs { from, to, ledger, record, hold, force, code, .. } = self;
+        let transfer = Leg { ledger: ledger.into(), from, to, amount, code, force };
+        record.action(Payment { transfers: vec![transfer], hold, ..Payment::default() })
     }
+}
+
+fn amount(word: &str) -> Result<Amount, String> {
+    if word == "all" {
+        return Err("to pay everything that is available, write --sweep instead of an amount".to_owned());
+    }
+    word.parse()
+}
+
+fn hold(word: &str) -> Result<Hold, &'static str> {
+    if word == "forever" {
+        return Ok(Hold::Forever);
+    }
+    let duration = units::parse(word).ok().filter(|duration| !duration.is_zero() && duration.subsec_nanos() == 0);
+    let seconds = duration.and_then(|duration| u32::try_from(duration.as_secs()).ok());
+    seconds.map(Hold::Seconds).ok_or("expected `forever`, or 1 to 2^32-1 whole seconds, such as 30s or 7d")
 }

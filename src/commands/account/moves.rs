@@ -4,43 +4,45 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use drachma_admin::reshard;
-use drachma_formats::literals::Word;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
 use drachma_protocol::placement::plan::reshard::PlannedMove;
 
 use crate::cli::Context;
 use crate::cli::account_moves::execute;
+use crate::cli::accounts::{LedgerArg, Target};
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::moves::MoveOptions;
-use crate::named::LedgerArg;
 
 /// The arguments of `drachma account move`.
 #[derive(Args, Clone, Debug)]
-pub struct MoveArgs {
+pub(crate) struct MoveArgs {
     /// The accounts
     #[arg(required = true, value_name = "ACCOUNT", value_delimiter = ',')]
-    pub accounts: Vec<Word>,
+    pub(crate) accounts: Vec<String>,
     /// The target group
-    pub group: GroupId,
+    pub(crate) group: GroupId,
     /// The shard of that group that takes them [default: their original shard if it is there, or the one with the fewest moved accounts]
     #[arg(long, value_name = "SHARD")]
-    pub host: Option<ShardId>,
+    pub(crate) host: Option<ShardId>,
     /// Their ledger
     #[command(flatten)]
-    pub ledger: LedgerArg,
+    pub(crate) ledger: LedgerArg,
     /// How to move them
     #[command(flatten)]
-    pub options: MoveOptions,
+    pub(crate) options: MoveOptions,
 }
 
 /// `drachma account move`: a plan that takes the accounts from where they are.
 ///
 /// # Errors
 /// Exit status 1 if accounts stay, 3 if a group does not respond, 130 if it is interrupted.
-pub async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome {
+pub(crate) async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome {
     let mut accounts = BTreeSet::new();
     for account in &args.accounts {
-        accounts.insert(context.account_id(&args.ledger, account).await?);
+        accounts.insert(match args.ledger.target(account).map_err(Failure::usage)? {
+            Target::Numbered(id) => id,
+            Target::Named(ledger, name) => context.books.account(&ledger, &name, Some(context.timeout)).await?.raw.id,
+        });
     }
     let (present, to, host) = (reshard::present(&context.admin()).await?, args.group, args.host);
     let line = |account: &AccountId| PlannedMove {

@@ -1,65 +1,141 @@
-//! `drachma account statement` in a ledger with a name, or by effective dates.
+//! `drachma account statement` and `drachma account updates`.
 
-use drachma_client::books::{AccountRef, LedgerRef, Paging, Period, Statement};
-use drachma_formats::json::{Optional, named};
+use clap::Args;
+use drachma_client::books::{self, AccountRef, LedgerRef, PAGE_LIMIT, Paging, Period};
+use drachma_formats::date;
+use drachma_http::json::responses::{Entry, Statement, TermsChange};
 use drachma_protocol::time::Date;
 
 use crate::cli::advice::IMPORTED_LATER;
-use crate::cli::exit::Outcome;
-use crate::cli::lists::HistoryArgs;
-use crate::cli::output::{self, Format};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::output::{self, Cell, Format};
+use crate::cli::tables::{self, Column};
 use crate::cli::{Context, paging};
-use crate::named::rows;
+
+const ENTRY: &[Column] = &[
+    Column::text("at", "/at"),
+    Column::text("effective_at", "/effective_at"),
+    Column::text("transaction", "/transaction"),
+    Column::text("other", "/other"),
+    Column::number("amount", "/amount"),
+    Column::number("balance", "/balance"),
+    Column::number("code", "/code"),
+    Column::text("forced", "/forced"),
+    Column::text("reference", "/reference"),
+    Column::text("metadata", "/metadata"),
+];
+
+const UPDATE: &[Column] = &[
+    Column::text("at", "/at"),
+    Column::text("transaction", "/transaction"),
+    Column::text("by", "/by"),
+    Column::text("previous_frozen", "/before/frozen"),
+    Column::text("frozen", "/after/frozen"),
+    Column::number("previous_overdraft_limit", "/before/overdraft_limit"),
+    Column::number("overdraft_limit", "/after/overdraft_limit"),
+    Column::text("metadata_changed", "/metadata_changed"),
+];
+
+/// A page of an account's history.
+#[derive(Args, Debug)]
+pub(crate) struct HistoryArgs {
+    /// The account
+    account: AccountRef,
+    /// Its ledger, such as EUR
+    #[arg(long)]
+    ledger: LedgerRef,
+    /// Newest first
+    #[arg(long)]
+    newest: bool,
+    /// Start date: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago), or microseconds since 1970
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    since: Option<u64>,
+    /// End date, exclusive; waits for transfers in doubt that may still get an earlier date
+    #[arg(long, value_name = "DATE", value_parser = date::parse)]
+    until: Option<u64>,
+    /// Continue from the cursor that the previous page printed
+    #[arg(long, value_name = "CURSOR")]
+    from: Option<String>,
+    /// Maximum number of rows
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+impl HistoryArgs {
+    fn period(&self, is_effective: bool) -> Period {
+        Period {
+            since: self.since.map(Date),
+            until: self.until.map(Date),
+            effective: is_effective.then_some(true),
+            newest: self.newest.then_some(true),
+        }
+    }
+}
+
+/// `drachma account statement`.
+#[derive(Args, Debug)]
+pub(crate) struct StatementArgs {
+    #[command(flatten)]
+    history: HistoryArgs,
+    /// Select the period by effective dates; the order stays that of posting
+    #[arg(long)]
+    effective: bool,
+}
 
 /// Shows the opening and closing balance of a period, and then a page of its entries.
 ///
-/// # Errors
 /// Exit status 1 if the account does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
-pub(super) async fn statement(
-    context: &Context,
-    ledger: &LedgerRef,
-    account: &AccountRef,
-    args: &HistoryArgs,
-) -> Outcome {
-    let (page, mut last, mut changes) = (&args.page, None, None);
-    let period = Period {
-        since: page.since.map(Date),
-        until: page.until.map(Date),
-        effective: args.effective.then_some(true),
-        newest: page.newest.then_some(true),
-    };
-    let (entries, next) = paging::collect(paging::cursor(&page.from)?, page.limit, async |paging| {
-        let Statement { ledger, opening, closing, complete, page, updates } =
-            context.books.statement(ledger, account, period, paging, Some(context.timeout)).await?;
-        let (opening, closing) = (rows::decimal(opening), rows::decimal(closing));
-        let updates = Optional(Some(changes.get_or_insert(updates).rows.len()).filter(|count| *count > 0));
-        let (account, ledger) = (account.to_string(), ledger.to_string());
-        let head = named::Statement { account, ledger, opening, closing, complete, updates };
-        // The page with the newest entry has the closing balance that fits it. The first page says whether all are complete.
-        last = Some(match last.take() {
-            Some(first) if args.page.newest => first,
-            Some(named::Statement { complete, .. }) => named::Statement { complete, ..head },
-            None => head,
-        });
-        Ok(page)
-    })
-    .await?;
-    output::print_rows(context.format, last)?;
-    if context.format == Format::Table {
-        output::line("")?;
-        // Not in JSON, where programs take every further object for an entry.
-        if let Some(changes) = changes.filter(|it| !it.rows.is_empty()) {
-            output::print_rows(context.format, changes.rows.into_iter().map(rows::update))?;
-            output::line("")?;
-            changes.next.iter().for_each(|_| output::remark("More updates may exist; `account updates` lists them"));
-        }
-    }
-    if entries.is_empty() && next.is_none() && page.from.is_none() && page.until.is_some() && !args.effective {
-        let (period, paging) = (Period { effective: Some(true), ..period }, Paging { cursor: None, limit: 1 });
-        let other = context.books.statement(ledger, account, period, &paging, Some(context.timeout)).await;
-        if other.is_ok_and(|it| !it.page.rows.is_empty()) {
+pub(super) async fn statement(context: &Context, StatementArgs { history, effective }: &StatementArgs) -> Outcome {
+    let statement = read(context, history, history.period(*effective), history.limit).await?;
+    if statement.page.rows.is_empty() && history.from.is_none() && history.until.is_some() && !effective {
+        let by_effective_dates = read(context, history, history.period(true), 1).await;
+        if by_effective_dates.is_ok_and(|other| !other.page.rows.is_empty()) {
             output::remark(IMPORTED_LATER);
         }
     }
-    paging::print(context, entries.into_iter().map(rows::entry).collect(), next)
+    if context.format == Format::Json {
+        output::json_line(&Statement::from(statement))?;
+        return Ok(Exit::Done);
+    }
+    let books::Statement { ledger, opening, closing, complete, page, updates } = statement;
+    let account = Cell::text(&history.account);
+    let head = vec![account, Cell::text(ledger), Cell::wide(opening), Cell::wide(closing), Cell::Bool(complete)];
+    output::print(context.format, &["account", "ledger", "opening", "closing", "complete"], &[head])?;
+    output::line("")?;
+    if !updates.rows.is_empty() {
+        tables::print(context.format, UPDATE, updates.rows.into_iter().map(TermsChange::from))?;
+        output::line("")?;
+        if updates.next.is_some() {
+            output::remark("More updates may exist; `drachma account updates` lists them");
+        }
+    }
+    paging::print(context, ENTRY, page.rows.into_iter().map(Entry::from).collect(), page.next)
+}
+
+/// Joins the pages of a statement until it has `limit` entries.
+async fn read(context: &Context, args: &HistoryArgs, period: Period, limit: u32) -> Result<books::Statement, Failure> {
+    let page = async |cursor, wanted: u32| {
+        let paging = Paging { cursor, limit: wanted.min(PAGE_LIMIT) };
+        context.books.statement(&args.ledger, &args.account, period, &paging, Some(context.timeout)).await
+    };
+    let mut statement = page(paging::cursor(&args.from)?, limit).await?;
+    while statement.page.next.is_some() && statement.page.rows.len() < limit as usize {
+        let more = page(statement.page.next.take(), limit - statement.page.rows.len() as u32).await?;
+        statement.page.rows.extend(more.page.rows);
+        statement.page.next = more.page.next;
+        // The page with the newest entry has the closing balance that fits it.
+        if !args.newest {
+            statement.closing = more.closing;
+        }
+    }
+    Ok(statement)
+}
+
+/// Lists the updates of an account. Exit statuses as for [`statement`].
+pub(super) async fn updates(context: &Context, args: &HistoryArgs) -> Outcome {
+    let (updates, next) = paging::collect(paging::cursor(&args.from)?, args.limit, async |page| {
+        context.books.updates(&args.ledger, &args.account, args.period(false), page, Some(context.timeout)).await
+    })
+    .await?;
+    paging::print(context, UPDATE, updates.into_iter().map(TermsChange::from).collect(), next)
 }

@@ -1,66 +1,71 @@
-//! `drachma account update` and `drachma account updates`.
+//! `drachma account update`, `account close` and `account open`.
 
-use clap::Args;
-use drachma_client::books::{Payment, Period, TxnName};
-use drachma_formats::literals::{LedgerWord, Word, name_argument, read};
-use drachma_formats::transaction::fields::UpdateFields;
-use drachma_protocol::time::Date;
+use clap::{ArgGroup, Args};
+use drachma_client::books::{AccountRef, AccountUpdate, Amount, Freeze, LedgerName, Payment, TxnName};
+use drachma_formats::literals::{name_argument, read};
+use drachma_http::json::responses::Account;
 
-use crate::cli::exit::{Failure, Outcome};
+use super::show::ACCOUNT;
+use crate::cli::accounts::ledger_name;
+use crate::cli::action::Action;
+use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::level::LevelArgs;
-use crate::cli::lists::ListPage;
-use crate::cli::{Context, paging, payment};
-use crate::named::{request, rows};
+use crate::cli::{Context, payment, tables};
+
+/// The account to change.
+#[derive(Args, Debug)]
+pub(crate) struct AccountArgs {
+    /// The account
+    account: AccountRef,
+    /// Its ledger, such as EUR
+    #[arg(long, value_parser = ledger_name)]
+    ledger: LedgerName,
+}
 
 /// `drachma account update`.
-#[derive(Args, Clone, Debug)]
-#[command(mut_arg("ledger", |ledger| ledger.required(true)))]
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
-    fields: UpdateFields,
+    target: AccountArgs,
     /// The name of the change, such as case-311:freeze. It takes effect once, so a late copy cannot undo a later change
     #[arg(long, value_parser = name_argument, allow_hyphen_values = true)]
     name: TxnName,
+    /// What it rejects: `debits` for new debits and holds, `all` also for credits and captures, `no` for nothing
+    #[arg(long, value_name = "no|debits|all", value_parser = read::<Freeze>, group = "change")]
+    frozen: Option<Freeze>,
+    /// How far its available amount may fall below zero; needs the rule no_overdraft
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, group = "change")]
+    overdraft_limit: Option<Amount>,
+    /// Your own data about the account, which can be erased; an empty value deletes the key; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", group = "change")]
+    metadata: Vec<String>,
     /// Your own text to search by, such as a case number
     #[arg(long, value_name = "TEXT")]
     reference: Option<String>,
 }
 
 impl UpdateArgs {
-    /// The request, unless a word is invalid.
-    pub(super) fn payment(&self) -> Result<Payment, String> {
-        let update = vec![request::update(&self.fields, &LedgerWord::default())?];
-        Ok(Payment { update, reference: self.reference.clone(), ..Payment::default() })
+    pub(super) fn action(self) -> Result<Action, Failure> {
+        let update = AccountUpdate {
+            ledger: self.target.ledger.into(),
+            account: self.target.account,
+            frozen: self.frozen,
+            overdraft_limit: self.overdraft_limit,
+            metadata: payment::metadata(&self.metadata)?,
+        };
+        Ok(payment::action(
+            self.name,
+            Payment { update: vec![update], reference: self.reference, ..Payment::default() },
+        ))
     }
 }
 
-/// `drachma account updates`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct UpdatesArgs {
-    /// The account
-    pub(super) account: Word,
-    /// Its ledger
-    #[arg(long, value_parser = read::<LedgerWord>)]
-    pub(super) ledger: LedgerWord,
-    #[command(flatten)]
-    page: ListPage,
-}
-
-/// Changes an account. Exit statuses as for [`payment::pay`].
-pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Outcome {
-    payment::pay(context, &LevelArgs::default(), &args.name, &args.payment().map_err(Failure::usage)?).await
-}
-
-/// Lists the updates of an account. Exit status 1 if it does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
-pub(super) async fn updates(context: &Context, args: &UpdatesArgs) -> Outcome {
-    let ListPage { newest, since, until, ref from, limit } = args.page;
-    let account = request::account(&args.ledger, &args.account).map_err(Failure::usage)?;
-    let period =
-        Period { since: since.map(Date), until: until.map(Date), effective: None, newest: newest.then_some(true) };
-    let (ledger, timeout) = (request::ledger(&args.ledger), Some(context.timeout));
-    let (found, next) = paging::collect(paging::cursor(from)?, limit, async |page| {
-        context.books.updates(&ledger, &account, period, page, timeout).await
-    })
-    .await?;
-    paging::print(context, found.into_iter().map(rows::update).collect(), next)
+/// Closes or reopens an account. Exit status 1 if that is refused, 3 if its outcome is unknown.
+pub(super) async fn set_closed(context: &Context, args: AccountArgs, is_closed: bool) -> Outcome {
+    LevelArgs::default().require_linearizable(context)?;
+    let account =
+        context.books.set_closed(&args.ledger.into(), &args.account, is_closed, Some(context.timeout)).await?;
+    tables::outcome(context.format, ACCOUNT, [Account::from(account)])?;
+    Ok(Exit::Done)
 }

@@ -1,54 +1,32 @@
-//! `drachma in-doubt`: transactions across groups that are not decided everywhere.
+//! `drachma txn in-doubt`: transactions across groups that are not decided everywhere.
 
-use drachma_protocol::ids::GroupId;
-use drachma_protocol::message::operator::{InDoubtPage, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::Action;
+use drachma_admin::health::Health;
 
-use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
-use crate::cli::output::{self, Cell};
+use crate::cli::tables::{self, Column};
+use crate::cli::{Context, output};
 
-const HEADERS: [&str; 7] = ["group", "id", "account", "state", "since", "decided_by", "name"];
+const IN_DOUBT: &[Column] = &[
+    Column::text("transaction", "/id"),
+    Column::text("since", "/since"),
+    Column::text("decided_by", "/home"),
+    Column::text("held_by", "/held_by"),
+    Column::text("waits_for", "/waits_for"),
+    Column::text("from", "/transfers/*/from"),
+    Column::text("to", "/transfers/*/to"),
+];
 
-/// Shows the transactions in doubt at each group's leader, since when, and which group decides them. Only the
-/// oldest 100 of a group have their names.
-///
-/// # Errors
-/// If standard output fails. The exit status is 3 if a group has no leader.
-pub async fn in_doubt(context: &Context) -> Outcome {
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
-    for group in &context.topology().groups {
-        let Some(page) = page(context, group.id).await else {
-            output::remark(format!("{} has no leader: its transactions in doubt are unknown", group.id));
-            exit = Exit::Unavailable;
-            continue;
-        };
-        rows.extend(page.rows.iter().map(|row| {
-            let name = if let Some(Action::Transaction(transaction)) = &row.action { transaction.name() } else { None };
-            vec![
-                Cell::text(group.id),
-                Cell::text(row.txn.id),
-                Cell::maybe(Some(row.txn.first).filter(|first| !first.is_name_home())),
-                Cell::text(if row.waiting { "waiting for its vote" } else { "voted yes" }),
-                Cell::moment(row.since),
-                Cell::text(row.attempt.home),
-                Cell::maybe(name),
-            ]
-        }));
-        let shown = page.rows.len() as u64;
-        if page.total > shown || page.waiting > 0 {
-            let (more, waiting) = (page.total.saturating_sub(shown), page.waiting);
-            output::remark(format!("{}: {more} more in doubt, {waiting} operations waiting", group.id));
-        }
+/// Shows the oldest transactions in doubt. The exit status is 3 if no replica of some group responds.
+pub(super) async fn in_doubt(context: &Context) -> Outcome {
+    let admin = context.admin();
+    let list = drachma_http::list_in_doubt(&admin, &context.books, &Health::take(&admin).await).await;
+    tables::print(context.format, IN_DOUBT, &list.data)?;
+    let omitted = list.total.saturating_sub(list.data.len() as u64);
+    if omitted > 0 {
+        output::remark(format!("{omitted} more are in doubt"));
     }
-    output::print(context.format, &HEADERS, &rows)?;
-    Ok(exit)
-}
-
-async fn page(context: &Context, group: GroupId) -> Option<InDoubtPage> {
-    let (node, _) = context.leader(group).await?;
-    match context.ask(node, group, OperatorCall::InDoubt(NoArguments {})).await {
-        Ok(OperatorAnswer::InDoubt(page)) => Some(page),
-        _ => None,
+    for group in &list.silent {
+        output::remark(format!("No replica of {group} responds, so its transactions in doubt are unknown"));
     }
+    Ok(if list.silent.is_empty() { Exit::Done } else { Exit::Unavailable })
 }

@@ -1,28 +1,51 @@
-//! `drachma transactions`: lists and searches named transactions.
+//! `drachma txn list`: lists and searches named transactions.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use clap::{Args, ValueEnum};
-use drachma_client::books::{Amount, Outcomes, PAGE_LIMIT, Paging, TransactionFilter, Transactions};
+use drachma_client::books::{
+    AccountRef, Amount, LedgerRef, Outcomes, PAGE_LIMIT, Paging, TransactionFilter, Transactions,
+};
 use drachma_formats::date;
-use drachma_formats::literals::Word;
+use drachma_http::json::responses::Transaction;
 use drachma_protocol::time::Date;
+use serde_json::{Value, json};
 
+use crate::cli::action::{Action, Needs};
 use crate::cli::exit::{Failure, Outcome};
-use crate::cli::verdict::verdict;
-use crate::cli::{Context, output, paging};
-use crate::named::{LedgerArg, request, rows};
+use crate::cli::output::{self, Format};
+use crate::cli::tables::Column;
+use crate::cli::{Context, paging, payment};
 
-/// `drachma transactions`. A transaction must satisfy all conditions.
-#[derive(Args, Clone, Debug)]
-pub struct TransactionsArgs {
+const COLUMNS: &[Column] = &[
+    Column::text("at", "/at"),
+    Column::text("name", "/id"),
+    Column::text("outcome", "/outcome"),
+    Column::text("code", "/code"),
+    Column::text("from", "/transfer/from"),
+    Column::text("to", "/transfer/to"),
+    Column::number("amount", "/transfer/amount"),
+    Column::text("ledger", "/transfer/ledger"),
+    Column::text("effect", "/transfer/effect"),
+    Column::text("forced", "/transfer/forced"),
+    Column::text("captures", "/captures"),
+    Column::text("releases", "/releases"),
+    Column::text("reverses", "/reverses"),
+    Column::text("updated", "/updated/*/name"),
+    Column::text("effective_at", "/effective_at"),
+    Column::text("reference", "/reference"),
+    Column::text("metadata", "/metadata"),
+];
+
+/// `drachma txn list`. A transaction must satisfy all conditions.
+#[derive(Args, Debug)]
+pub(crate) struct ListArgs {
     /// Only transactions in this ledger
-    #[command(flatten)]
-    ledger: LedgerArg,
+    #[arg(long)]
+    ledger: Option<LedgerRef>,
     /// Only those that pay from or to this account, or create or update it
     #[arg(long, requires = "ledger")]
-    account: Option<Word>,
+    account: Option<AccountRef>,
     /// Only those with this outcome [default: committed]
     #[arg(long)]
     outcome: Option<OutcomeArg>,
@@ -68,24 +91,16 @@ enum OutcomeArg {
     Any,
 }
 
-impl TransactionsArgs {
-    /// Its conditions.
-    ///
-    /// # Errors
-    /// If a word is not valid.
-    pub fn filter(&self) -> Result<TransactionFilter, String> {
-        let mut metadata = BTreeMap::new();
-        for pair in &self.metadata {
-            let (key, value) =
-                pair.split_once('=').ok_or_else(|| format!("--metadata takes KEY=VALUE, not `{pair}`"))?;
-            if metadata.insert(key.to_owned(), value.to_owned()).is_some() {
-                return Err(format!("--metadata has the key `{key}` twice"));
-            }
-        }
-        let ledger = self.ledger.ledger.as_ref();
+impl ListArgs {
+    pub(super) fn action(self) -> Result<Action, Failure> {
+        let filter = self.filter()?;
+        Ok(Action::connected(Needs::Data, async move |context, _| list(context, &self, &filter).await))
+    }
+
+    fn filter(&self) -> Result<TransactionFilter, Failure> {
         Ok(TransactionFilter {
-            ledger: ledger.map(request::ledger),
-            account: ledger.zip(self.account.as_ref()).map(|(it, word)| request::account(it, word)).transpose()?,
+            ledger: self.ledger.clone(),
+            account: self.account.clone(),
             outcome: self.outcome.map(|outcome| match outcome {
                 OutcomeArg::Committed => Outcomes::Committed,
                 OutcomeArg::Rejected => Outcomes::Rejected,
@@ -93,7 +108,7 @@ impl TransactionsArgs {
             }),
             text: self.text.clone(),
             reference: self.reference.clone(),
-            metadata,
+            metadata: payment::metadata(&self.metadata)?,
             since: self.since.map(Date),
             until: self.until.map(Date),
             effective: self.effective,
@@ -120,16 +135,19 @@ impl TransactionsArgs {
 ///
 /// # Errors
 /// Exit status 2 if the conditions or the cursor are invalid, 3 if a group does not respond in time.
-pub async fn transactions(context: &Context, args: &TransactionsArgs) -> Outcome {
-    let (filter, begun) = (args.filter().map_err(Failure::usage)?, Instant::now());
-    let (mut found, mut cursor, mut left) = (Vec::new(), paging::cursor(&args.from)?, args.limit);
+async fn list(context: &Context, args: &ListArgs, filter: &TransactionFilter) -> Outcome {
+    let begun = Instant::now();
+    let mut found = Vec::new();
+    let mut cursor = paging::cursor(&args.from)?;
+    let mut left = args.limit;
     let stopped_at = loop {
         let asked = Paging { cursor, limit: left.min(PAGE_LIMIT) };
         let Transactions { page, searched_to } =
-            context.books.transactions(&filter, &asked, Some(context.timeout)).await?;
-        (left, cursor) = (left.saturating_sub(page.rows.len() as u32), page.next);
-        found.extend(page.rows.iter().flat_map(|it| rows::transaction(it, &verdict(it.outcome.into()))));
+            context.books.transactions(filter, &asked, Some(context.timeout)).await?;
+        left = left.saturating_sub(page.rows.len() as u32);
+        cursor = page.next;
         let is_late = page.rows.is_empty() && begun.elapsed() >= context.timeout;
+        found.extend(page.rows.into_iter().map(Transaction::from));
         if cursor.is_none() || left == 0 || is_late {
             break searched_to.filter(|_| is_late);
         }
@@ -143,5 +161,27 @@ pub async fn transactions(context: &Context, args: &TransactionsArgs) -> Outcome
             output::remark(format!("hint: {hint}"));
         }
     }
-    paging::print(context, found, cursor)
+    match context.format {
+        Format::Json => paging::print(context, COLUMNS, found, cursor),
+        Format::Table => paging::print(context, COLUMNS, found.iter().flat_map(transfer_rows).collect(), cursor),
+    }
+}
+
+/// The rows of a transaction in a table: a copy for each transfer, which is under `transfer`; one if it has none.
+pub(super) fn transfer_rows(transaction: &Transaction) -> Vec<Value> {
+    let mut row = json!(transaction);
+    let transfers = match row["transfers"].take() {
+        Value::Array(transfers) if !transfers.is_empty() => transfers,
+        _ => return vec![row],
+    };
+    let mut rows = Vec::new();
+    for mut transfer in transfers {
+        // The API has the effect that a rejected transfer would have had, which a reader could take for a fact.
+        if row["outcome"] != "committed" {
+            transfer["effect"] = json!("none");
+        }
+        row["transfer"] = transfer;
+        rows.push(row.clone());
+    }
+    rows
 }

@@ -1,11 +1,11 @@
 //! `drachma txn`: runs, shows, lists and ends transactions.
 
+mod by_id;
+mod follow_up;
 mod in_doubt;
 mod list;
-pub(crate) mod run;
+mod run;
 mod show;
-#[cfg(test)]
-mod tests;
 
 use clap::Subcommand;
 
@@ -15,15 +15,23 @@ use crate::cli::exit::Failure;
 /// `drachma txn`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TxnCommand {
-    /// Run the transactions in a file, one after another
-    #[command(after_help = run::HELP)]
-    Run(Box<run::TxnArgs>),
-    /// Show the outcome of a transfer or transaction
-    Show(show::LookupArgs),
+    /// Import payments from CSV, or run transactions in JSON
+    Run(Box<run::RunArgs>),
+    /// Show a transaction's outcome, and what has happened to it since
+    #[command(after_help = "The exit status is 0 only if it has committed.")]
+    Show(show::Selection),
     /// List or search named transactions, newest first
-    #[command(after_help = "A transaction has a row for each of its transfers.")]
-    List(Box<list::TransactionsArgs>),
-    /// List undecided cross-group transactions and their coordinators
+    List(Box<list::ListArgs>),
+    /// Force a final outcome: block a transaction permanently, unless it has committed
+    #[command(after_help = "This undoes nothing. The exit status is 0 only if the transaction will never commit.")]
+    Cancel(show::Selection),
+    /// Pay a hold in full or in part, and release the rest
+    Capture(follow_up::AmountsArgs),
+    /// Release a hold
+    Release(follow_up::ReleaseArgs),
+    /// Refund a payment or a capture in full or in part; all refunds together never exceed it
+    Reverse(follow_up::AmountsArgs),
+    /// List undecided transactions across groups, and the groups that they wait for
     InDoubt,
 }
 
@@ -31,16 +39,14 @@ impl TxnCommand {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         Ok(match self {
             TxnCommand::Run(args) => {
-                Action::connected(Needs::Data, async move |context, _| run::txn(context, &args).await)
+                Action::connected(Needs::Data, async move |context, _| run::run(context, &args).await)
             }
-            TxnCommand::Show(args) => {
-                args.check().map_err(Failure::usage)?;
-                Action::connected(Needs::Data, async move |context, _| show::lookup(context, &args).await)
-            }
-            TxnCommand::List(args) => {
-                args.filter().map_err(Failure::usage)?;
-                Action::connected(Needs::Data, async move |context, _| list::transactions(context, &args).await)
-            }
+            TxnCommand::Show(selection) => selection.show()?,
+            TxnCommand::List(args) => args.action()?,
+            TxnCommand::Cancel(selection) => selection.cancel()?,
+            TxnCommand::Capture(args) => args.capture()?,
+            TxnCommand::Release(args) => args.action()?,
+            TxnCommand::Reverse(args) => args.reverse()?,
             TxnCommand::InDoubt => {
                 Action::connected(Needs::Operator, async |context, _| in_doubt::in_doubt(context).await)
             }

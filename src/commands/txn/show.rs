@@ -1,169 +1,163 @@
-//! `drachma lookup`: shows the outcome of a name or an id, or cancels it.
+//! `drachma txn show` and `drachma txn cancel`.
 
-use clap::Args;
-use drachma_client::{LookupError, Status};
+use clap::{ArgGroup, Args};
+use drachma_client::Status;
+use drachma_client::books::Code;
 use drachma_formats::bytes;
-use drachma_formats::json::{Blame, Found, Lookup, Verdict};
-use drachma_formats::literals::{name_argument, not_an_option, read};
-use drachma_protocol::ids::{AccountId, TransferId, TxnId};
-use drachma_protocol::model::{Key, Outcome as Settled, Reason, TxnName};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_formats::literals::{name_argument, read};
+use drachma_http::Problem;
+use drachma_http::json::responses::{Cancellation, Transaction};
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::model::{Key, TxnName};
 
+use super::by_id::{self, IdOwner};
+use super::list::transfer_rows;
+use crate::cli::action::{Action, Needs};
 use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::verdict::{blame, exit, verdict};
-use crate::cli::{Context, advice, output, payment};
+use crate::cli::output::{self, Format};
+use crate::cli::tables::{self, Column};
+use crate::cli::{Context, text, verdict};
 
-/// `drachma lookup`.
-#[derive(Args, Clone, Debug)]
-#[command(group = clap::ArgGroup::new("where"))]
-pub struct LookupArgs {
-    /// The name of a transaction, or the id of a raw transfer or transaction
-    #[arg(value_name = "NAME|ID", required_unless_present = "name", value_parser = not_an_option, allow_hyphen_values = true)]
-    pub word: Option<String>,
-    /// The name of a transaction. Needed to cancel a name that looks like an id, such as a UUID
-    #[arg(long, value_parser = name_argument, allow_hyphen_values = true, group = "where", conflicts_with = "word")]
-    pub name: Option<TxnName>,
-    /// Only under this account: the debit account of a transfer, or the first account of a transaction
-    #[arg(long, value_name = "ACCOUNT", value_parser = read::<AccountId>, group = "where")]
-    pub at: Option<AccountId>,
-    /// Only under this key: the first key of a transaction, if no account comes before it
-    #[arg(long, value_name = "KEY", value_parser = bytes::key, allow_hyphen_values = true, group = "where")]
-    pub key: Option<Key>,
-    /// Force a final outcome: cancels the transfer or transaction if it has not committed
-    #[arg(long)]
-    pub cancel: bool,
+const RECORD: &[Column] = &[
+    Column::text("name", "/id"),
+    Column::text("outcome", "/outcome"),
+    Column::text("code", "/code"),
+    Column::text("at", "/at"),
+    Column::text("account", "/account"),
+    tables::CAUSE,
+    Column::text("captures", "/captures"),
+    Column::text("releases", "/releases"),
+    Column::text("reverses", "/reverses"),
+    Column::text("hold", "/hold/state"),
+    Column::text("expires_at", "/hold/expires_at"),
+    Column::text("ended_by", "/hold/ended_by"),
+    Column::text("reversals", "/reversals"),
+    Column::text("reference", "/reference"),
+    Column::text("metadata", "/metadata"),
+    Column::text("effective_at", "/effective_at"),
+    Column::text("created", "/created/*/name"),
+    Column::text("updated", "/updated/*/name"),
+    Column::text("by", "/by"),
+];
+
+const TRANSFER: &[Column] = &[
+    Column::text("from", "/transfer/from"),
+    Column::text("to", "/transfer/to"),
+    Column::number("amount", "/transfer/amount"),
+    Column::text("ledger", "/transfer/ledger"),
+    Column::number("code", "/transfer/code"),
+    Column::text("effect", "/transfer/effect"),
+    Column::text("forced", "/transfer/forced"),
+    Column::number("captured", "/transfer/captured"),
+    Column::number("reversed", "/transfer/reversed"),
+];
+
+/// A problem's `outcome` is left out: it is that of the request, and could be misread as that of the transaction.
+const PROBLEM: &[Column] = &[Column::text("name", "/id"), Column::text("code", "/code")];
+
+/// The transaction to show or cancel.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("transaction").required(true))]
+pub(crate) struct Selection {
+    /// The name of the transaction
+    #[arg(value_name = "NAME", value_parser = name_argument, allow_hyphen_values = true, group = "transaction")]
+    word: Option<TxnName>,
+    /// The name, if it could be mistaken for an id, as a UUID could
+    #[arg(long, value_parser = name_argument, allow_hyphen_values = true, group = "transaction")]
+    name: Option<TxnName>,
+    /// Instead of a name, the id of a request of `drachma transfer` or `drachma kv`
+    #[arg(long, value_parser = read::<TransferId>, group = "transaction")]
+    id: Option<TransferId>,
+    /// The account that the id belongs to, which is the debit account of a transfer
+    #[arg(long, value_parser = read::<AccountId>, conflicts_with_all = ["word", "name", "key"])]
+    account: Option<AccountId>,
+    /// The key that the id belongs to, which is the first key of its request
+    #[arg(long, value_parser = bytes::key, allow_hyphen_values = true, conflicts_with_all = ["word", "name"])]
+    key: Option<Key>,
 }
 
-/// What to look up.
-enum Wanted {
+enum Selected {
     Name(TxnName),
-    /// An id, with the name that is written the same way.
-    Id(TransferId, Option<TxnName>),
+    Id(TransferId, Option<IdOwner>),
 }
 
-impl LookupArgs {
-    /// Checks its words.
-    ///
-    /// # Errors
-    /// What is wrong.
-    pub fn check(&self) -> Result<(), String> {
-        self.wanted().map(drop)
+impl Selection {
+    fn selected(self) -> Result<Selected, Failure> {
+        let owner = self.account.map(IdOwner::Account).or(self.key.map(IdOwner::Key));
+        let selected = self.word.or(self.name).map(Selected::Name).or(self.id.map(|id| Selected::Id(id, owner)));
+        selected.ok_or_else(|| Failure::usage("give the name of a transaction, or --id"))
     }
 
-    fn wanted(&self) -> Result<Wanted, String> {
-        let word = match &self.name {
-            Some(name) => return Ok(Wanted::Name(name.clone())),
-            None => self.word.as_deref().unwrap_or_default(),
-        };
-        let is_placed = self.at.is_some() || self.key.is_some();
-        match (word.parse::<TransferId>(), word.parse::<TxnName>()) {
-            // To cancel the wrong one would look like a final answer for the right one.
-            (Ok(_), _) if self.cancel && !is_placed => Err(format!(
-                "`{word}` may be an id or a name: cancel an id with `--at ACCOUNT` or `--key KEY`, and a name with `--name {word}`"
-            )),
-            (Ok(id), name) => Ok(Wanted::Id(id, name.ok())),
-            (Err(error), _) if is_placed => {
-                Err(format!("invalid value '{word}': {error}; a name needs neither --at nor --key"))
+    pub(super) fn show(self) -> Result<Action, Failure> {
+        let selected = self.selected()?;
+        Ok(Action::connected(Needs::Data, async move |context, _| match selected {
+            Selected::Name(name) => show(context, &name).await,
+            Selected::Id(id, Some(owner)) => by_id::show(context, id, &owner).await,
+            Selected::Id(id, None) => by_id::search(context, id).await,
+        }))
+    }
+
+    pub(super) fn cancel(self) -> Result<Action, Failure> {
+        // To cancel the wrong one would look like a final answer for the right one.
+        if let Some(word) = self.word.as_ref().filter(|word| looks_like_id(word)) {
+            return Err(Failure::usage(format!("`{word}` may be an id or a name"))
+                .hint(format!("write `--name {word}`, or `--id {word}` with --account or --key")));
+        }
+        match self.selected()? {
+            Selected::Name(name) => {
+                Ok(Action::connected(Needs::Data, async move |context, _| cancel(context, &name).await))
             }
-            (Err(_), name) => name.map(Wanted::Name).map_err(|error| format!("invalid value '{word}': {error}")),
+            Selected::Id(id, Some(owner)) => {
+                Ok(Action::connected(Needs::Data, async move |context, _| by_id::cancel(context, id, &owner).await))
+            }
+            Selected::Id(_, None) => Err(Failure::usage("an id belongs to an account or a key")
+                .hint("add --account with the debit account, or --key with the first key")),
         }
     }
 }
 
-/// Shows the outcome of a transfer or transaction. With `--cancel` the outcome is final.
-///
-/// # Errors
-/// Exit status 3 if there is no response in time, 2 if the id has committed under a different account. The exit status
-/// is 0 if it committed, 1 if it was rejected or is not found.
-pub async fn lookup(context: &Context, args: &LookupArgs) -> Outcome {
-    let (id, name) = match args.wanted().map_err(Failure::usage)? {
-        Wanted::Name(name) if args.cancel => return payment::cancel(context, &name).await,
-        Wanted::Name(name) => return payment::lookup(context, &name).await,
-        Wanted::Id(id, name) => (id, name),
-    };
-    let map = context.client.map().map;
-    // The id of a transaction that begins with a key belongs to the reserved account of the key's shard.
-    let of_key = args.key.as_ref().map(|key| ShardMap::reserved(map.shard_of_key(key)));
-    match args.at.or(of_key) {
-        Some(first) => lookup_at(context, args, &map, TxnId { id, first }).await,
-        None => lookup_everywhere(context, id, name, &map).await,
-    }
+fn looks_like_id(name: &TxnName) -> bool {
+    name.as_str().parse::<TransferId>().is_ok()
 }
 
-fn silent(id: TransferId) -> Failure {
-    Failure::unavailable(format!("not every group has responded in time about {id}; try again"))
-        .hint("`drachma status` shows why")
-}
-
-async fn lookup_everywhere(context: &Context, id: TransferId, name: Option<TxnName>, map: &ShardMap) -> Outcome {
-    let found = context.client.find(id, Some(context.timeout)).await.map_err(|_| silent(id))?;
-    let is_committed = found.iter().any(|record| record.outcome == Settled::Committed);
-    // A UUID is also a name. "Not found" would be misread as "not paid".
-    let named = match name.filter(|_| !is_committed) {
-        Some(name) => payment::find(context, &name).await?,
-        None => None,
-    };
-    if !found.is_empty() {
-        let rows = found.iter().map(|record| Found::new(record, &verdict(record.outcome.into()), map));
-        output::print_rows(context.format, rows)?;
-    }
-    match named {
-        Some(details) => payment::show(context, &details),
-        None if found.is_empty() => show(context, id, None, Blame::default()),
-        None => Ok(if is_committed { Exit::Done } else { Exit::Failed }),
-    }
-}
-
-/// Whether the transaction with this account in its id began with a key.
-fn is_reserved(account: AccountId, map: &ShardMap) -> bool {
-    map.shard_of(account).map(ShardMap::reserved) == Some(account)
-}
-
-async fn lookup_at(context: &Context, args: &LookupArgs, map: &ShardMap, txn: TxnId) -> Outcome {
-    let (id, timeout) = (txn.id, Some(context.timeout));
-    let settled = if args.cancel {
-        context.client.cancel(txn, timeout).await.map(Some)
-    } else {
-        context.client.lookup(txn, timeout).await
-    };
-    let settled = settled.map_err(|error| match error {
-        LookupError::OtherAccount(other) if is_reserved(other, map) => {
-            Failure::usage(format!("{id} has committed, in a transaction that begins with a key"))
-                .hint(format!("`drachma lookup {id}` shows it"))
+/// Shows the record of a name. The exit status is 0 if it has committed, and 1 if it was rejected or is not found.
+async fn show(context: &Context, name: &TxnName) -> Outcome {
+    let details = match context.books.get(name, Some(context.timeout)).await {
+        Err(error) if error.code() == Some(Code::NoSuchTransaction) => {
+            tables::print(context.format, PROBLEM, [Problem::from(error).about(name)])?;
+            output::remark("Not found yet; it may still arrive. `drachma txn cancel` blocks it permanently");
+            if looks_like_id(name) {
+                output::remark(format!("If this is the id of a transfer, use `drachma txn show --id {name}`"));
+            }
+            return Ok(Exit::Failed);
         }
-        LookupError::OtherAccount(other) => Failure::usage(format!("{id} has committed: it debited account {other}"))
-            .hint(format!("--at takes the debit account: `drachma lookup {id} --at {other}`")),
-        LookupError::NotFinal(_) => silent(id),
-        LookupError::Denied => {
-            crate::cli::rights::denied(if args.cancel { "cancel this id" } else { "look up this id" })
-        }
-    })?;
-    // An id is only known at its own account, so the request names the wrong one if that does not exist. The ids of
-    // keys belong to a reserved account.
-    let own = args.at.filter(|account| !is_reserved(*account, map));
-    if let (None | Some(Settled::Rejected(Reason::Cancelled | Reason::NoSuchAccount)), Some(account)) = (settled, own)
-        && context.client.read(account, timeout).await.account == Ok(None)
-    {
-        let is_cancelled = matches!(settled, Some(Settled::Rejected(Reason::Cancelled)));
-        let effect =
-            if is_cancelled { format!("; {id} is cancelled only for account {account}") } else { String::new() };
-        return Err(advice::no_account(account).hint(format!("--at takes the debit account of the transfer{effect}")));
+        found => found?,
+    };
+    let status = Status::from(details.receipt.outcome);
+    let has_transfers = !details.receipt.transfers.is_empty();
+    let transaction = Transaction::from(details);
+    tables::print(context.format, RECORD, [&transaction])?;
+    if context.format == Format::Table && has_transfers {
+        output::line("")?;
+        tables::print(context.format, TRANSFER, transfer_rows(&transaction))?;
     }
-    let exit = show(context, id, settled, blame(context, txn, settled.map_or(Status::Unknown, Status::from)).await)?;
-    if let (Some(Settled::Rejected(Reason::Cancelled)), Some(account)) = (settled, args.at) {
-        output::remark(format!(
-            "{id} can never debit account {account}. With another debit account, the same id is another transfer"
-        ));
-    }
-    Ok(exit)
+    Ok(verdict::exit(status))
 }
 
-fn show(context: &Context, id: TransferId, settled: Option<Settled>, blame: Blame) -> Outcome {
-    let status = settled.map(Status::from);
-    let verdict = status.map_or(Verdict { outcome: "not_found", reason: None }, verdict);
-    output::print_rows(context.format, [Lookup { id, verdict, blame }])?;
-    if settled.is_none() {
-        output::remark("Not found yet; it may still arrive. Add `--at ACCOUNT --cancel` to block it permanently");
+/// Forces a final outcome. The exit status is 0 only if the name will never commit.
+async fn cancel(context: &Context, name: &TxnName) -> Outcome {
+    match Cancellation::new(name, context.books.cancel(name, Some(context.timeout)).await?) {
+        Ok(cancellation) => {
+            tables::outcome(context.format, tables::PAYMENT, [cancellation])?;
+            output::remark(format!("No transaction will ever commit under the name {name}"));
+            Ok(Exit::Done)
+        }
+        Err(problem) => {
+            tables::outcome(context.format, PROBLEM, [problem])?;
+            let word = text::quoted(name.as_str());
+            output::remark(format!("Nothing was undone. `drachma txn show {word}` shows what it did"));
+            output::remark("To undo it, use `drachma txn reverse` or `drachma txn release`");
+            Ok(Exit::Failed)
+        }
     }
-    Ok(status.map_or(Exit::Failed, exit))
 }

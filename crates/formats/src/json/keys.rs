@@ -13,8 +13,6 @@ pub enum Data {
     Bytes(Vec<u8>),
     /// A string of hexadecimal digits, whatever the bytes are.
     Hex(Vec<u8>),
-    /// A string of decimal digits.
-    Number(i128),
     /// The value of a key that does not exist.
     Absent,
 }
@@ -45,7 +43,6 @@ impl From<Data> for Cell {
         match data {
             Data::Bytes(bytes) => Cell::Bytes(bytes),
             Data::Hex(bytes) => Cell::Text(to_hex(&bytes)),
-            Data::Number(number) => Cell::number(number),
             Data::Absent => Cell::Absent,
         }
     }

@@ -1,7 +1,7 @@
 //! The outcomes of writes, and the replies of their operations.
 
 use drachma_types::ids::{AccountId, TransferId};
-use drachma_types::model::{self, Balance, Key, Operation, Reason, Recorded};
+use drachma_types::model::{self, Reason, Recorded};
 use drachma_types::placement::map::ShardMap;
 use drachma_types::time::Date;
 
@@ -15,7 +15,7 @@ row! {
         /// `not_found`.
         outcome: &'static str,
         /// Why it was rejected.
-        reason: Option<Reason>,
+        code: Option<Reason>,
     }
 }
 
@@ -44,7 +44,7 @@ impl From<Option<model::Blame>> for Blame {
 }
 
 row! {
-    /// The outcome of a write: `transfer`, `txn`, `put` and the like.
+    /// The outcome of a write: `transfer`, `put` and the like.
     Outcome {
         /// The id of the transfer or transaction.
         id: TransferId,
@@ -103,7 +103,7 @@ row! {
         /// Its outcome; `unknown` if it was not found in time.
         other_outcome: &'static str,
         /// Why it was rejected.
-        other_reason: Option<Reason>,
+        other_code: Option<Reason>,
     }
 }
 
@@ -125,7 +125,7 @@ impl Swapped {
 }
 
 row! {
-    /// The outcome of an id under one account or key: `lookup --at`.
+    /// The outcome of an id under one account or key: `txn show` and `txn cancel`.
     Lookup {
         /// The id of the transfer or transaction.
         id: TransferId,
@@ -137,7 +137,7 @@ row! {
 }
 
 row! {
-    /// A transfer or transaction that was found by its id alone: `lookup`.
+    /// A transfer or transaction that was found by its id alone: `txn show --id`.
     Found {
         /// Its id.
         id: TransferId,
@@ -150,7 +150,7 @@ row! {
         /// Its outcome, or the state of a pending transfer.
         outcome: String,
         /// Why it was rejected.
-        reason: Option<Reason>,
+        code: Option<Reason>,
         /// When it was decided.
         at: Date,
         /// The cause of its rejection.
@@ -169,69 +169,9 @@ impl Found {
             credit: record.transfer.map(|transfer| transfer.credit),
             amount: record.transfer.map(|transfer| transfer.amount),
             outcome: record.state.map_or_else(|| verdict.outcome.to_owned(), |state| state.to_string()),
-            reason: verdict.reason,
+            code: verdict.code,
             at: record.at,
             blame: record.blame.into(),
-        }
-    }
-}
-
-row! {
-    /// One line of an operation's reply: `txn`.
-    Reply {
-        /// The transaction's id.
-        id: TransferId,
-        /// The operation's position in the transaction, from 1.
-        operation: usize,
-        /// Its kind: `get`, `add`, `append`, `swap`, `scan` or `read`.
-        does: &'static str,
-        /// The key that it read or changed.
-        key: Option<Data>,
-        /// The account that it read.
-        account: Option<AccountId>,
-        /// The key's value; after `append`, the value's length.
-        value: Option<Data>,
-        /// The account's balance.
-        balance: Option<Balance>,
-        /// In the last line of an incomplete scan: the key at which to continue.
-        next: Option<Data>,
-    }
-}
-
-impl Reply {
-    /// The lines for the operation at `index` (from 0) of a transaction; none if its reply has no content.
-    pub fn lines(id: TransferId, index: usize, operation: &Operation, reply: &model::Reply) -> Vec<Reply> {
-        let blank = |does| Reply {
-            id,
-            operation: index + 1,
-            does,
-            key: None,
-            account: None,
-            value: None,
-            balance: None,
-            next: None,
-        };
-        let line = |does, key: &Key, value| Reply { key: Some(Data::key(key)), value: Some(value), ..blank(does) };
-        match (operation, reply) {
-            (Operation::Get(key), model::Reply::Value(value)) => vec![line("get", key, Data::value(value.as_ref()))],
-            (Operation::Add(add), model::Reply::Number(number)) => {
-                vec![line("add", &add.key, Data::Number((*number).into()))]
-            }
-            (Operation::Append(put), model::Reply::Length(length)) => {
-                vec![line("append", &put.key, Data::Number((*length).into()))]
-            }
-            (Operation::Swap(swap), model::Reply::Swapped(before)) => {
-                let Swapped { left, right } = Swapped::after(before);
-                vec![line("swap", &swap.left, left), line("swap", &swap.right, right)]
-            }
-            (Operation::Scan(_), model::Reply::Rows(found)) => {
-                let next = found.next.as_ref().map(|next| Reply { next: Some(Data::key(next)), ..blank("scan") });
-                found.rows.iter().map(|(key, value)| line("scan", key, Data::value(Some(value)))).chain(next).collect()
-            }
-            (Operation::Read(id), model::Reply::Account(account)) => {
-                vec![Reply { account: Some(*id), balance: Some(account.balance()), ..blank("read") }]
-            }
-            _ => Vec::new(),
         }
     }
 }

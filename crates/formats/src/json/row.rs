@@ -1,7 +1,7 @@
 //! Derives an object's JSON and its table columns from one list of fields.
 
-use drachma_types::ids::{AccountId, GroupId, NodeId, Slot, TransferId};
-use drachma_types::model::{Balance, PendingState, Reason, TxnName, UserName};
+use drachma_types::ids::{AccountId, TransferId};
+use drachma_types::model::Reason;
 use drachma_types::time::Date;
 use serde::Serialize;
 
@@ -88,23 +88,11 @@ macro_rules! single_cells {
 }
 
 single_cells! {
-    u16, u32, u64, usize, i64, u128, Slot, AccountId, Balance => |number| Cell::number(number);
-    &'static str, String, TransferId, GroupId, NodeId, UserName, TxnName, Reason, PendingState => |text| Cell::text(text);
-    Wide => |number| Cell::wide(number.0);
-    Decimal => |number| Cell::wide(&number.0);
-    Vec<(String, String)> => |pairs| Cell::Pairs(pairs.clone());
+    u32, u64, i64, u128, AccountId => |number| Cell::number(number);
+    &'static str, String, TransferId, Reason => |text| Cell::text(text);
     bool => |value| Cell::Bool(*value);
     Date => |date| Cell::moment(*date);
-    Vec<String> => |texts| Cell::List(texts.clone());
 }
-
-/// A 64-bit number that may be 2^53 or more, so a string in JSON.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Wide(pub u64);
-
-/// A decimal amount, which is a string in JSON.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Decimal(pub String);
 
 /// `None` is blank in a table.
 impl<F: Field> Field for Option<F> {

@@ -113,7 +113,7 @@ pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Deci
             cx.retry(Progress::Silence(format!("another order is moving a shard to {group}")))
         }
         (CloseResult::Busy, _) => {
-            let text = format!("{group} waits for other groups to finish transactions; see `drachma in-doubt`");
+            let text = format!("{group} waits for other groups to finish transactions; see `drachma txn in-doubt`");
             cx.retry(Progress::Silence(text))
         }
     })
