@@ -96,7 +96,7 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         assert!(took < time_limit(Duration::from_secs(1)), "the client was told after {took:?}");
         let (id, at) = (sending.id.to_string(), sending.debit.to_string());
         let began = Instant::now();
-        let settled = rig.cli(&["lookup", &id, "--at", &at, "--cancel", "--timeout", "10s"]);
+        let settled = rig.cli(&["txn", "cancel", "--id", &id, "--account", &at, "--timeout", "10s"]);
         println!("{status:?} after {took:?}; settled within {:?}", began.elapsed());
         assert!(text(&settled.stdout).contains("cancelled"), "{settled:?}");
         cancelled.push(sending);

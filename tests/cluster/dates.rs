@@ -8,7 +8,7 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::model::{List, ListOf, ListedRows, Pend, PendingState, Posted};
 use drachma_protocol::time::{Date, Span};
 
-use crate::support::{PATIENCE, Rig, text, transfer};
+use crate::support::{PATIENCE, Rig, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
@@ -73,8 +73,5 @@ fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
         assert!(Instant::now() < end, "its time is over: {rows:?}");
     }
 
-    let refused = rig.cli(&["transfer", "1", "2", "3", "--pending", "--expires", "0s"]);
-    assert_eq!(refused.status.code(), Some(2));
-    assert!(text(&refused.stderr).contains("more than 0"), "{}", text(&refused.stderr));
     assert_eq!(rig.members(G1)[0], NodeId(1), "the wrong clock is the first leader's");
 }

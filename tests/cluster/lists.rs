@@ -1,17 +1,20 @@
 //! Lists on the command line: cursors and conditions.
 
-use drachma_client::{Operation, Status, Transaction, Transfer};
+use drachma_client::{AccountId, Filter, ListOf, Operation, Status, Transaction, Transfer};
 use drachma_protocol::ids::TransferId;
 use serde_json::Value;
 
+use crate::support::raw::with_code;
 use crate::support::{PATIENCE, Rig, transfer};
 
 /// A page of a list: one column, and the cursor.
 fn page(rig: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>) {
     let said = rig.says(0, &format!("{line} --output json"));
     let rows: Vec<Value> = said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    // A statement is one object.
+    let items = rows.first().and_then(|row| row["data"].as_array()).unwrap_or(&rows);
     let text = |row: &Value, column: &str| row[column].as_str().map(str::to_owned);
-    (rows.iter().filter_map(|row| text(row, column)).collect(), rows.iter().find_map(|row| text(row, "next")))
+    (items.iter().filter_map(|row| text(row, column)).collect(), rows.iter().find_map(|row| text(row, "next")))
 }
 
 /// Checks that the pages of a list together are the list, which has `count` rows.
@@ -32,42 +35,48 @@ fn check_pages(rig: &Rig, line: &str, column: &str, count: usize) {
 #[test]
 fn every_list_has_a_cursor_and_conditions_combine() {
     let rig = Rig::by_range("every_list_has_a_cursor_and_conditions_combine");
-    // Twice 300 transfers of one moment, more than one request returns, from two groups to a third.
+    // Twice 600 transfers of one moment, more than one request returns, from two groups to a third.
     for first in [1, 3001] {
         let marked = |id| Transfer { code: 9, user_data_32: 1 + id as u32 % 2, ..transfer(id, id, 6001, 1) };
-        let operations = (first..first + 300).map(marked).map(Operation::Transfer).collect();
+        let operations = (first..first + 600).map(marked).map(Operation::Transfer).collect();
         let transaction = Transaction::new(TransferId(10_000), Vec::new(), operations);
         assert_eq!(rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
     }
-    (1..=5).for_each(|id| {
-        rig.expect(0, &format!("transfer 9000 2 1 --pending --id {id} --code {}", id % 2 + 1), "committed")
-    });
-    for (line, count) in [
-        ("transfer list --code 9", 600),
-        ("transfer list --code 9 --newest", 600),
-        ("transfer list --user-data-32 2 --code 9 --ledger 1", 300),
-        ("transfer list --account 6001 --user-data-32 1 --newest", 300),
-        ("transfer list --code 9 --ledger 2", 0),
-        ("transfer list --pending 9000 --code 2", 3),
-        ("pending 9000", 5),
+    for (filter, count) in [
+        (with_code(9), 1200),
+        (Filter { user_data_32: 2, ledger: Some(1), ..with_code(9) }, 600),
+        (Filter { ledger: Some(2), ..with_code(9) }, 0),
     ] {
-        check_pages(&rig, line, "id", count);
+        assert_eq!(rig.count_posted(filter), count, "{filter:?}");
+    }
+    let filter = Filter { account: Some(AccountId(6001)), user_data_32: 1, ..Filter::default() };
+    assert_eq!(rig.pages_of(ListOf::Matching(filter)).iter().map(|page| page.rows.len()).sum::<usize>(), 600);
+
+    rig.says(0, "ledger define one --number 1 --scale 0");
+    for number in 1..=5 {
+        rig.says(0, &format!("pay ~9000 ~2 1 --ledger one --hold forever --name hold-{number}"));
+    }
+    let statement = "account statement ~6001 --ledger one";
+    for (line, column, count) in [
+        (statement, "balance", 1200),
+        (&format!("{statement} --newest"), "balance", 1200),
+        ("account holds ~9000 --ledger one", "transaction", 5),
+        ("txn list --ledger one --account ~2", "id", 5),
+    ] {
+        check_pages(&rig, line, column, count);
     }
     assert_eq!(
-        page(&rig, "account list --limit 2 --from 2999", "account"),
-        (vec!["3000".into(), "3001".into()], Some("3001".into()))
+        page(&rig, "account list --ledger one --limit 2 --from ~3000", "name"),
+        (vec!["~3001".into(), "~3002".into()], Some("~3002".into()))
     );
 
-    let (first, cursor) = page(&rig, "transfer list --code 9 --limit 100", "id");
+    let (first, cursor) = page(&rig, &format!("{statement} --limit 100"), "balance");
     let cursor = cursor.unwrap();
-    rig.says(0, "shard move s0 g3");
-    let (rest, _) = page(&rig, &format!("transfer list --code 9 --limit 1000 --from {cursor}"), "id");
-    assert_eq!([first, rest].concat(), page(&rig, "transfer list --code 9 --limit 1000", "id").0);
-    for line in [
-        &format!("transfer list --account 1 --from {cursor}"),
-        "transfer list --account 1 --from 05",
-        "pending 2 --from 05",
-    ] {
-        rig.expect(2, line, "--from is not a cursor of this list");
+    rig.says(0, "account move 6001 g1");
+    let (rest, _) = page(&rig, &format!("{statement} --limit 2000 --from {cursor}"), "balance");
+    assert_eq!([first, rest].concat(), page(&rig, &format!("{statement} --limit 2000"), "balance").0);
+    rig.expect(2, &format!("account statement ~1 --ledger one --from {cursor}"), "cursor");
+    for list in ["statement", "holds"] {
+        rig.expect(2, &format!("account {list} ~2 --ledger one --from ?"), "--from is not a cursor of this list");
     }
 }

@@ -96,26 +96,25 @@ fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing()
 fn the_command_line_says_the_reason_and_ends_with_1() {
     let mut rig = Rig::small("cli");
     let before = rig.settled();
-    let cases: [(&[&str], &str); 6] = [
+    let cases: [(&[&str], &str); 5] = [
         (&["1", "2", "0"], "zero_amount"),
         (&["1", "1", "5"], "same_account"),
         (&["1", "1001", "11"], "exceeds_credits"),
         (&["1", "199999", "1"], "no_such_account"),
         (&["5000", "1", "1"], "no_such_account"),
-        (&["1", "2", "1", "--ledger", "7"], "ledger_mismatch"),
     ];
     for (arguments, reason) in cases {
         let output = rig.cli(&[&["transfer", "--output", "json"], arguments].concat());
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}");
         let row: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
-        assert_eq!((&row["outcome"], &row["reason"]), (&"rejected".into(), &reason.into()), "{row}");
+        assert_eq!((&row["outcome"], &row["code"]), (&"rejected".into(), &reason.into()), "{row}");
     }
     for bad in [&["1", "2", "-1"][..], &["1", "2", "340282366920938463463374607431768211456"], &["x", "2", "1"]] {
         let output = rig.cli(&[&["transfer"], bad].concat());
         assert_eq!(output.status.code(), Some(2), "{bad:?}: {output:?}");
     }
     let mut expected = before;
-    expected.get_mut(&G1).unwrap().ids += 5;
+    expected.get_mut(&G1).unwrap().ids += 4;
     expected.get_mut(&G2).unwrap().ids += 1; // It had voted yes on the transfer across groups.
     assert_eq!(rig.settled(), expected);
     rig.assert_unharmed();

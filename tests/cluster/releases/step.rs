@@ -1,13 +1,15 @@
 //! A stored request to the command line or the HTTP API, with its expected answer.
 
 use std::fs;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::old_commands;
 use crate::http::api::{Api, assert_has};
-use crate::support::{Rig, Running, text};
+use crate::support::{BINARY, Rig, Running, text};
 
 /// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors name
 /// their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
@@ -75,8 +77,12 @@ impl Step {
                 None => self.http(api, method, path),
             },
         };
-        if let Some(expected) = &self.answer {
-            assert_has(&answer, expected);
+        match &self.answer {
+            Some(rows) if self.request.starts_with("drachma ") && has_todays_program(rig) => {
+                assert_has(&answer, &old_commands::with_new_members(rows.clone()));
+            }
+            Some(expected) => assert_has(&answer, expected),
+            None => {}
         }
         answer
     }
@@ -96,15 +102,31 @@ impl Step {
         Running(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
     }
 
+    /// The content of the file that a command reads.
+    pub(super) fn file(&self) -> Option<&str> {
+        self.body.as_ref().and_then(Value::as_str)
+    }
+
     fn process(&self, rig: &Rig, line: &str) -> Command {
+        let (line, file) = if has_todays_program(rig) {
+            old_commands::renamed(line, self.file())
+        } else {
+            (line.to_owned(), self.file().map(str::to_owned))
+        };
         let words: Vec<&str> = line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect();
-        if let Some(content) = &self.body {
-            rig.scratch.file(words[1], content.as_str().unwrap());
+        if let Some(content) = file {
+            rig.scratch.file(words.iter().find(|word| word.contains('.')).unwrap(), &content);
         }
         rig.command(&words)
     }
 
     fn command(&self, rig: &Rig, line: &str) -> Value {
+        if has_todays_program(rig)
+            && let Some((status, rows)) = old_commands::send(rig, line, self.file())
+        {
+            assert_eq!(status, self.status, "{line}: {rows}");
+            return rows;
+        }
         let output = self.process(rig, line).output().unwrap();
         assert_eq!(output.status.code(), Some(self.status), "{line}: {output:?}");
         text(&output.stdout).lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
@@ -113,7 +135,7 @@ impl Step {
     fn http(&self, api: &Api, method: &str, path: &str) -> Value {
         let api = self.key.as_ref().map_or_else(|| api.clone(), |key| api.with("Idempotency-Key", key));
         let reply = match &self.body {
-            Some(body) => api.ask(method, path, body.to_string()),
+            Some(body) => api.ask(method, path, written_out(path, body.clone()).to_string()),
             None => api.without("Content-Type").ask(method, path, ""),
         };
         let mut answer = reply.is(u16::try_from(self.status).unwrap()).json;
@@ -124,6 +146,22 @@ impl Step {
         }
         answer
     }
+}
+
+/// The explicit form of a body in which an earlier release let a missing member mean everything. Only this form is
+/// accepted now, and it must get the outcome that the short one has stored.
+fn written_out(path: &str, mut body: Value) -> Value {
+    if body["hold"].as_object().is_some_and(serde_json::Map::is_empty) {
+        body["hold"]["expires"] = false.into();
+    }
+    if (path.ends_with("/capture") || path.ends_with("/reverse")) && body["amounts"].is_null() {
+        body["full"] = true.into();
+    }
+    body
+}
+
+fn has_todays_program(rig: &Rig) -> bool {
+    rig.program == Path::new(BINARY)
 }
 
 fn strip(value: &mut Value) {

@@ -101,7 +101,7 @@ impl Book {
             // A name with a leading sign is stored in another form.
             self.commits("-signed", self.payment("bank", "card:eve", "1")),
             command(1, format!("txn holds.txn --id {n}13")).with(String::from_iter((0..TOO_MANY_HOLDS).map(hold))),
-            command(1, format!("lookup {n}13 --at 9")).gives(json!([{"reason": "holds_limit"}])),
+            command(1, format!("txn show --id {n}13 --account 9")).gives(json!([{"code": "holds_limit"}])),
         ]
     }
 

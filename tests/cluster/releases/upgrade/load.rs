@@ -8,10 +8,11 @@ use std::sync::{Arc, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use drachma_client::{Client, Status, Transfer};
 use serde_json::{Value, json};
 
 use crate::http::api::Api;
-use crate::support::{Rig, Running, command_as, skip, until};
+use crate::support::{PATIENCE, Rig, Running, command_as, skip, transfer, until};
 
 /// The load has its own ledger, so that it changes none of the stored answers.
 pub(super) const LEDGER: &str = "LOAD";
@@ -110,6 +111,18 @@ fn command_line(rig: &Rig) -> impl Fn(String) + Send + use<> {
     }
 }
 
+/// The rounds of today's Rust client, with raw transfers. Like a command, it connects for each one.
+fn rust_client(rig: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 + Send + use<> {
+    let options = rig.cluster.client_options(Some(PATIENCE));
+    move |round| {
+        let sending = Transfer { ledger: LEDGER_NUMBER, ..transfer(u128::from(round) + 1, debit, credit, 1) };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let client = runtime.block_on(Client::connect(options.clone())).unwrap();
+        assert_eq!(runtime.block_on(client.transfer(sending, None)).status, Status::Committed);
+        1
+    }
+}
+
 /// The rounds of a client library, through its driver in `clients/tests/drivers/`. It always leaves a hold open for the next round.
 fn library(rig: &Rig, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Send + use<> {
     let mut process = Running(Command::new(driver).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
@@ -167,15 +180,22 @@ impl Load {
                 skip(&format!("there is no driver for {name}"));
             }
         }
-        let (name, run) = (format!("{version}-raw"), command_line(rig));
+        let is_old = version == "old";
+        let name = format!("{version}-raw");
         let [from, to] = open(api, &name);
-        self.clients.push(Worker::start(&name, &self.gate, move |round| {
-            run(format!("transfer {from} {to} 1 --ledger {LEDGER_NUMBER} --id {}", round + 1));
-            1
-        }));
+        self.clients.push(if is_old {
+            let run = command_line(rig);
+            Worker::start(&name, &self.gate, move |round| {
+                run(format!("transfer {from} {to} 1 --ledger {LEDGER_NUMBER} --id {}", round + 1));
+                1
+            })
+        } else {
+            Worker::start(&name, &self.gate, rust_client(rig, from.parse().unwrap(), to.parse().unwrap()))
+        });
         let (name, run) = (format!("{version}-named"), command_line(rig));
         open(api, &name);
-        let start = format!("transfer {} {name} 1 --ledger {LEDGER} --name {name}", payer(&name));
+        let command = if is_old { "transfer" } else { "pay" };
+        let start = format!("{command} {} {name} 1 --ledger {LEDGER} --name {name}", payer(&name));
         self.clients.push(Worker::start(&name, &self.gate, move |round| {
             run(format!("{start}:{round}"));
             1
