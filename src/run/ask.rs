@@ -2,15 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use drachma_client::books::{self, Books, Code, Receipt};
-use drachma_client::{
-    Answer, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status, TransactionAnswer,
-};
+use drachma_client::books;
+use drachma_client::{Answer, Client, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status};
 use drachma_protocol::model::{Account, Operation, Reply as Found};
 
 use super::identity::Work;
 use super::report::Amount;
-use crate::named;
 
 /// Interval between retries of a row without a deadline.
 const AGAIN: Duration = Duration::from_millis(100);
@@ -30,27 +27,11 @@ pub(super) enum Reply {
     LeveledRead(Result<ReadAtLevel, ReadError>),
     /// The level does not allow the row.
     Refused(LevelError),
-    /// To a named payment, with the account that caused a rejection.
-    Paid(Answer, Option<String>),
-    /// A named payment was not executed.
-    NotPaid(books::Refusal),
-    /// To a read in a ledger with a name.
-    Balance(Result<books::Amount, books::Error>),
 }
 
 impl Reply {
-    fn of_payment(paid: &Result<Receipt, books::Error>) -> Reply {
-        match named::status(paid) {
-            Ok((status, receipt)) => {
-                let answer = Answer { status, replayed: receipt.is_some_and(|receipt| receipt.replayed), attempts: 1 };
-                Reply::Paid(answer, receipt.and_then(|it| it.culprit.account.as_ref()).map(ToString::to_string))
-            }
-            Err(refusal) => Reply::NotPaid(refusal.clone()),
-        }
-    }
-
     pub(super) fn is_write(&self) -> bool {
-        !matches!(self, Reply::Read(_) | Reply::LeveledRead(_) | Reply::Balance(_))
+        !matches!(self, Reply::Read(_) | Reply::LeveledRead(_))
     }
 }
 
@@ -64,23 +45,22 @@ pub(super) struct Asked {
 
 impl Asked {
     /// Sends the row. Without a deadline, retries until there is a response that satisfies the level.
-    pub(super) async fn ask(self, books: Books, session: Option<Session>) -> Answered {
+    pub(super) async fn ask(self, client: Client, session: Option<Session>) -> Answered {
         let sent = Instant::now();
         let mut before = 0;
         loop {
             let mut reply = match &session {
-                Some(session) => self.leveled(session, &books).await,
-                None => self.linearizable(&books).await,
+                Some(session) => self.leveled(session).await,
+                None => self.linearizable(&client).await,
             };
             let (attempts, is_final) = match &mut reply {
-                Reply::Write(answer) | Reply::LeveledWrite(answer, _) | Reply::Paid(answer, _) => {
+                Reply::Write(answer) | Reply::LeveledWrite(answer, _) => {
                     let is_final = answer.status.is_final() || answer.status == Status::Accepted;
                     (Some(&mut answer.attempts), is_final)
                 }
                 Reply::Read(answer) => (Some(&mut answer.attempts), answer.account.is_ok()),
                 Reply::LeveledRead(read) => (None, !matches!(read, Err(ReadError::Status(_)))),
-                Reply::Balance(read) => (None, !matches!(read, Err(books::Error::Unknown(_)))),
-                Reply::Refused(_) | Reply::NotPaid(_) => (None, true),
+                Reply::Refused(_) => (None, true),
             };
             if let Some(attempts) = attempts {
                 *attempts = attempts.saturating_add(before);
@@ -93,22 +73,15 @@ impl Asked {
         }
     }
 
-    async fn linearizable(&self, books: &Books) -> Reply {
-        let client = books.client();
+    async fn linearizable(&self, client: &Client) -> Reply {
         match &self.work {
-            Work::Pay(name, payment) => Reply::of_payment(&books.pay(name, payment, self.deadline).await),
-            Work::Balance(ledger, account) => {
-                Reply::Balance(books.account(ledger, account, self.deadline).await.map(|account| account.balance))
-            }
             Work::Read(account) => Reply::Read(client.read(*account, self.deadline).await),
             Work::Transfer(transfer) => Reply::Write(client.transfer(*transfer, self.deadline).await),
-            Work::Transaction(all) => Reply::Write(answer(client.transact(all, self.deadline).await)),
         }
     }
 
-    async fn leveled(&self, session: &Session, books: &Books) -> Reply {
+    async fn leveled(&self, session: &Session) -> Reply {
         match &self.work {
-            Work::Pay(..) | Work::Balance(..) => self.linearizable(books).await,
             Work::Read(account) => {
                 Reply::LeveledRead(session.query(&[Operation::Read(*account)], self.level, self.deadline).await)
             }
@@ -116,17 +89,8 @@ impl Asked {
                 Ok(done) => Reply::LeveledWrite(done.answer, done.level_met),
                 Err(error) => Reply::Refused(error),
             },
-            Work::Transaction(all) => match session.transact(all, self.level, self.deadline).await {
-                Ok(done) => Reply::LeveledWrite(answer(done.answer), done.level_met),
-                Err(error) => Reply::Refused(error),
-            },
         }
     }
-}
-
-/// Rows report the outcome of a transaction and not its replies, since those of a row have no content.
-fn answer(done: TransactionAnswer) -> Answer {
-    Answer { status: done.status, replayed: done.replayed, attempts: done.attempts }
 }
 
 /// A response in the vocabulary of reports.
@@ -134,7 +98,6 @@ fn answer(done: TransactionAnswer) -> Answer {
 pub(super) struct Outcome {
     pub(super) name: &'static str,
     pub(super) reason: Option<String>,
-    pub(super) account: Option<String>,
     pub(super) value: Option<Amount>,
     pub(super) attempts: Option<u32>,
     pub(super) replayed: bool,
@@ -161,18 +124,6 @@ impl From<&Reply> for Outcome {
             Reply::LeveledRead(Err(ReadError::Differ(group))) => {
                 Outcome { name: "rejected", reason: Some(format!("replicas_of_{group}_differ")), ..Outcome::default() }
             }
-            // The named API does not count its attempts.
-            Reply::Paid(answer, account) => {
-                Outcome { account: account.clone(), attempts: None, ..Outcome::of_write(answer) }
-            }
-            Reply::Balance(Ok(balance)) => Outcome { name: "ok", value: Some(Amount(*balance)), ..Outcome::default() },
-            Reply::Balance(Err(error)) if error.code() == Some(Code::NoSuchAccount) => Outcome::of_read(Ok(None)),
-            Reply::NotPaid(refusal) | Reply::Balance(Err(books::Error::Refused(refusal))) => {
-                let name = if refusal.code == Code::Denied { "denied" } else { "refused" };
-                Outcome { name, reason: Some(refusal.detail.clone()), ..Outcome::default() }
-            }
-            Reply::Balance(Err(books::Error::Unknown(status))) => Outcome::of_read(Err(*status)),
-            Reply::Balance(Err(_)) => Outcome::of_read(Err(Status::Unknown)),
             Reply::Refused(LevelError::SeveralGroups) => {
                 Outcome { name: "rejected", reason: Some("several_groups".to_owned()), ..Outcome::default() }
             }

@@ -11,27 +11,27 @@ use drachma_client::books::Books;
 use drachma_client::{Client, Level, Session, Status};
 use drachma_formats::run_file::{Action, Row, Set};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
-use drachma_protocol::placement::map::ShardMap;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
 use super::ask::{Answered, Asked, Outcome, Reply};
 use super::cluster::Cluster;
 use super::expect::ActualRow;
-use super::identity::Work;
-use super::names::Names;
 use super::plan::Plan;
 use super::report::{Report, RowLine};
 use super::step::Choice;
 use super::summary::Stats;
 use crate::cli::exit::{self, Exit, Failure};
 use crate::cli::output;
+use crate::import::manifest::{self, PlannedRun};
 use crate::shell::Shell;
 
 /// Maximum number of printed differences from the expectation.
 const DIFFERENCES_SHOWN: usize = 20;
 /// Timeout for finding out where the accounts of a set are.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of each request for the manifest, if rows have no deadline.
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs a plan.
 ///
@@ -68,10 +68,6 @@ async fn interruption(shell_has_ctrl_c: &Cell<bool>) {
 /// A connection.
 pub(super) struct Link {
     pub(super) client: Client,
-    pub(super) books: Books,
-    pub(super) names: Names,
-    // Only for the homes of names, which never change.
-    map: ShardMap,
     // Only if rows have levels: all rows belong to one session.
     session: Option<Session>,
 }
@@ -153,8 +149,7 @@ impl<'a> Engine<'a> {
                 self.cluster.arrange(&live).await?;
             }
             // A request need not find out where its credit account is, but the report names the groups.
-            let accounts =
-                set.rows.clone().flat_map(|index| self.link().names.accounts(&plan.scenario.row(index).action));
+            let accounts = set.rows.clone().flat_map(|index| plan.scenario.row(index).action.accounts());
             self.link().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
             self.rows(set.rows.clone()).await?;
             let next = sets.get(position + 1);
@@ -231,10 +226,10 @@ impl<'a> Engine<'a> {
                     break;
                 };
                 self.in_flight.insert(next);
-                let Link { books, session, .. } = self.link();
+                let Link { client, session } = self.link();
                 let deadline = if row.level == Level::All { level_all_deadline } else { usual_deadline };
                 let asked = Asked { index: row.index, level: row.level, work, deadline };
-                flight.spawn(asked.ask(books.clone(), session.clone()));
+                flight.spawn(asked.ask(client.clone(), session.clone()));
                 next += 1;
             }
             let answered = match flight.try_join_next() {
@@ -265,15 +260,15 @@ impl<'a> Engine<'a> {
             self.stats.level_missed();
         }
         match reply {
-            Reply::Write(answer) | Reply::LeveledWrite(answer, _) | Reply::Paid(answer, _) => match answer.status {
+            Reply::Write(answer) | Reply::LeveledWrite(answer, _) => match answer.status {
                 Status::Committed => self.committed.push(index),
                 Status::Rejected(_) | Status::Denied => self.not_paid(Exit::Failed),
                 Status::IdConflict(_) => self.not_paid(Exit::IdConflict),
                 // A write that was only accepted gets its final outcome at the end, like one of unknown outcome.
                 Status::Accepted | Status::Unavailable | Status::Unknown => self.open.push(index),
             },
-            Reply::Refused(_) | Reply::NotPaid(_) => self.not_paid(Exit::Failed),
-            Reply::Read(_) | Reply::LeveledRead(_) | Reply::Balance(_) => {}
+            Reply::Refused(_) => self.not_paid(Exit::Failed),
+            Reply::Read(_) | Reply::LeveledRead(_) => {}
         }
         let may_repeat = self.plan.repeats || row.id().is_some();
         self.print(
@@ -282,7 +277,6 @@ impl<'a> Engine<'a> {
                 level_met: outcome.level_met.filter(|met| row.level == Level::All || !met),
                 age_us: outcome.age,
                 reason: outcome.reason,
-                account: outcome.account,
                 replayed: (outcome.replayed && may_repeat).then_some(true),
                 value: outcome.value,
                 attempts: outcome.attempts,
@@ -301,14 +295,9 @@ impl<'a> Engine<'a> {
 
     /// The report line of a row that was sent.
     fn asked<'r>(&self, row: &Row<'r>, outcome: &'static str) -> RowLine<'r> {
-        let (Link { client, names, map, .. }, work) = (self.link(), self.plan.identities.work(row));
-        let mut accounts = names.accounts(&row.action);
-        if let Some(Work::Pay(name, _)) = &work {
-            accounts.push(name.txn(map).first);
-        }
         RowLine {
-            id: work.and_then(|work| work.id()),
-            groups: Some(groups(|account| client.group_of(account), &accounts)),
+            id: self.plan.identities.transfer(row).map(|transfer| transfer.id.to_string()),
+            groups: Some(groups(|account| self.link().client.group_of(account), &row.action.accounts())),
             level: Some(row.level.to_string()),
             outcome: Some(outcome),
             is_final: Some(matches!(outcome, "committed" | "rejected" | "id_conflict" | "ok")),
@@ -388,11 +377,32 @@ impl<'a> Engine<'a> {
 
 async fn connect(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
     let client = cluster.connect().await?;
+    // A run cannot be repeated on data that is deleted.
+    if !plan.is_temporary() && !plan.isolate {
+        register(&client, plan).await?;
+    }
     let client = plan.recorder.as_ref().map_or(client.clone(), |recorder| client.recorded(recorder));
     let session = plan.scenario.has_levels().then(|| client.session());
-    let books = Books::new(client.clone()).lenient();
-    let (names, map) = (Names::check(&books, plan).await?, client.map().map);
-    Ok(Link { client, books, names, map, session })
+    Ok(Link { client, session })
+}
+
+/// Checks the transfers against the run's manifest, and adds them to it.
+async fn register(client: &Client, plan: &Plan) -> Result<(), Failure> {
+    let rows = plan.identities.manifest_rows(&plan.scenario);
+    let is_new = !plan.repeats;
+    if is_new && rows.iter().all(|(entry, _)| entry.own.is_some()) {
+        return Ok(());
+    }
+    let run =
+        PlannedRun { id: &plan.identities.run_id, rows: &rows, sample_accounts: &[], adopt: plan.adopt || is_new };
+    match manifest::register(&Books::new(client.clone()), &run, plan.deadline.unwrap_or(MANIFEST_TIMEOUT)).await {
+        // A new run id cannot pay twice yet, and a scenario may be meant to show an outage.
+        Err(failure) if is_new => {
+            output::remark(format!("warning: {}. Only repeat it unchanged, and with --adopt", failure.message));
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 fn line<'r>(row: &Row<'r>) -> RowLine<'r> {

@@ -31,7 +31,7 @@ pub(super) struct ExpectedRow {
 struct Balance(Amount);
 
 impl Literal for Balance {
-    const EXPECTED: &'static str = "a balance: a whole number, or in a ledger with a name a string such as \"12.50\"";
+    const EXPECTED: &'static str = "a balance: a whole number";
 
     fn parse(text: &str) -> Option<Balance> {
         text.parse().ok().map(Balance)

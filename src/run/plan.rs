@@ -1,6 +1,5 @@
 //! Plans and validates a run before anything starts.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,23 +7,22 @@ use std::time::Duration;
 use drachma_client::Recorder;
 use drachma_config::{Settings, TlsMode};
 use drachma_formats::run_file::Scenario;
-use drachma_formats::{text_file, transaction};
-use drachma_protocol::ids::{AccountId, NodeId, TxnId};
+use drachma_formats::text_file;
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Transfer;
-use drachma_protocol::placement::map::ShardMap;
 
 use super::args::{Deadline, RunArgs};
 use super::expect::Expectation;
-use super::identity::{Identities, Work};
+use super::identity::Identities;
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::output::Format;
 use crate::cli::text::quoted;
 use crate::cli::{configured, present};
+use crate::import::CLIENTS_LIMIT;
 
-/// Maximum number of rows in flight.
-const CLIENTS_LIMIT: usize = 10_000;
-const RUN_ID_LIMIT: usize = 64;
+const ONLY_SCENARIOS: &str = "`drachma run` takes scenarios, with numbered accounts and whole amounts. To import payments \
+                              with names, use `drachma txn run FILE --ledger EUR --run-id ID`";
 /// The default deadline of a row.
 const DEADLINE: Duration = Duration::from_secs(2);
 /// The same for embedded nodes, which may be unoptimised and share a busy machine. If enough of them are running, the
@@ -48,6 +46,7 @@ pub(super) struct Plan {
     // Rows may have been executed before. If not, a response marked as replayed is due to an earlier attempt of the
     // same row.
     pub(super) repeats: bool,
+    pub(super) adopt: bool,
     pub(super) expectation: Option<Expectation>,
     pub(super) step: bool,
     pub(super) recorder: Option<Recorder>,
@@ -74,7 +73,6 @@ impl Plan {
     pub(super) fn new(args: &RunArgs, globals: &Globals) -> Result<Plan, Failure> {
         check(args)?;
         let scenario = read(args)?;
-        require_names(args, &scenario)?;
         let expectation = args.expect.as_deref().map(Expectation::read).transpose().map_err(Failure::usage)?;
         let settings = match &globals.config {
             // A configuration in the working directory belongs to another cluster.
@@ -106,8 +104,7 @@ impl Plan {
                 format!("{random:032x}")
             }
         };
-        let identities = Identities::new(&scenario, run_id, args.isolate_sets).map_err(Failure::usage)?;
-        check_transactions(&scenario, &identities)?;
+        let identities = Identities::new(&scenario, run_id).map_err(Failure::usage)?;
         Ok(Plan {
             scenario,
             reshard_options: reshard_options(args),
@@ -119,6 +116,7 @@ impl Plan {
             outage_deadline: deadline(args, OUTAGE_DEADLINE),
             identities,
             repeats: args.run_id.is_some(),
+            adopt: args.adopt,
             expectation,
             step: args.step,
             recorder,
@@ -127,28 +125,9 @@ impl Plan {
         })
     }
 
-    /// The request of a row; nothing if it stops or starts nodes.
-    pub(super) fn work(&self, index: usize) -> Option<Work> {
-        self.identities.work(&self.scenario.row(index))
-    }
-
-    /// What the audit checks after a row has committed: its id at every account that it names, or at the home of its name.
-    pub(super) fn traces(&self, index: usize, map: &ShardMap) -> Vec<Transfer> {
-        let row = self.scenario.row(index);
-        match self.identities.work(&row) {
-            Some(Work::Transfer(transfer)) => vec![transfer],
-            Some(work @ Work::Transaction(_)) => {
-                let TxnId { id, first: debit } = work.txn().unwrap_or_default();
-                let accounts: BTreeSet<AccountId> = row.action.accounts().collect();
-                let trace = |credit| Transfer { id, debit, credit, ..Transfer::default() };
-                accounts.into_iter().map(trace).collect()
-            }
-            Some(Work::Pay(name, _)) => {
-                let TxnId { id, first } = name.txn(map);
-                vec![Transfer { id, debit: first, credit: first, ..Transfer::default() }]
-            }
-            Some(Work::Read(_) | Work::Balance(..)) | None => Vec::new(),
-        }
+    /// The transfer of a row, if it has one.
+    pub(super) fn transfer(&self, index: usize) -> Option<Transfer> {
+        self.identities.transfer(&self.scenario.row(index))
     }
 
     /// The directory of the nodes' data, if the user specifies one.
@@ -174,58 +153,25 @@ fn check(args: &RunArgs) -> Result<(), Failure> {
     if !(1..=CLIENTS_LIMIT).contains(&args.clients) {
         return Err(Failure::usage(format!("--clients must be 1 to {CLIENTS_LIMIT}")));
     }
-    let fine = |id: &String| {
-        (1..=RUN_ID_LIMIT).contains(&id.len())
-            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':'))
-    };
-    if args.run_id.as_ref().is_some_and(|id| !fine(id)) {
-        return Err(Failure::usage(format!(
-            "--run-id must have 1 to {RUN_ID_LIMIT} letters, digits, dots, colons, hyphens and underscores"
-        )));
-    }
-    Ok(())
-}
-
-/// A named payment never gets a random name here, so that repeating a command never pays twice.
-fn require_names(args: &RunArgs, scenario: &Scenario) -> Result<(), Failure> {
-    if args.run_id.is_none()
-        && let Some(row) = scenario.named_rows().find(|row| row.action.writes() && row.name().is_none())
-    {
-        let failure = Failure::usage("this payment has no name, so repeating the run would pay it again")
-            .hint("name the run, such as `--run-id salaries-november`, or give the file a column `id`");
-        return Err(Failure { at: Some(scenario.place(row.index)), ..failure });
-    }
-    Ok(())
-}
-
-/// Reports what nodes would reject, before anything is started.
-fn check_transactions(scenario: &Scenario, identities: &Identities) -> Result<(), Failure> {
-    let rows = if scenario.has_transactions() { scenario.len() } else { 0 };
-    for row in (0..rows).map(|index| scenario.row(index)) {
-        if let Some(Work::Transaction(transaction)) = identities.work(&row)
-            && let Some(fault) = transaction::fault(&transaction)
-        {
-            return Err(Failure::usage(format!("{}: `{}`: {fault}", scenario.place(row.index), row.text)));
-        }
+    if !args.import_options.is_empty() {
+        let message = "--ledger and --column are options of `drachma txn run`; scenarios have --ledger-number";
+        return Err(Failure::usage(message).hint(ONLY_SCENARIOS));
     }
     Ok(())
 }
 
 fn read(args: &RunArgs) -> Result<Scenario, Failure> {
-    let mut scenario = Scenario::with(&args.ledger, args.code, args.column.clone());
+    let mut scenario = Scenario::new(args.ledger_number, args.code);
     for file in &args.files {
         let text = text_file::read_large(file).map_err(Failure::usage)?;
-        scenario.add(&file.display().to_string(), text).map_err(Failure::usage)?;
+        scenario.add(&file.display().to_string(), text).map_err(|error| Failure::usage(error).hint(ONLY_SCENARIOS))?;
     }
     Ok(scenario)
 }
 
 /// The options with which `reshard plan` reads the same scenario, each after a blank.
 fn reshard_options(args: &RunArgs) -> String {
-    let files = args.files.iter().map(|file| ("from", file.display().to_string()));
-    let ledger = args.ledger.name().map(|name| ("ledger", name.to_string()));
-    let columns = args.column.iter().map(|mapping| ("column", mapping.to_string()));
-    files.chain(ledger).chain(columns).map(|(option, value)| format!(" --{option} {}", quoted(&value))).collect()
+    args.files.iter().map(|file| format!(" --from {}", quoted(&file.to_string_lossy()))).collect()
 }
 
 #[cfg(test)]
@@ -240,8 +186,9 @@ mod tests {
             clients: 1,
             deadline: None,
             run_id: None,
-            ledger: Default::default(),
-            column: Vec::new(),
+            adopt: false,
+            ledger_number: 1,
+            import_options: Vec::new(),
             code: 1,
             history: None,
             expect: None,
@@ -264,15 +211,6 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_would_refuse_is_named_with_its_place() {
-        let mut scenario = Scenario::new(1, 1);
-        scenario.add("g.csv", "1,LF,\n,\"VOID(7, 1, 2) + VOID(7, 1, 2)\",\n".to_owned()).expect("readable");
-        let identities = Identities::new(&scenario, "r".to_owned(), false).expect("fine");
-        let message = check_transactions(&scenario, &identities).unwrap_err().message;
-        assert!(message.starts_with("g.csv:2:3: `VOID(7, 1, 2) + VOID(7, 1, 2)`: expected each pending"), "{message}");
-    }
-
-    #[test]
     fn what_does_not_go_together_is_wrong_usage() {
         let status = |args: &RunArgs| check(args).map_err(|failure| failure.exit.status());
         assert_eq!(status(&args()), Ok(()));
@@ -280,10 +218,5 @@ mod tests {
         assert_eq!(status(&RunArgs { isolate_sets: true, embedded: true, ..args() }), Ok(()));
         assert_eq!(status(&RunArgs { clients: 0, ..args() }), Err(2));
         assert_eq!(status(&RunArgs { clients: CLIENTS_LIMIT + 1, ..args() }), Err(2));
-        for (id, fine) in
-            [("a-1_2.Z", true), ("", false), ("a b", false), (&"x".repeat(64), true), (&"x".repeat(65), false)]
-        {
-            assert_eq!(status(&RunArgs { run_id: Some(id.to_owned()), ..args() }).is_ok(), fine, "{id:?}");
-        }
     }
 }

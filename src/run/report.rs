@@ -11,7 +11,7 @@ use drachma_admin::audit::Verdict;
 use drachma_admin::count;
 use drachma_client::{Level, books};
 use drachma_formats::run_file::{Action, Row};
-use drachma_protocol::model::{Operation, Reason};
+use drachma_protocol::model::Reason;
 use serde::{Serialize, Serializer};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -46,9 +46,6 @@ pub(super) struct RowLine<'a> {
     pub(super) outcome: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
-    /// The account that caused a named row's rejection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) account: Option<String>,
     #[serde(rename = "final", skip_serializing_if = "Option::is_none")]
     pub(super) is_final: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,7 +84,7 @@ fn down<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
 pub(super) struct BalancesLine {
     kind: &'static str,
     set: u64,
-    pub(super) account: String,
+    account: String,
     replicas: BTreeMap<String, Held>,
 }
 
@@ -122,8 +119,6 @@ pub(super) struct Report {
     bar: ProgressBar,
     long: bool,
     has_sets: bool,
-    // The width of the column with actions.
-    width: usize,
     // Whether the last line of the table is a balance.
     in_balances: bool,
     // Whether a shell has interrupted the table.
@@ -142,10 +137,9 @@ impl Report {
         } else {
             ProgressBar::hidden()
         };
-        let width = plan.scenario.named_rows().take(LONG).map(|row| action(&row).len()).fold(32, usize::max);
         let out = BufWriter::new(io::stdout());
         let mut report =
-            Report { format, out, lost: None, bar, long, has_sets, width, in_balances: false, needs_header: false };
+            Report { format, out, lost: None, bar, long, has_sets, in_balances: false, needs_header: false };
         report.write(|out| match format {
             Format::Json => json(out, &RunLine { kind: "run", run_id }),
             Format::Table => {
@@ -154,7 +148,7 @@ impl Report {
                     writeln!(out, "{rows} rows; those that are committed or read are not listed")?;
                 }
                 writeln!(out)?;
-                table_header(out, has_sets, width)
+                table_header(out, has_sets)
             }
         });
         report.flush();
@@ -170,30 +164,31 @@ impl Report {
     /// A row was executed.
     pub(super) fn row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
-        let (format, long, width, set) = (self.format, self.long, self.width, self.has_sets.then_some(line.set));
+        let format = self.format;
+        let long = self.long;
+        let set = self.has_sets.then_some(line.set);
         self.end_balances();
         if std::mem::take(&mut self.needs_header) {
-            self.write(|out| table_header(out, set.is_some(), width));
+            self.write(|out| table_header(out, set.is_some()));
         }
         self.write(|out| match format {
             Format::Json => json(out, line),
             Format::Table if long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
             Format::Table => {
                 let groups: Vec<String> = line.groups.iter().flatten().map(|group| format!("g{group}")).collect();
-                table_row(out, line.index, set, &format!("{:width$}", action(row)), &groups.join(", "), &result(line))
+                table_row(out, line.index, set, &action(row), &groups.join(", "), &result(line))
             }
         });
     }
 
     /// Accounts with their balances on every replica.
     pub(super) fn balances(&mut self, lines: &[BalancesLine]) {
-        // Numbers keep the usual width, whatever their size.
-        let names = lines.iter().map(|line| &line.account).filter(|account| account.parse::<u128>().is_err());
-        let width = names.map(String::len).fold("account".len(), usize::max);
-        lines.iter().for_each(|line| self.balance(line, width));
+        for line in lines {
+            self.balance(line);
+        }
     }
 
-    fn balance(&mut self, line: &BalancesLine, width: usize) {
+    fn balance(&mut self, line: &BalancesLine) {
         let format = self.format;
         let is_first = format == Format::Table && !std::mem::replace(&mut self.in_balances, true);
         let title = if self.has_sets { format!("replicas after set {}", line.set) } else { "replicas".to_owned() };
@@ -202,10 +197,10 @@ impl Report {
                 return json(out, line);
             }
             if is_first {
-                writeln!(out, "\n{:>width$}   balance  {title}", "account")?;
+                writeln!(out, "\n{:>7}   balance  {title}", "account")?;
             }
             let (balance, replicas) = agreement(&line.replicas);
-            writeln!(out, "{:>width$} {balance:>9}  {replicas}", line.account)
+            writeln!(out, "{:>7} {balance:>9}  {replicas}", line.account)
         });
     }
 
@@ -275,8 +270,8 @@ fn heading(plan: &Plan) -> String {
     text
 }
 
-fn table_header(out: &mut impl Write, has_sets: bool, width: usize) -> io::Result<()> {
-    table_row(out, "row", has_sets.then_some("set"), &format!("{:width$}", "action"), "groups", "result")
+fn table_header(out: &mut impl Write, has_sets: bool) -> io::Result<()> {
+    table_row(out, "row", has_sets.then_some("set"), "action", "groups", "result")
 }
 
 fn table_row(
@@ -288,26 +283,20 @@ fn table_row(
     result: &str,
 ) -> io::Result<()> {
     let set = set.map(|set| format!(" {set:>4}")).unwrap_or_default();
-    writeln!(out, "{index:>7}{set}  {action} {groups:<8} {result}")
+    writeln!(out, "{index:>7}{set}  {action:32} {groups:<8} {result}")
 }
 
-/// A row in words, such as `pay 3 from 1001 to 1002`. Chains and the phases of pending transfers stay as written.
+/// A row in words, such as `pay 3 from 1001 to 1002`.
 fn action(row: &Row<'_>) -> String {
     let level = if row.level == Level::Linearizable { String::new() } else { format!(" ({})", row.level) };
     match &row.action {
         Action::Fail(node) => format!("kill {node}"),
         Action::Recover(node) => format!("restart {node}"),
         Action::FailLeader => "kill the first group's leader".to_owned(),
-        Action::Balance(_, account) => format!("balance of {account}"),
-        Action::Pay(payment) => match &payment.transfers[..] {
-            [[from, to, amount]] => format!("pay {amount} from {from} to {to}"),
-            _ => output::visible(row.text).to_string(),
-        },
-        Action::Send(operations) => match &operations[..] {
-            [Operation::Transfer(it)] => format!("pay {} from {} to {}{level}", it.amount, it.debit, it.credit),
-            [Operation::Read(account)] => format!("balance of {account}{level}"),
-            _ => output::visible(row.text).to_string(),
-        },
+        Action::Balance(account) => format!("balance of {account}{level}"),
+        Action::Transfer(transfer) => {
+            format!("pay {} from {} to {}{level}", transfer.amount, transfer.debit, transfer.credit)
+        }
     }
 }
 
@@ -385,11 +374,8 @@ fn result(line: &RowLine<'_>) -> String {
         Some(value) => value.0.to_string(),
         None => words(outcome, line.reason.as_deref()),
     };
-    match (&line.account, line.reason == Some(Reason::ExceedsCredits.to_string())) {
-        (Some(account), true) => text += &format!(" ({account} lacks funds)"),
-        (None, true) => text += " (lacks funds)",
-        (Some(account), false) => text += &format!(" ({account})"),
-        (None, false) => {}
+    if line.reason == Some(Reason::ExceedsCredits.to_string()) {
+        text += " (lacks funds)";
     }
     if line.replayed == Some(true) {
         text += " (replayed)";
@@ -443,7 +429,6 @@ mod tests {
             age_us: Some(70),
             outcome: Some("ok"),
             reason: Some("closed".into()),
-            account: Some("a".into()),
             is_final: Some(true),
             replayed: Some(true),
             value: Some(balance(true, 5)),
@@ -453,7 +438,7 @@ mod tests {
         };
         let text = concat!(
             r#"{"index":0,"set":1,"row":"(7)","kind":"balance","id":"0a","groups":[1,2],"level":"any","#,
-            r#""level_met":false,"age_us":70,"outcome":"ok","reason":"closed","account":"a","final":true,"replayed":true,"value":"-5","attempts":1,"latency_us":600}"#
+            r#""level_met":false,"age_us":70,"outcome":"ok","reason":"closed","final":true,"replayed":true,"value":"-5","attempts":1,"latency_us":600}"#
         );
         assert_eq!(serde_json::to_string(&line).expect("fine"), text);
     }

@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use drachma_admin::audit::{self, Fetch, Opening};
 use drachma_client::Status;
-use drachma_client::books::{self, Books, Cancellation};
+use drachma_client::books;
 use drachma_formats::run_file::Set;
-use drachma_protocol::ids::{AccountId, NodeId};
-use drachma_protocol::model::{Account, Balance, UserRole};
+use drachma_protocol::ids::{AccountId, NodeId, TxnId};
+use drachma_protocol::model::{Account, UserRole};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::engine::Engine;
-use super::identity::Work;
 use super::report::{Amount, BalancesLine, Held};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
@@ -49,8 +48,7 @@ impl Engine<'_> {
         let plan = self.plan;
         let committed = std::mem::take(&mut self.committed);
         let client = self.link().client.clone();
-        let map = client.map().map;
-        let acknowledged = committed.into_iter().flat_map(|index| plan.traces(index, &map));
+        let acknowledged = committed.into_iter().filter_map(|index| plan.transfer(index));
         let mut report = audit::audit(&client, Some(opening), acknowledged, audit::SETTLE).await;
         report.acknowledged = answered;
         for index in unsettled {
@@ -78,13 +76,9 @@ impl Engine<'_> {
                 let accounts = if running { fetch.changed(*node, group.id).await.ok() } else { None };
                 replicas.insert(*node, accounts);
             }
-            let names = &self.link().names;
-            let rows = side_by_side(opening, &replicas, |account, balance| names.amount(account, balance));
+            let rows = side_by_side(opening, &replicas);
             let rows = rows.into_iter().filter(|(account, _)| named.contains(account));
-            lines.extend(rows.map(|(account, held)| BalancesLine::new(set, names.account(account), held)));
-        }
-        if self.plan.scenario.has_names() {
-            lines.sort_by(|one, other| one.account.cmp(&other.account));
+            lines.extend(rows.map(|(account, held)| BalancesLine::new(set, account.to_string(), held)));
         }
         self.report.balances(&lines);
         self.report.flush();
@@ -101,7 +95,7 @@ impl Engine<'_> {
         for index in rows {
             let row = self.plan.scenario.row(index);
             if row.action.writes() {
-                named.extend(self.link().names.accounts(&row.action));
+                named.extend(row.action.accounts());
             }
         }
         named
@@ -136,8 +130,9 @@ impl Engine<'_> {
             while flight.len() < CANCELS
                 && let Some(index) = open.next()
             {
-                let (books, work) = (self.link().books.clone(), self.plan.work(index).expect("it was sent"));
-                flight.spawn(async move { (index, cancel(&books, &work).await) });
+                let client = self.link().client.clone();
+                let txn = TxnId::from(&self.plan.transfer(index).expect("only transfers can be open"));
+                flight.spawn(async move { (index, client.settle(txn, Some(CANCEL)).await.status) });
             }
             match flight.join_next().await {
                 Some(Ok((index, status))) => drop(settled.insert(index, status)),
@@ -165,35 +160,21 @@ impl Engine<'_> {
     }
 }
 
-/// Forces the final outcome of a write.
-async fn cancel(books: &Books, work: &Work) -> Status {
-    let Work::Pay(name, payment) = work else {
-        return books.client().settle(work.txn().expect("only writes can be open"), Some(CANCEL)).await.status;
-    };
-    match books.cancel(name, Some(CANCEL)).await {
-        Ok(Cancellation::Never(reason)) => Status::Rejected(reason),
-        // Perhaps another payment under the same name.
-        Ok(Cancellation::AlreadyCommitted) if books.pay(name, payment, Some(CANCEL)).await.is_ok() => Status::Committed,
-        _ => Status::Unknown,
-    }
-}
-
 /// The balance, on each replica, of every account that has changed on one of them. A replica without a change has the
 /// opening balance; accounts created later that it does not have yet are omitted.
 fn side_by_side(
     opening: Opening,
     replicas: &BTreeMap<NodeId, Option<Vec<Account>>>,
-    shown: impl Fn(AccountId, Balance) -> books::Amount,
 ) -> BTreeMap<AccountId, BTreeMap<String, Held>> {
     let mut rows: BTreeMap<AccountId, BTreeMap<String, Held>> = BTreeMap::new();
     for (node, accounts) in replicas {
         for account in accounts.iter().flatten() {
-            let held = Held::Amount(Amount(shown(account.id, account.balance())));
+            let held = Held::Amount(Amount(books::Amount::signed(account.balance(), 0)));
             rows.entry(account.id).or_default().insert(node.to_string(), held);
         }
     }
     for (account, row) in &mut rows {
-        let opened = Held::Amount(Amount(shown(*account, Balance { negative: false, magnitude: opening.balance })));
+        let opened = Held::Amount(Amount(books::Amount::of(opening.balance, 0)));
         let from_the_beginning = (1..=u128::from(opening.accounts)).contains(&account.0);
         for (node, accounts) in replicas {
             match accounts {
@@ -208,6 +189,8 @@ fn side_by_side(
 
 #[cfg(test)]
 mod tests {
+    use drachma_protocol::model::Balance;
+
     use super::*;
 
     fn account(id: u128, debits: u128, credits: u128) -> Account {
@@ -225,9 +208,7 @@ mod tests {
             (NodeId(2), Some(vec![])),
             (NodeId(3), None),
         ]);
-        let rows = side_by_side(Opening { accounts: 100, balance: 10 }, &replicas, |_, balance| {
-            books::Amount::signed(balance, 0)
-        });
+        let rows = side_by_side(Opening { accounts: 100, balance: 10 }, &replicas);
         let row = |cells: &[(&str, Held)]| cells.iter().map(|(node, held)| ((*node).to_owned(), *held)).collect();
         let expected = BTreeMap::from([
             (AccountId(1), row(&[("n1", held(false, 9)), ("n2", held(false, 10)), ("n3", Held::Down)])),

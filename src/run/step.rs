@@ -66,15 +66,8 @@ impl Engine<'_> {
             };
             match shell.step(Some(run)).await? {
                 Step::Done(_) => {}
-                Step::Next => return Ok(Choice::Continue),
-                Step::Exit => {
-                    shell.discard_transaction();
-                    return Ok(Choice::Stop);
-                }
-                Step::EndOfScript => {
-                    shell.discard_transaction();
-                    return Ok(Choice::Continue);
-                }
+                Step::Next | Step::EndOfScript => return Ok(Choice::Continue),
+                Step::Exit => return Ok(Choice::Stop),
             }
         }
     }

@@ -12,15 +12,13 @@ use rustyline::{Config, Editor};
 
 use super::complete::{Completion, Names};
 use super::history::{self, History};
+use super::words::{Continuation, unfinished};
 use crate::cli::output;
 
 /// Maximum length of a line in bytes: twice that of the largest value in hexadecimal digits.
 pub(super) const LINE_LIMIT: usize = 1 << 20;
 
 const CONTINUATION_PROMPT: &str = "> ";
-
-/// If a line is continued by the next one: a text that leaves the same quote open, to be put before that one.
-pub(super) type Unfinished = fn(&str) -> Option<&'static str>;
 
 /// The result of reading a line.
 #[derive(Debug, Eq, PartialEq)]
@@ -77,18 +75,17 @@ impl Lines {
         self.count
     }
 
-    /// The next command: a line, and those that continue it. `syntax` chooses by the first line how to find its end.
+    /// The next command: a line, and those that continue it.
     ///
     /// # Errors
     /// If standard input fails.
-    pub(super) async fn next(&mut self, prompt: &str, syntax: impl FnOnce(&str) -> Unfinished) -> io::Result<Line> {
+    pub(super) async fn next(&mut self, prompt: &str) -> io::Result<Line> {
         let mut text = match self.next_line(prompt).await? {
             Line::Text(text) => text,
             other => return Ok(other),
         };
-        let unfinished = syntax(&text);
         let mut open = unfinished(&text);
-        while let Some(opening) = open {
+        while let Some(Continuation { opening, .. }) = open {
             let line = match self.next_line(CONTINUATION_PROMPT).await? {
                 Line::Text(line) => line,
                 Line::End => break,

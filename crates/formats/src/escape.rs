@@ -32,6 +32,14 @@ pub fn defuse(text: &str) -> String {
     defused
 }
 
+/// A field of CSV in quotes. Callers choose the fields to quote, because databases tell an empty text from a missing
+/// one by its quotes.
+pub fn csv_quoted(text: &str) -> String {
+    let mut escaped = vec![0; 2 * text.len()];
+    let (_, _, length) = csv_core::quote(text.as_bytes(), &mut escaped, b'"', b'"', true);
+    format!("\"{}\"", String::from_utf8_lossy(&escaped[..length]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,16 +1,15 @@
-//! Numbers, ids, names, amounts and durations as users write them. They have the same form in commands, in files and in the rows
+//! Numbers, ids, names, amounts and dates as users write them. They have the same form in commands, in files and in the rows
 //! of a run.
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::str::FromStr;
 
 use drachma_types::ids::{AccountId, TransferId};
-use drachma_types::model::{Balance, Freeze, LedgerName, TxnName};
-use drachma_types::time::{Date, Span};
+use drachma_types::model::{Freeze, TxnName};
+use drachma_types::time::Date;
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
-use crate::{date, units};
+use crate::date;
 
 /// A value that users write.
 pub trait Literal: Sized {
@@ -80,7 +79,6 @@ numbers! {
     u32 => "a whole number from 0 to 4294967295",
     u64 => "a whole number from 0 to 2^64-1",
     u128 => "a whole number from 0 to 2^128-1",
-    i64 => "a whole number from -2^63 to 2^63-1",
 }
 
 impl Literal for AccountId {
@@ -127,26 +125,6 @@ fn ungrouped(text: &str) -> Option<String> {
     (is_begun && groups.all(|group| group.len() == 3)).then(|| text.replace(mark, ""))
 }
 
-impl Literal for Balance {
-    const EXPECTED: &'static str = "a balance, a whole number from -2^128+1 to 2^128-1";
-
-    fn parse(text: &str) -> Option<Balance> {
-        let digits = text.strip_prefix('-').unwrap_or(text);
-        let magnitude: u128 = digits.parse().ok()?;
-        Some(Balance { negative: digits.len() < text.len() && magnitude > 0, magnitude })
-    }
-}
-
-/// The timeout of a pending transfer.
-impl Literal for Span {
-    const EXPECTED: &'static str = "a duration such as 500ms, 30s or 7d, more than 0";
-    const IS_NUMBER: bool = false;
-
-    fn parse(text: &str) -> Option<Span> {
-        units::parse(text).ok().map(units::span).filter(|timeout| *timeout != Span(0))
-    }
-}
-
 /// An effective date. Never relative to the present, so that a retry has the same one.
 impl Literal for Date {
     const EXPECTED: &'static str = "a date after 1970, such as 2026-11-01 (in UTC) or 2026-11-01T10:00:00+01:00";
@@ -159,9 +137,8 @@ impl Literal for Date {
 }
 
 impl Literal for TxnName {
-    const EXPECTED: &'static str = "a name of 1 to 255 letters, digits and `-_.:=` that begins with none of `.:=`. \
-                                    It may end in its home: `@978:alice` (a ledger's number and an account), or `@~42` \
-                                    (a raw account below 2^96), without leading zeros";
+    const EXPECTED: &'static str =
+        "a name of 1 to 255 letters, digits and `-_.:=+/~` that has no `/.`, and begins with none of `.:=`";
     const IS_NUMBER: bool = false;
 
     fn parse(text: &str) -> Option<TxnName> {
@@ -169,127 +146,9 @@ impl Literal for TxnName {
     }
 }
 
-/// A ledger. The way it is written decides what the [words](Word) for its accounts and amounts mean.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum LedgerWord {
-    /// Accounts are numbers, and amounts are smallest units.
-    Number(u32),
-    /// Accounts are names, and amounts are decimal.
-    Name(LedgerName),
-}
-
-impl LedgerWord {
-    /// Its name, if it is written as one.
-    pub fn name(&self) -> Option<&LedgerName> {
-        if let LedgerWord::Name(name) = self { Some(name) } else { None }
-    }
-
-    /// Its number, if it is written as one.
-    pub fn number(&self) -> Option<u32> {
-        if let LedgerWord::Number(number) = self { Some(*number) } else { None }
-    }
-}
-
-impl Default for LedgerWord {
-    fn default() -> LedgerWord {
-        LedgerWord::Number(1)
-    }
-}
-
-impl Literal for LedgerWord {
-    const EXPECTED: &'static str = "a ledger: a name such as EUR, or a whole number from 0 to 4294967295";
-
-    fn parse(text: &str) -> Option<LedgerWord> {
-        text.parse().map(LedgerWord::Number).or_else(|_| text.parse().map(LedgerWord::Name)).ok()
-    }
-}
-
-/// An account or an amount that is not parsed yet, because its meaning depends on its [ledger](LedgerWord).
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Word {
-    text: String,
-    // A number in TOML or JSON, not a string.
-    is_number: bool,
-}
-
-impl Word {
-    /// Its meaning in a ledger that is written as a number.
-    ///
-    /// # Errors
-    /// The word, and the allowed values.
-    pub fn raw<T: Literal>(&self) -> Result<T, String> {
-        let advice = "Names and decimal amounts need a ledger with a name, such as `--ledger EUR`";
-        read(&self.text).map_err(|expected| self.invalid(format_args!("{expected}. {advice}")))
-    }
-
-    /// Its meaning in a ledger that is written as a name.
-    ///
-    /// # Errors
-    /// The word, and what is wrong with it.
-    pub fn named<T: FromStr<Err: fmt::Display>>(&self) -> Result<T, String> {
-        if self.is_number {
-            // 42 could be the name or the number of an account, and an amount could have been rounded.
-            return Err(self.invalid("in a ledger with a name, accounts and amounts are strings; put it in quotes"));
-        }
-        self.text.parse().map_err(|error| self.invalid(error))
-    }
-
-    fn invalid(&self, why: impl fmt::Display) -> String {
-        format!("invalid value '{:.80}': {why}", self.text)
-    }
-}
-
-impl fmt::Display for Word {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl From<&str> for Word {
-    fn from(text: &str) -> Word {
-        Word { text: text.to_owned(), is_number: false }
-    }
-}
-
-impl<'de> Deserialize<'de> for Word {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Word, D::Error> {
-        deserializer.deserialize_any(WordVisitor)
-    }
-}
-
-struct WordVisitor;
-
-impl Visitor<'_> for WordVisitor {
-    type Value = Word;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a whole number or a string")
-    }
-
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Word, E> {
-        Ok(Word { text: number.to_string(), is_number: true })
-    }
-
-    fn visit_u64<E: Error>(self, number: u64) -> Result<Word, E> {
-        Ok(Word { text: number.to_string(), is_number: true })
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Word, E> {
-        Ok(text.into())
-    }
-}
-
-/// A [`Literal`] for `clap` and `serde`.
+/// A [`Literal`] for `serde`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Written<T>(pub T);
-
-impl<T: Literal> FromStr for Written<T> {
-    type Err = Expected;
-
-    fn from_str(text: &str) -> Result<Written<T>, Expected> {
-        read(text).map(Written)
-    }
-}
 
 impl<'de, T: Literal> Deserialize<'de> for Written<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Written<T>, D::Error> {
@@ -348,17 +207,6 @@ mod tests {
         assert_eq!(read(&u128::MAX.to_string()), Ok(AccountId(u128::MAX)));
         assert_eq!(read::<u16>("65536").unwrap_err().to_string(), "expected a whole number from 0 to 65535");
         assert!(read::<u32>("x").is_err() && read::<u64>("-1").is_err() && read::<AccountId>("").is_err());
-        let balance = |text| read::<Balance>(text).map(|balance| balance.to_string());
-        assert_eq!((balance("-5"), balance("-0")), (Ok("-5".to_owned()), Ok("0".to_owned())));
-        assert!(balance("--5").is_err());
-    }
-
-    #[test]
-    fn a_timeout_is_more_than_zero() {
-        assert_eq!(read("1us"), Ok(Span(1)));
-        for text in ["0s", "0us", "00h", "-1s", "5", ""] {
-            assert!(read::<Span>(text).is_err(), "{text}");
-        }
     }
 
     #[test]
@@ -370,24 +218,6 @@ mod tests {
         {
             assert!(read::<Date>(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn a_ledger_is_a_number_or_a_name() {
-        assert_eq!(read("978"), Ok(LedgerWord::Number(978)));
-        assert_eq!(read::<LedgerWord>("EUR").unwrap().name().unwrap().as_str(), "EUR");
-        for text in ["", "4294967296", ".1", "E R"] {
-            assert!(read::<LedgerWord>(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_number_in_a_file_is_never_a_name() {
-        let word = |json| serde_json::from_str::<Word>(json).unwrap();
-        assert_eq!((word("42").raw(), word("\"42\"").raw()), (Ok(AccountId(42)), Ok(AccountId(42))));
-        assert_eq!(word("\"42\"").named::<TxnName>().unwrap().as_str(), "42");
-        assert!(word("42").named::<TxnName>().unwrap_err().contains("put it in quotes"));
-        assert!(serde_json::from_str::<Word>("4.2").is_err());
     }
 
     #[test]

@@ -44,23 +44,44 @@ pub fn read_large(path: &Path) -> Result<String, TextError> {
     read_at_most(path, LIMIT)
 }
 
+/// Reads at most [`LIMIT`] bytes of text from standard input; `name` names it in errors.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_input(name: &str) -> Result<String, TextError> {
+    read_stream(name, std::io::stdin().lock(), LIMIT)
+}
+
 fn read_at_most(path: &Path, limit: usize) -> Result<String, TextError> {
     let name = path.display().to_string();
-    let error = |message: String| TextError { file: name.clone(), at: None, message };
-    let failed = |cause: std::io::Error| error(cause.to_string());
-    let too_large = || error(format!("the file has more than {} MiB, which is the limit for its kind", limit >> 20));
+    let failed = |cause| unreadable(&name, &cause);
     let file = File::open(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.len() > limit as u64 {
-        return Err(too_large());
+        return Err(too_large(&name, limit));
     }
+    read_stream(&name, file, limit)
+}
+
+fn unreadable(name: &str, cause: &std::io::Error) -> TextError {
+    TextError { file: name.to_owned(), at: None, message: cause.to_string() }
+}
+
+fn too_large(name: &str, limit: usize) -> TextError {
+    let message = format!("the file has more than {} MiB, which is the limit for its kind", limit >> 20);
+    TextError { file: name.to_owned(), at: None, message }
+}
+
+fn read_stream(name: &str, stream: impl Read, limit: usize) -> Result<String, TextError> {
+    let failed = |cause| unreadable(name, &cause);
     // The size of a pipe or device is not known in advance.
-    let (mut file, mut bytes) = (file.take(limit as u64 + 1), Vec::new());
+    let mut file = stream.take(limit as u64 + 1);
+    let mut bytes = Vec::new();
     (&mut file).take(HEAD as u64).read_to_end(&mut bytes).map_err(failed)?;
     let is_invalid = str::from_utf8(&bytes).is_err_and(|wrong| wrong.error_len().is_some());
     if !is_invalid && !is_utf16(&bytes) {
         file.read_to_end(&mut bytes).map_err(failed)?;
     }
-    if bytes.len() > limit { Err(too_large()) } else { decode(&name, bytes) }
+    if bytes.len() > limit { Err(too_large(name, limit)) } else { decode(name, bytes) }
 }
 
 /// The text of a file's bytes; `file` names it in errors.

@@ -246,7 +246,7 @@ pub enum Error {
     UpgradeNearLimit { group: GroupId, near: crate::upgrade::NearLimit },
     /// A key begins like those that format level 2 reserves for ledgers.
     #[error(
-        "the key {{ hex = \"{}\" }} begins like those that format level 2 reserves for ledgers",
+        "the key \"{}\" (in hexadecimal) begins like those that format level 2 reserves for ledgers",
         String::from_iter(.0.as_bytes().iter().map(|byte| format!("{byte:02x}")))
     )]
     UpgradeReservedKey(drachma_protocol::model::Key),

@@ -2,7 +2,7 @@
 
 use drachma_config::Settings;
 use drachma_formats::plan_file::{self, Column, PlanFile};
-use drachma_formats::run_file::Scenario;
+use drachma_formats::run_file::{PaymentFile, PaymentOptions, Scenario};
 use drachma_formats::text_file;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::ledger::Ledger;
@@ -48,6 +48,7 @@ pub fn cluster_toml(data: &[u8]) -> Checked {
 pub fn run_file(data: &[u8]) -> Checked {
     let mut scenario = Scenario::new(1, 1);
     let Ok(text) = text_file::decode("fuzz.csv", data.to_vec()) else { return Checked::Partly };
+    check_payment_file(&text);
     let copy = text.clone();
     let (result, memory) = measured(|| scenario.add("fuzz.csv", copy));
     assert!(memory <= 64 * data.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", data.len());
@@ -67,6 +68,22 @@ pub fn run_file(data: &[u8]) -> Checked {
         check_place(&text, error.line, error.column);
     }
     Checked::fully_if(rows > 0)
+}
+
+/// The same text as a file of payments, whose rows must also be on increasing lines.
+fn check_payment_file(text: &str) {
+    let options = PaymentOptions { ledger: "EUR".parse().ok(), ..PaymentOptions::default() };
+    let (result, memory) = measured(|| {
+        let file = PaymentFile::new("fuzz.csv", text.to_owned(), &options)?;
+        file.rows().try_fold(0, |previous, row| {
+            row.map(|row| row.line).inspect(|line| assert!(*line > previous, "each row begins on its own line"))
+        })
+    });
+    assert!(memory <= 64 * text.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", text.len());
+    match result {
+        Ok(last_line) => check_place(text, last_line.max(1), 1),
+        Err(error) => check_place(text, error.line, error.column),
+    }
 }
 
 /// Plans. An error has a position in the file, an accepted plan means the same after it is written out and read again, and

@@ -1,9 +1,9 @@
 //! Maps a file's columns by header name, by position if it has no header, or as the user says.
 
-use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
+use super::action::has_verb;
 use super::csv::Wrong;
 
 /// The content of a column.
@@ -68,7 +68,7 @@ const WORDS: [(Column, &[&str]); 16] = [
 const OF_ACCOUNTS: [&str; 5] = ["", "account", "accountid", "accountnumber", "id"];
 
 const PAYMENTS: &str = "a column of payments (from, to, amount, ledger, code, id, transaction_name, reference, effective_at, \
-                        metadata.KEY, user_data_128, user_data_64, user_data_32; `--column` maps or ignores others)";
+                        metadata.KEY, user_data_128, user_data_64, user_data_32; `txn run --column` maps or ignores others)";
 /// Maximum number of columns with metadata, which is that of a payment's entries.
 const METADATA_LIMIT: usize = 128;
 const SCENARIOS: &str = "a column of scenarios (set number, transactions, live nodes, contact servers)";
@@ -121,12 +121,6 @@ impl Mapping {
             Ok(number) => number == index + 1,
             Err(_) => self.source.eq_ignore_ascii_case(name),
         }
-    }
-}
-
-impl fmt::Display for Mapping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.field, self.source)
     }
 }
 
@@ -247,9 +241,9 @@ impl Layout {
         self.keys.iter().find(|(known, _)| *known == index).map(|(_, key)| key.as_str())
     }
 
-    /// Whether it has a column that only a named transaction can fill.
-    pub(super) fn needs_names(&self) -> bool {
-        [Column::Name, Column::Reference, Column::Metadata].into_iter().any(|column| self.place(column).is_some())
+    /// The index of a column that only a named transaction can fill.
+    pub(super) fn named_column(&self) -> Option<usize> {
+        [Column::Name, Column::Reference, Column::Metadata].into_iter().find_map(|column| self.place(column))
     }
 
     /// Whether each row is a payment.
@@ -266,6 +260,15 @@ impl Layout {
     pub(super) fn column(&self, index: usize) -> Option<Column> {
         self.columns.get(index).copied().flatten()
     }
+}
+
+/// Whether a row only has names: every cell that is not empty begins with a letter, and none is a transaction.
+pub(super) fn is_header(text: &str, cells: &[Range<usize>]) -> bool {
+    let is_name = |cell: &Range<usize>| {
+        let cell = &text[cell.clone()];
+        cell.is_empty() || cell.starts_with(char::is_alphabetic) && !has_verb(cell)
+    };
+    cells.iter().all(is_name)
 }
 
 /// The separator between the cells of a file, according to its first row: a comma, else a tab, else a semicolon. A

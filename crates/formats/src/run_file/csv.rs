@@ -1,6 +1,13 @@
-//! Splits text into cells, with or without quotes, as ranges of the text.
+//! Splits CSV into cells, as ranges of the text.
+//!
+//! `csv_core`, the parser of the `csv` crate, finds the fields and says where each ends. It accepts any input, so
+//! malformed quoting is refused here.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
+
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
 
 use crate::text_file::excerpt;
 
@@ -21,72 +28,102 @@ impl Wrong {
     }
 }
 
+/// What parentheses and brackets outside quotes mean.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Brackets {
+    /// Nothing, as in any CSV.
+    AreText,
+    /// They keep `(1, 2, 3)` or `[n1, n2]` in one cell.
+    Group,
+}
+
+thread_local! {
+    /// A parser for each separator. Building one takes far longer than reading a row.
+    static PARSERS: RefCell<BTreeMap<u8, Reader>> = const { RefCell::new(BTreeMap::new()) };
+}
+
 /// Reads the record that begins at `start` into `cells`, trimmed and without quotes, and returns the start of the next
-/// one. Separators within quotes, parentheses or brackets belong to the cell.
-pub(super) fn record(text: &str, start: usize, separator: u8, cells: &mut Vec<Range<usize>>) -> Result<usize, Wrong> {
+/// one.
+pub(super) fn record(
+    text: &str,
+    mut start: usize,
+    separator: u8,
+    brackets: Brackets,
+    cells: &mut Vec<Range<usize>>,
+) -> Result<usize, Wrong> {
     cells.clear();
     let bytes = text.as_bytes();
-    let mut at = start;
     loop {
-        let (cell, end) = cell(text, at, separator)?;
-        cells.push(cell);
-        match bytes.get(end) {
-            Some(byte) if *byte == separator => at = end + 1,
-            Some(_) => return Ok(end + 1),
-            None => return Ok(end),
+        start += bytes[start..].iter().take_while(|byte| matches!(byte, b' ' | b'\t') && **byte != separator).count();
+        let mut end = field_end(text, start, separator);
+        if bytes.get(start) == Some(&b'"') {
+            cells.push(unquote(text, start..end, separator)?);
+        } else {
+            let mut open = if brackets == Brackets::Group { open_brackets(0, &text[start..end]) } else { 0 };
+            while open > 0 && bytes.get(end) == Some(&separator) {
+                let next_end = field_end(text, end + 1, separator);
+                open = open_brackets(open, &text[end..next_end]);
+                end = next_end;
+            }
+            cells.push(trim(text, start..end));
         }
+        if bytes.get(end) != Some(&separator) {
+            return Ok(text.len().min(end + 1));
+        }
+        start = end + 1;
     }
 }
 
-/// Reads one cell up to a separator, a line feed, or the end of the text; returns its end, too.
-fn cell(text: &str, start: usize, separator: u8) -> Result<(Range<usize>, usize), Wrong> {
-    let bytes = text.as_bytes();
-    let blank = |at: &usize| bytes.get(*at).is_some_and(|byte| matches!(byte, b' ' | b'\t') && *byte != separator);
-    let mut at = start;
-    while blank(&at) {
-        at += 1;
+/// The position of the separator or line feed that ends a field, or else the end of the text.
+fn field_end(text: &str, start: usize, separator: u8) -> usize {
+    // At its start, the parser would skip these as a byte order mark and an empty line.
+    let mut end = text.len() - text[start..].trim_start_matches('\u{feff}').len();
+    if text[end..].starts_with('\n') {
+        return end;
     }
-    if bytes.get(at) != Some(&b'"') {
-        let end = bare_end(bytes, at, separator);
-        return Ok((trim(text, at..end), end));
-    }
-    let inner = at + 1;
-    let mut close = inner;
-    loop {
-        match (bytes.get(close), bytes.get(close + 1)) {
-            (Some(b'"'), Some(b'"')) => close += 2,
-            (Some(b'"'), _) => break,
-            (Some(_), _) => close += 1,
-            (None, _) => return Err(Wrong::new(at, "a closing quote", "the end of the file")),
+    PARSERS.with_borrow_mut(|parsers| {
+        let build = || ReaderBuilder::new().delimiter(separator).terminator(Terminator::Any(b'\n')).build();
+        let parser = parsers.entry(separator).or_insert_with(build);
+        parser.reset();
+        while end < text.len() {
+            let (result, read, _) = parser.read_field(&text.as_bytes()[end..], &mut [0; 64]);
+            end += read;
+            if matches!(result, ReadFieldResult::Field { .. }) {
+                return end - 1;
+            }
         }
-    }
-    let mut end = close + 1;
-    while blank(&end) {
-        end += 1;
-    }
-    if bytes.get(end).is_some_and(|byte| *byte != separator && *byte != b'\n') {
+        end
+    })
+}
+
+/// The content of a field that begins with a quote.
+fn unquote(text: &str, field: Range<usize>, separator: u8) -> Result<Range<usize>, Wrong> {
+    let inner = field.start + 1;
+    let mut quotes = text[inner..field.end].match_indices('"').map(|(offset, _)| inner + offset);
+    while let Some(quote) = quotes.next() {
+        if quotes.next() == Some(quote + 1) {
+            continue;
+        }
+        let rest = trim(text, quote + 1..field.end);
+        if rest.is_empty() {
+            return Ok(trim(text, inner..quote));
+        }
         let expected = match separator {
             b';' => "a semicolon after the closing quote",
             b'\t' => "a tab after the closing quote",
             _ => "a comma after the closing quote",
         };
-        return Err(Wrong::new(end, expected, text[end..].lines().next().unwrap_or("")));
+        return Err(Wrong::new(rest.start, expected, text[rest.start..].lines().next().unwrap_or_default()));
     }
-    Ok((trim(text, inner..close), end))
+    Err(Wrong::new(field.start, "a closing quote", "the end of the file"))
 }
 
-fn bare_end(bytes: &[u8], start: usize, separator: u8) -> usize {
-    let mut depth = 0u32;
-    for (offset, byte) in bytes[start..].iter().enumerate() {
-        match byte {
-            b'(' | b'[' => depth += 1,
-            b')' | b']' => depth = depth.saturating_sub(1),
-            b'\n' => return start + offset,
-            byte if *byte == separator && depth == 0 => return start + offset,
-            _ => {}
-        }
-    }
-    bytes.len()
+fn open_brackets(before: usize, text: &str) -> usize {
+    text.bytes().fold(before, |open, byte| match byte {
+        b'(' | b'[' => open + 1,
+        b')' | b']' => open.saturating_sub(1),
+        _ => open,
+    })
 }
 
 /// The range without white space at its ends. If there is nothing else in it, an empty range at its end.

@@ -1,43 +1,39 @@
-//! Run files: the CSV files of transactions that `drachma run` executes.
+//! The CSV files that `drachma run` and `drachma txn run` execute: a [`Scenario`] has numbered accounts and whole
+//! amounts, and a [`PaymentFile`] has names and decimal amounts.
 //!
-//! There are two formats. A file of *payments* has a transfer in each line. A *scenario* has these columns: the number
-//! of a set, on its first row only; one or more transactions; the nodes that are up when the set starts; the nodes to
-//! contact first. A header names the columns, in any order. Without one they are identified by position, and the first
-//! row determines the format. In a ledger with a name, accounts are names and amounts are decimal.
+//! A scenario has either a transfer in each line, or these columns: the number of a set, on its first row only; one or
+//! more transactions; the nodes that are up when the set starts; the nodes to contact first. A header names the
+//! columns, in any order. Without one they are identified by position, and the first row determines the format.
 //!
-//! A file is completely checked before anything is executed, and then kept as its text with eight bytes per row. A row
+//! A scenario is checked before anything is executed, and then kept as its text with eight bytes per row. A row
 //! is parsed again when it is executed, so that a million rows need little more memory than the file.
 
 mod action;
 mod columns;
 mod csv;
+mod payments;
 mod reader;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use columns::Layout;
 pub use columns::Mapping;
 use drachma_types::ids::{AccountId, NodeId, TransferId};
 pub use drachma_types::message::level::Level;
-use drachma_types::model::{LedgerName, Operation, Subject, Transfer, TxnName};
-use drachma_types::time::Date;
+use drachma_types::model::Transfer;
+pub use payments::{PaymentFile, PaymentOptions, PaymentRow};
 
-use crate::literals::{LedgerWord, Word};
 use crate::text_file::position;
 
 /// The action of a row.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Action {
-    /// Sends operations on accounts, executed atomically. Transfers without an id have id 0, and a pending transfer has its
-    /// label as id.
-    Send(Vec<Operation>),
-    /// Sends a named transaction.
-    Pay(Box<Payment>),
-    /// Reads the balance of an account in a ledger with a name.
-    Balance(LedgerName, Word),
+    /// Sends a transfer. Its id is 0 unless the file has one.
+    Transfer(Transfer),
+    /// Reads a balance.
+    Balance(AccountId),
     /// Kills a node.
     Fail(NodeId),
     /// Starts a node again.
@@ -46,39 +42,11 @@ pub enum Action {
     FailLeader,
 }
 
-/// A named transaction. Its accounts and amounts are not checked yet: that needs the client's named API.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Payment {
-    /// Its name, if the file has a column for it.
-    pub name: Option<TxnName>,
-    /// The ledger of its transfers.
-    pub ledger: LedgerWord,
-    /// Their transfer type.
-    pub code: u16,
-    /// The debit account, the credit account and the amount of each transfer.
-    pub transfers: Vec<[Word; 3]>,
-    /// Its reference.
-    pub reference: Option<String>,
-    /// Its metadata, without empty cells.
-    pub metadata: BTreeMap<String, String>,
-    /// Its effective date.
-    pub effective_at: Option<Date>,
-}
-
 impl Action {
     /// Its name in reports.
     pub fn kind(&self) -> &'static str {
         match self {
-            Action::Send(operations) => match &operations[..] {
-                [Operation::Transfer(_)] => "transfer",
-                [Operation::Pend(_)] => "pend",
-                [Operation::Post(_)] => "post",
-                [Operation::Void(_)] => "void",
-                [Operation::Read(_)] => "balance",
-                _ => "chain",
-            },
-            Action::Pay(payment) if payment.transfers.len() == 1 => "transfer",
-            Action::Pay(_) => "chain",
+            Action::Transfer(_) => "transfer",
             Action::Balance(..) => "balance",
             Action::Fail(_) => "fail",
             Action::Recover(_) => "recover",
@@ -86,19 +54,13 @@ impl Action {
         }
     }
 
-    /// The raw operations that it sends; none if it has names, or stops or starts nodes.
-    pub fn operations(&self) -> &[Operation] {
-        if let Action::Send(operations) = self { operations } else { &[] }
-    }
-
-    /// The accounts of its raw operations.
-    pub fn accounts(&self) -> impl Iterator<Item = AccountId> {
-        self.operations().iter().flat_map(Operation::subjects).flatten().filter_map(Subject::account)
-    }
-
-    /// Whether it is executed as a transaction and not as a transfer.
-    pub fn is_transaction(&self) -> bool {
-        !matches!(self.operations(), [] | [Operation::Transfer(_) | Operation::Read(_)])
+    /// The accounts that it names.
+    pub fn accounts(&self) -> Vec<AccountId> {
+        match self {
+            Action::Transfer(transfer) => vec![transfer.debit, transfer.credit],
+            Action::Balance(account) => vec![*account],
+            Action::Fail(_) | Action::Recover(_) | Action::FailLeader => Vec::new(),
+        }
     }
 
     /// Whether it stops or starts nodes and sends no request to the cluster.
@@ -108,12 +70,7 @@ impl Action {
 
     /// Whether it changes accounts.
     pub fn writes(&self) -> bool {
-        matches!(self, Action::Pay(_)) || self.operations().iter().any(Operation::writes)
-    }
-
-    /// Whether it is for the client's named API.
-    pub fn is_named(&self) -> bool {
-        matches!(self, Action::Pay(_) | Action::Balance(..))
+        matches!(self, Action::Transfer(_))
     }
 }
 
@@ -133,17 +90,12 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// The id of its transfer or of its name, if the file has a column for it.
+    /// The id of its transfer, if the file has a column for it.
     pub fn id(&self) -> Option<TransferId> {
-        match self.action.operations() {
-            [Operation::Transfer(transfer)] if transfer.id != TransferId(0) => Some(transfer.id),
-            _ => self.name().map(TxnName::id),
+        match &self.action {
+            Action::Transfer(transfer) if transfer.id != TransferId(0) => Some(transfer.id),
+            _ => None,
         }
-    }
-
-    /// The name of its transaction, if the file has a column for it.
-    pub fn name(&self) -> Option<&TxnName> {
-        if let Action::Pay(payment) = &self.action { payment.name.as_ref() } else { None }
     }
 }
 
@@ -167,7 +119,7 @@ pub struct Set {
 /// An error in a file. Nothing has been executed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{file}:{line}:{column}: expected {expected}, found {found}")]
-pub struct ScenarioError {
+pub struct FileError {
     /// The file's name as it was given.
     pub file: String,
     /// From 1.
@@ -183,23 +135,13 @@ pub struct ScenarioError {
 /// Checked rows, of one file or several.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    usual: Usual,
-    mappings: Vec<Mapping>,
+    // The ledger and code of transfers whose file has none.
+    usual: Transfer,
     sources: Vec<Source>,
     sets: Vec<Set>,
     parts: Vec<Part>,
     controls: bool,
     levels: bool,
-    transactions: bool,
-    names: bool,
-}
-
-/// The ledger and code of transfers whose file has none.
-#[derive(Clone, Debug)]
-struct Usual {
-    transfer: Transfer,
-    // Takes the place of the transfer's ledger.
-    ledger: Option<LedgerName>,
 }
 
 #[derive(Clone, Debug)]
@@ -219,28 +161,14 @@ struct Part {
 impl Scenario {
     /// No rows yet. Transfers whose file has no ledger or code get these.
     pub fn new(ledger: u32, code: u16) -> Scenario {
-        Scenario::with(&LedgerWord::Number(ledger), code, Vec::new())
-    }
-
-    /// The same for any ledger. `mappings` say which column is which, in every file.
-    pub fn with(ledger: &LedgerWord, code: u16, mappings: Vec<Mapping>) -> Scenario {
-        let transfer = Transfer { ledger: ledger.number().unwrap_or_default(), code, ..Transfer::default() };
         Scenario {
-            usual: Usual { transfer, ledger: ledger.name().cloned() },
-            mappings,
+            usual: Transfer { ledger, code, ..Transfer::default() },
             sources: Vec::new(),
             sets: Vec::new(),
             parts: Vec::new(),
             controls: false,
             levels: false,
-            transactions: false,
-            names: false,
         }
-    }
-
-    /// The ledger and code of transfers whose file has none.
-    pub fn usual(&self) -> &Transfer {
-        &self.usual.transfer
     }
 
     /// Reads the text of another file, and appends its rows.
@@ -250,7 +178,7 @@ impl Scenario {
     ///
     /// # Panics
     /// If the text is longer than [`crate::text_file`] reads.
-    pub fn add(&mut self, name: &str, text: String) -> Result<(), ScenarioError> {
+    pub fn add(&mut self, name: &str, text: String) -> Result<(), FileError> {
         reader::read(self, name, text)
     }
 
@@ -284,22 +212,6 @@ impl Scenario {
         self.levels
     }
 
-    /// Whether any row is a transaction: a pending transfer or a chain.
-    pub fn has_transactions(&self) -> bool {
-        self.transactions
-    }
-
-    /// Whether any row is [named](Action::is_named).
-    pub fn has_names(&self) -> bool {
-        self.names
-    }
-
-    /// The [named](Action::is_named) rows.
-    pub fn named_rows(&self) -> impl Iterator<Item = Row<'_>> {
-        let rows = if self.names { self.len() } else { 0 };
-        (0..rows).map(|index| self.row(index)).filter(|row| row.action.is_named())
-    }
-
     /// One row.
     ///
     /// # Panics
@@ -309,7 +221,7 @@ impl Scenario {
         let part = self.parts[index];
         let text = &source.text[part.start as usize..][..part.length as usize];
         let read = if source.layout.is_of_payments() {
-            action::payment(text, &source.layout, &self.usual)
+            action::transfer(text, &source.layout, &self.usual)
         } else {
             action::transaction(text, &self.usual)
         };
@@ -327,6 +239,19 @@ impl Scenario {
         format!("{}:{line}:{column}", source.name)
     }
 
+    /// The line of each row, from 1.
+    pub fn lines(&self) -> impl Iterator<Item = usize> {
+        // For each file: the position up to which lines are counted, and the line there.
+        let mut counted = vec![(0, 1); self.sources.len()];
+        self.parts.iter().enumerate().map(move |(index, part)| {
+            let (set, source) = self.set_of(index);
+            let (position, line) = &mut counted[set.source];
+            *line += source.text[*position..part.start as usize].matches('\n').count();
+            *position = part.start as usize;
+            *line
+        })
+    }
+
     fn set_of(&self, index: usize) -> (&Set, &Source) {
         let set = &self.sets[self.sets.partition_point(|set| set.rows.end <= index)];
         (set, &self.sources[set.source])
@@ -336,7 +261,7 @@ impl Scenario {
     ///
     /// # Errors
     /// At the first one that does not.
-    pub fn check_nodes(&self, known: &[NodeId]) -> Result<(), ScenarioError> {
+    pub fn check_nodes(&self, known: &[NodeId]) -> Result<(), FileError> {
         let unknown = |source: &Source, at: usize, node: NodeId| {
             let names: Vec<String> = known.iter().map(NodeId::to_string).collect();
             source.error(at, format!("a node of the configuration ({})", names.join(", ")), format!("`{node}`"))
@@ -363,8 +288,12 @@ impl Scenario {
 }
 
 impl Source {
-    fn error(&self, at: usize, expected: String, found: String) -> ScenarioError {
+    fn locate(&self, wrong: csv::Wrong) -> FileError {
+        self.error(wrong.at, wrong.expected, wrong.found)
+    }
+
+    fn error(&self, at: usize, expected: String, found: String) -> FileError {
         let (line, column) = position(&self.text, at);
-        ScenarioError { file: self.name.clone(), line, column, expected, found }
+        FileError { file: self.name.clone(), line, column, expected, found }
     }
 }

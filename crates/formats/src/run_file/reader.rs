@@ -4,13 +4,13 @@ use std::ops::Range;
 
 use drachma_types::ids::NodeId;
 
-use super::columns::{Column, Layout, Mapping, separator};
-use super::csv::{Wrong, line, record, trim};
-use super::{Action, Level, Part, Scenario, ScenarioError, Set, Source, action};
+use super::columns::{Column, Layout, is_header, separator};
+use super::csv::{Brackets, Wrong, line, record, trim};
+use super::{Action, FileError, Level, Part, Scenario, Set, Source, action};
 use crate::text_file;
 
 /// Reads a file and appends its rows and sets.
-pub(super) fn read(scenario: &mut Scenario, name: &str, text: String) -> Result<(), ScenarioError> {
+pub(super) fn read(scenario: &mut Scenario, name: &str, text: String) -> Result<(), FileError> {
     assert!(text.len() <= text_file::LIMIT, "places in a file have 32 bits");
     let mut reader = Reader::new(scenario, Source { name: name.to_owned(), text, layout: Layout::payments(b',') });
     match reader.records() {
@@ -19,7 +19,7 @@ pub(super) fn read(scenario: &mut Scenario, name: &str, text: String) -> Result<
             scenario.sources.push(source);
             Ok(())
         }
-        Err(wrong) => Err(reader.source.error(wrong.at, wrong.expected, wrong.found)),
+        Err(wrong) => Err(reader.source.locate(wrong)),
     }
 }
 
@@ -46,14 +46,13 @@ impl<'a> Reader<'a> {
                 let line = self.source.text[at..].split('\n').next().unwrap_or_default();
                 self.source.layout.separator = separator(line);
             }
-            at = record(&self.source.text, at, self.source.layout.separator, &mut cells)?;
+            at = record(&self.source.text, at, self.source.layout.separator, Brackets::Group, &mut cells)?;
             if cells.iter().all(Range::is_empty) {
                 continue;
             }
             if !begun {
                 begun = true;
-                let is_header =
-                    self.scenario.mappings.iter().any(Mapping::needs_header) || is_header(&self.source.text, &cells);
+                let is_header = is_header(&self.source.text, &cells);
                 self.source.layout = self.layout(&cells, is_header)?;
                 if is_header {
                     continue;
@@ -70,15 +69,14 @@ impl<'a> Reader<'a> {
     /// Determines the layout of the rows from the first one.
     fn layout(&self, cells: &[Range<usize>], is_header: bool) -> Result<Layout, Wrong> {
         let Source { text, layout, .. } = &self.source;
-        let mappings = &self.scenario.mappings;
         if is_header {
-            return Layout::header(layout.separator, text, cells, mappings);
+            let layout = Layout::header(layout.separator, text, cells, &[])?;
+            if let Some(cell) = layout.named_column().map(|index| cells[index].clone()) {
+                return Err(Wrong::new(cell.start, "no name, reference or metadata in a scenario", &text[cell]));
+            }
+            return Ok(layout);
         }
-        if !mappings.is_empty() {
-            let nameless: Vec<Range<usize>> = cells.iter().map(|cell| cell.start..cell.start).collect();
-            return Layout::header(layout.separator, text, &nameless, mappings);
-        }
-        let is_of_payments = looks_like_a_payment(text, cells, self.scenario.usual.ledger.is_some());
+        let is_of_payments = looks_like_a_payment(text, cells);
         Ok(if is_of_payments { Layout::payments(layout.separator) } else { Layout::scenarios(layout.separator) })
     }
 
@@ -87,7 +85,7 @@ impl<'a> Reader<'a> {
             self.begin_set(1, range.start);
         }
         let part = line(&self.source.text, range);
-        let read = action::payment(&self.source.text[part.clone()], &self.source.layout, &self.scenario.usual);
+        let read = action::transfer(&self.source.text[part.clone()], &self.source.layout, &self.scenario.usual);
         self.push(part, read)
     }
 
@@ -180,8 +178,6 @@ impl<'a> Reader<'a> {
     fn push(&mut self, part: Range<usize>, read: Result<(Action, Level), Wrong>) -> Result<(), Wrong> {
         let (action, level) = read.map_err(|wrong| Wrong { at: wrong.at + part.start, ..wrong })?;
         self.scenario.controls |= action.is_control();
-        self.scenario.transactions |= action.is_transaction();
-        self.scenario.names |= action.is_named();
         self.scenario.levels |= level != Level::Linearizable;
         // Both fit, because the size of the file was checked.
         self.scenario.parts.push(Part { start: part.start as u32, length: part.len() as u32 });
@@ -210,20 +206,8 @@ fn is_transaction(cell: &str) -> bool {
     cell.contains('(') || cell.eq_ignore_ascii_case("LF")
 }
 
-/// Whether it only has names: every cell that is not empty begins with a letter, and none is a transaction.
-fn is_header(text: &str, cells: &[Range<usize>]) -> bool {
-    let is_name = |cell: &Range<usize>| {
-        let cell = &text[cell.clone()];
-        cell.is_empty() || cell.starts_with(char::is_alphabetic) && !action::has_verb(cell)
-    };
-    cells.iter().all(is_name)
-}
-
 /// A payment has an account in the column where a scenario has transactions.
-fn looks_like_a_payment(text: &str, cells: &[Range<usize>], has_names: bool) -> bool {
+fn looks_like_a_payment(text: &str, cells: &[Range<usize>]) -> bool {
     let Some(second) = cells.get(1).map(|cell| &text[cell.clone()]) else { return false };
-    let is_name = second.starts_with(|c: char| c.is_ascii_alphabetic() || c == '~' || c == '_')
-        && !is_transaction(second)
-        && !is_transaction(&text[cells[0].clone()]);
-    second.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '+') || has_names && is_name
+    second.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '+')
 }

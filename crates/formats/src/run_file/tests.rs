@@ -1,18 +1,17 @@
 //! Tests run file parsing.
 
 use drachma_types::ids::{AccountId, NodeId, TransferId};
-use drachma_types::model::{Operation, Pend, PostPending, Transfer, VoidPending};
-use drachma_types::time::{Date, Span};
+use drachma_types::model::Transfer;
+use drachma_types::time::Date;
 
-use super::{Action, Level, Mapping, Payment, Scenario, ScenarioError};
-use crate::literals::{self, Word};
+use super::{Action, FileError, Level, Mapping, PaymentFile, PaymentOptions, PaymentRow, Scenario};
 use crate::text_file::decode;
 
 fn read(text: &str) -> Scenario {
     try_read(text).expect("readable")
 }
 
-fn try_read(text: &str) -> Result<Scenario, ScenarioError> {
+fn try_read(text: &str) -> Result<Scenario, FileError> {
     let text = decode("f.csv", text.as_bytes().to_vec()).expect("UTF-8");
     let mut scenario = Scenario::new(1, 1);
     scenario.add("f.csv", text).map(|()| scenario)
@@ -23,16 +22,12 @@ fn of(debit: u128, credit: u128, amount: u128) -> Transfer {
     Transfer { debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 
-fn send(operation: Operation) -> Action {
-    Action::Send(vec![operation])
-}
-
 fn transfer(debit: u128, credit: u128, amount: u128) -> Action {
-    send(Operation::Transfer(of(debit, credit, amount)))
+    Action::Transfer(of(debit, credit, amount))
 }
 
 fn balance(account: u128) -> Action {
-    send(Operation::Read(AccountId(account)))
+    Action::Balance(AccountId(account))
 }
 
 fn actions(scenario: &Scenario) -> Vec<Action> {
@@ -80,6 +75,7 @@ fn header_crlf_byte_order_mark_and_missing_last_newline_change_nothing() {
         ALL_KINDS.trim_end().to_owned(),
         ALL_KINDS.replace("\n,", "\n\n,,,\n,"),
         ALL_KINDS.replace('"', ""),
+        ALL_KINDS.replace(",\"", ", \"").replace("\",", "\" ,"),
     ];
     for text in variants {
         assert_eq!(actions(&read(&text)), expected, "{text:?}");
@@ -174,7 +170,7 @@ fn a_header_names_more_columns() {
         ..of(1, 2, 3)
     };
     let uuid = Transfer { id: TransferId(0x550e_8400_e29b_41d4_a716_4466_5544_0000), ..of(1, 2, 3) };
-    assert_eq!(actions(&scenario), [full, uuid].map(|transfer| send(Operation::Transfer(transfer))));
+    assert_eq!(actions(&scenario), [full, uuid].map(Action::Transfer));
     assert_eq!((scenario.row(0).id(), read("1,2,3\n").row(0).id()), (Some(full.id), None));
 }
 
@@ -246,6 +242,7 @@ fn several_files_are_carried_out_one_after_the_other() {
     let rows: Vec<(u64, &str)> = (0..4).map(|index| (scenario.row(index).set, scenario.row(index).text)).collect();
     assert_eq!(rows, [(1, "1,2,3"), (1, "(7)"), (2, "(8)"), (1, "4,5,6")]);
     assert_eq!(scenario.sets().len(), 4);
+    assert!(scenario.lines().eq([1, 1, 2, 1]));
 }
 
 #[test]
@@ -335,143 +332,81 @@ fn the_samples_are_readable() {
 }
 
 #[test]
-fn two_phases_and_chains_are_read() {
-    let text = "1,\"PEND(7, 1, 2, 3)\",\n,\"pend(7, 1, 2, 3, 30s, all)\",\n,\"PEND(8, 1, 2, 3, ALL)\",\n\
-        ,\"POST(7, 1, 2)\",\n,\"POST(7, 1, 2, 5, session)\",\n,\"Void(7, 1, 2)\",\n\
-        ,\"(1, 2, 3) + POST(7, 2, 4) + (4, 5, 6, all)\",\n";
-    let scenario = read(text);
-    let (debit, credit) = (AccountId(1), AccountId(2));
-    let pend = |label, timeout| {
-        send(Operation::Pend(Pend { transfer: Transfer { id: TransferId(label), ..of(1, 2, 3) }, timeout }))
-    };
-    let ended = PostPending { pending: TransferId(7), debit, credit, ..PostPending::default() };
-    let post = |amount| send(Operation::Post(PostPending { amount, ..ended }));
-    let void = VoidPending { id: TransferId(0), pending: TransferId(7), debit, credit };
-    let middle = Operation::Post(PostPending { debit: AccountId(2), credit: AccountId(4), ..ended });
-    let expected = [
-        pend(7, None),
-        pend(7, Some(Span::from_millis(30_000))),
-        pend(8, None),
-        post(None),
-        post(Some(5)),
-        send(Operation::Void(void)),
-        Action::Send(vec![Operation::Transfer(of(1, 2, 3)), middle, Operation::Transfer(of(4, 5, 6))]),
-    ];
-    assert_eq!(actions(&scenario), expected);
-    let levels: Vec<Level> = (0..scenario.len()).map(|index| scenario.row(index).level).collect();
-    let (usual, all) = (Level::Linearizable, Level::All);
-    assert_eq!(levels, [usual, all, all, usual, Level::Session, usual, all]);
-    assert_eq!(scenario.row(6).action.kind(), "chain");
-    assert!(scenario.has_transactions() && !read(ALL_KINDS).has_transactions());
-}
-
-#[test]
-fn a_posting_has_a_code_and_user_data_of_its_own() {
-    let text = "1,\"POST(7, 1, 2, 5, code=9, user_data_64 = 8, all)\",\n,\"POST(7, 1, 2, user_data_128=1, user_data_32=0)\",\n";
-    let scenario = read(text);
-    let (pending, debit, credit) = (TransferId(7), AccountId(1), AccountId(2));
-    let none = PostPending { pending, debit, credit, ..PostPending::default() };
-    let expected = [
-        PostPending { amount: Some(5), code: Some(9), user_data_64: Some(8), ..none },
-        PostPending { user_data_128: Some(1), user_data_32: Some(0), ..none },
-    ];
-    assert_eq!(actions(&scenario), expected.map(|post| send(Operation::Post(post))));
-    assert_eq!(scenario.row(0).level, Level::All);
-}
-
-#[test]
-fn a_timeout_of_zero_is_refused() {
-    for timeout in ["0s", "0us", "000h"] {
-        let wrong = error(&format!("1,\"PEND(7, 1, 2, 3, {timeout})\",\n"));
-        assert!(wrong.2.contains("more than 0"), "{timeout}: {wrong:?}");
-    }
-}
-
-#[test]
-fn what_is_wrong_in_two_phases_and_chains_is_named_with_its_place() {
-    for (row, column, expected) in [
-        ("PEND(7, 1, 2)", 9, "PEND(label, from, to, amount)"),
-        ("PEND(x, 1, 2, 3)", 9, "a label"),
-        ("PEND(18446744073709551616, 1, 2, 3)", 9, "a label"),
-        ("PEND(7, 1, 2, 3, 30)", 21, "a duration"),
-        ("PEND(7, 1, 2, 3, 30s, all, 1)", 31, "a closing parenthesis"),
-        ("POST(7, 1)", 9, "POST(label, from, to)"),
-        ("POST(7, 1, 2, 3s)", 18, "an amount"),
-        ("POST(7, 1, 2, code=65536)", 23, "a whole number from 0 to 65535"),
-        ("POST(7, 1, 2, colour=1)", 18, "code=, user_data_128="),
-        ("VOID(7, 1, 2, 3)", 18, "a level"),
-        ("KEEP(7, 1, 2)", 4, "(from, to, amount)"),
-        ("(1, 2, 3) + (1)", 16, "(from, to, amount), PEND, POST or VOID in a chain"),
-        ("(1, 2, 3) + F(n1)", 16, "(from, to, amount), PEND, POST or VOID in a chain"),
-        ("(1, 2, 3, all) + (1, 2, 3)", 4, "a level in the last member"),
-        ("(1, 2, 3) +", 15, "(from, to, amount)"),
+fn holds_and_chains_are_pointed_to_their_commands() {
+    for (row, command) in [
+        ("PEND(7, 1, 2, 3)", "drachma pay --hold"),
+        ("post(7, 1, 2)", "drachma txn capture"),
+        ("VOID(7, 1, 2)", "release"),
+        ("(1, 2, 3) + (2, 3, 4)", "drachma txn run"),
     ] {
-        let wrong = error(&format!("1,\"{row}\",\n"));
-        assert_eq!((wrong.0, wrong.1), (1, column), "{row}: {wrong:?}");
-        assert!(wrong.2.starts_with(expected), "{row}: {wrong:?}");
+        let (line, column, expected, _) = error(&format!("1,\"{row}\",\n"));
+        assert_eq!((line, column), (1, 4), "{row}");
+        assert!(expected.contains(command), "{row}: {expected}");
     }
+    assert!(error("from,to,amount,reference\n1,2,3\n").2.starts_with("no name, reference"));
 }
 
-#[test]
-fn a_chain_of_many_members_is_read() {
-    let chain = vec!["(1, 2, 3)"; 5_000].join("+");
-    assert_eq!(read(&format!("1,\"{chain}\",\n")).row(0).action.operations().len(), 5_000);
-}
-
-/// Reads a file for a ledger, with mappings that are separated by `|`.
-fn mapped(ledger: &str, mappings: &str, text: &str) -> Result<Vec<Action>, String> {
+/// Reads a payment file for a ledger, with mappings that are separated by `|`.
+fn mapped(ledger: &str, mappings: &str, text: &str) -> Result<Vec<PaymentRow>, String> {
     let mappings = mappings.split_terminator('|').map(str::parse).collect::<Result<_, _>>()?;
-    let mut scenario = Scenario::with(&literals::read(ledger).expect("a ledger"), 1, mappings);
-    scenario.add("f.csv", text.to_owned()).map_err(|error| error.to_string())?;
-    Ok(actions(&scenario))
+    let options = PaymentOptions { ledger: ledger.parse().ok(), code: None, mappings };
+    let file = PaymentFile::new("f.csv", text.to_owned(), &options).map_err(|error| error.to_string())?;
+    file.rows().collect::<Result<_, _>>().map_err(|error| error.to_string())
 }
 
-fn payment(ledger: &str, transfers: &[[&str; 3]]) -> Payment {
-    let transfers = transfers.iter().map(|words| words.map(Word::from)).collect();
-    Payment { ledger: literals::read(ledger).expect("a ledger"), code: 1, transfers, ..Payment::default() }
-}
-
-fn pay(payment: Payment) -> Action {
-    Action::Pay(Box::new(payment))
+fn payment(line: usize, [from, to, amount]: [&str; 3]) -> PaymentRow {
+    PaymentRow {
+        line,
+        name: None,
+        ledger: "EUR".parse().expect("a name"),
+        from: from.to_owned(),
+        to: to.to_owned(),
+        amount: amount.to_owned(),
+        code: 1,
+        reference: None,
+        metadata: Default::default(),
+        effective_at: None,
+    }
 }
 
 #[test]
-fn the_ledger_decides_whether_a_row_has_names() {
-    let named = pay(payment("EUR", &[["1", "bob", "2.50"]]));
-    for text in ["1,bob,2.50\n", "amount;from;to\n2.50;1;bob\n", "1,\"(1, bob, 2.50)\",\n", "(1, bob, 2.50)\n"] {
-        assert_eq!(mapped("EUR", "", text), Ok(vec![named.clone()]), "{text:?}");
+fn a_payment_file_needs_no_header_and_a_row_may_name_its_ledger() {
+    for words in [["1", "bob", "2.50"], ["-a", "_b", "2.50"], ["_a", "-b", "2.50"]] {
+        assert_eq!(mapped("EUR", "", &words.join(",")), Ok(vec![payment(1, words)]));
     }
-    for [from, to] in [["-a", "_b"], ["_a", "-b"]] {
-        let expected = pay(payment("EUR", &[[from, to, "2.50"]]));
-        assert_eq!(mapped("EUR", "", &format!("{from},{to},2.50\n")), Ok(vec![expected]));
+    for usual in ["", "USD"] {
+        let rows = mapped(usual, "", "\namount;from;to;ledger\n;;\n2.50;1;bob;EUR\n");
+        assert_eq!(rows, Ok(vec![payment(4, ["1", "bob", "2.50"])]));
     }
-    let text = "from,to,amount,ledger\n1,bob,2.50,EUR\n1,2,3,1\n";
-    for usual in ["1", "USD"] {
-        assert_eq!(mapped(usual, "", text), Ok(vec![named.clone(), transfer(1, 2, 3)]));
+}
+
+#[test]
+fn texts_of_payments_may_have_brackets_line_breaks_and_any_length() {
+    for length in 55..135 {
+        let long = "ä".repeat(length / 2) + &"x".repeat(length % 2);
+        let text = format!("reference,from,to,amount\nsad :(,a,b,1\n\"x\n,y\",a,b,1\n{long},a,b,1\n\"{long}\",a,b,1");
+        let expected = [(2, "sad :("), (3, "x\n,y"), (5, &long), (6, &long)].map(|(line, reference)| PaymentRow {
+            reference: Some(reference.to_owned()),
+            ..payment(line, ["a", "b", "1"])
+        });
+        assert_eq!(mapped("EUR", "", &text), Ok(expected.to_vec()));
     }
-    let chain = pay(payment("EUR", &[["a", "b", "1.0"], ["b", "~7", "0.5"]]));
-    let balance = Action::Balance("EUR".parse().expect("a name"), "a".into());
-    let text = "1,\"(a, b, 1.0) + (b, ~7, 0.5); (a); F(n1)\",\n";
-    assert_eq!(mapped("EUR", "", text), Ok(vec![chain, balance, Action::Fail(NodeId(1))]));
 }
 
 #[test]
 fn a_named_payment_has_a_name_a_reference_metadata_and_an_effective_date() {
     let text = "id,from,to,amount,reference,effective_at,metadata.memo,metadata.till\n\
-                pay-7,a,b,1.00,inv-88,1970-01-02,\"a \"\"big\"\", red one\",\n";
-    let expected = Payment {
-        name: "pay-7".parse().ok(),
+                +pay-7,a,b,1.00,inv-88,1970-01-02,\"a \"\"big\"\", red one\",\n";
+    let expected = PaymentRow {
+        name: "+pay-7".parse().ok(),
         reference: Some("inv-88".to_owned()),
         metadata: [("memo".to_owned(), "a \"big\", red one".to_owned())].into(),
         effective_at: Some(Date(86_400_000_000)),
-        ..payment("EUR", &[["a", "b", "1.00"]])
+        ..payment(2, ["a", "b", "1.00"])
     };
-    assert_eq!(mapped("EUR", "", text), Ok(vec![pay(expected)]));
-    let named = Payment { name: "x".parse().ok(), ..payment("1", &[["1", "2", "3"]]) };
-    assert_eq!(mapped("1", "", "transaction_name,from,to,amount\nx,1,2,3\n"), Ok(vec![pay(named)]));
+    assert_eq!(mapped("EUR", "", text), Ok(vec![expected]));
     let raw = Transfer { effective_at: Date(86_400_000_000), ..of(1, 2, 3) };
-    let text = "from,to,amount,effective_at\n1,2,3,1970-01-02\n";
-    assert_eq!(mapped("1", "", text), Ok(vec![send(Operation::Transfer(raw))]));
+    assert_eq!(actions(&read("from,to,amount,effective_at\n1,2,3,1970-01-02\n")), [Action::Transfer(raw)]);
 }
 
 #[test]
@@ -483,33 +418,35 @@ fn the_user_can_say_which_column_is_which() {
         ("amount=1|to=2|ignore=3|from=4", "3,2,x,1\n"),
         ("amount=3", "from,to,total\n1,2,3\n"),
     ] {
-        assert_eq!(mapped("1", mappings, text), Ok(vec![transfer(1, 2, 3)]), "{mappings}");
+        let expected = payment(text.lines().count(), ["1", "2", "3"]);
+        assert_eq!(mapped("EUR", mappings, text), Ok(vec![expected]), "{mappings}");
     }
     let metadata = [("memo".to_owned(), "x".to_owned())].into();
-    let expected = Payment { name: "7".parse().ok(), metadata, ..payment("EUR", &[["a", "b", "1.00"]]) };
+    let expected = PaymentRow { name: "7".parse().ok(), metadata, ..payment(2, ["a", "b", "1.00"]) };
     let text = "No,from,to,amount,Text\n7,a,b,1.00,x\n";
-    assert_eq!(mapped("EUR", "name=No|metadata.memo=Text", text), Ok(vec![pay(expected)]));
+    assert_eq!(mapped("EUR", "name=No|metadata.memo=Text", text), Ok(vec![expected]));
 }
 
 #[test]
 fn what_is_wrong_with_names_and_mappings_is_refused() {
     for (ledger, mappings, text, part) in [
-        ("1", "from=Payer", "from,to,amount\n", "1:15: expected a column of its own for `--column from=Payer`"),
-        ("1", "from=1|to=1", "a,to,amount\n", "a column of its own for `--column to=1`"),
-        ("1", "amount=net", "from,to,amount,net\n", "1:16: expected each column once, and `amount` means the same"),
-        ("1", "from=1|to=2|amount=3", "1,2,3,4\n", "1:7: expected nothing in a column without a name"),
-        ("1", "from=1|from=2", "1,2,3\n", "and column 1 means the same"),
-        ("1", "", "from,to,amount,name\n", "1:16: expected a column of payments"),
-        ("1", "", "id,from,to,amount,reference\na1,1,2,3,x\n", "2:1: expected a column `transaction_name`"),
+        ("EUR", "from=Payer", "from,to,amount\n", "1:15: expected a column of its own for `--column from=Payer`"),
+        ("EUR", "from=1|to=1", "a,to,amount\n", "a column of its own for `--column to=1`"),
+        ("EUR", "amount=net", "from,to,amount,net\n", "1:16: expected each column once, and `amount` means the same"),
+        ("EUR", "from=1|to=2|amount=3", "1,2,3,4\n", "1:7: expected nothing in a column without a name"),
+        ("EUR", "from=1|from=2", "1,2,3\n", "and column 1 means the same"),
+        ("EUR", "", "from,to,amount,name\n", "1:16: expected a column of payments"),
         ("EUR", "", "id,transaction_name,from,to,amount\n", "each column once"),
         ("EUR", "", "metadata.a,metadata.a,from,to,amount\n", "each column once"),
         ("EUR", "", "id,from,to,amount\n,a,b,1.0\n", "2:1: expected a name of"),
         ("EUR", "", "from,to,amount,id\na,b,1.0\n", "a cell for each column"),
         ("EUR", "", "from,to,amount,user_data_64\na,b,1.0,5\n", "2:9: expected no user data"),
         ("EUR", "", "from,to,amount,effective_at\na,b,1.0,today\n", "2:9: expected a date after 1970"),
-        ("EUR", "", "1,\"PEND(7, a, b, 1.0)\",\n", "1:4: expected (from, to, amount), a chain of them"),
-        ("EUR", "", "1,\"(a, b, 1.0, any)\",\n", "without a level"),
-        ("EUR", "", "1,\"(a, b, 1.0) + (a)\",\n", "1:18: expected (from"),
+        ("", "", "1,2,3\n", "1:1: expected a ledger's name"),
+        ("EUR", "", "from,to,amount,ledger\n1,2,3,978\n", "2:7: expected a ledger's name"),
+        ("EUR", "", "Set Number,Transactions\n", "`drachma run` takes scenarios"),
+        ("EUR", "", "a,b,\"1\"0.00\n", "1:8: expected a comma after the closing quote"),
+        ("EUR", "", "from,to,amount,reference\na,b,1.0,\"x\na,b,2.0,y\n", "2:9: expected a closing quote"),
     ] {
         let error = mapped(ledger, mappings, text).expect_err(text);
         assert!(error.contains(part), "{text:?}: {error}");

@@ -1,0 +1,160 @@
+//! Checks all rows before the first one is recorded or sent.
+//!
+//! Afterwards a row can no longer be corrected, and a rejection would use up its name.
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+
+use drachma_client::books::{self, AccountRef, Date, Found, LedgerRef, PAGE_LIMIT, Payment, Read, TxnName};
+use drachma_formats::date;
+use drachma_payments::{Answer, Payer, Question};
+use drachma_protocol::ids::{AccountId, TxnId};
+
+use crate::cli::Context;
+use crate::cli::exit::Failure;
+use crate::import::files::{FileRow, RowPosition, TransactionFiles};
+use crate::import::manifest::ManifestEntry;
+use crate::import::{EqualRows, content, own_fingerprint, row_id};
+
+const SAMPLE_ACCOUNTS: usize = 6;
+
+/// What the manifest needs to know about valid files.
+pub(super) struct CheckedRows {
+    pub(super) rows: Vec<(ManifestEntry, TxnId)>,
+    pub(super) sample_accounts: Vec<(LedgerRef, AccountRef)>,
+}
+
+pub(super) async fn check(
+    context: &Context,
+    files: &TransactionFiles,
+    run_id: Option<&str>,
+) -> Result<CheckedRows, Failure> {
+    let grant = context.client.grant(context.timeout).await?;
+    let mut rows = Vec::new();
+    let mut equal_rows = EqualRows::default();
+    let mut own_names = HashMap::new();
+    let mut accounts = AccountCheck::default();
+    for row in files.rows() {
+        let row = row?;
+        let entry = identify(&row, run_id, &mut equal_rows)?;
+        let name: TxnName = entry.name(run_id.unwrap_or_default()).parse().map_err(|_| {
+            Failure::usage("--run-id begins the name of each payment, so it must not begin with `.` or `:`")
+        })?;
+        if !grant.may_use(&name) {
+            let failure = Failure::failed(format!("denied: the user may not use the name {name}"))
+                .hint("names and --run-id must begin with a prefix that `drachma access whoami` shows, and a colon");
+            return Err(row.position.blame(failure));
+        }
+        if row.name.is_some() {
+            let (fingerprint, first) = *own_names.entry(name.id()).or_insert((entry.fingerprint, row.position));
+            if fingerprint != entry.fingerprint {
+                let RowPosition { file, line } = first;
+                return Err(row.position.invalid(format_args!("{name} also names another payment, at {file}:{line}")));
+            }
+        }
+        validate(context, &name, &row.payment).await.map_err(|error| row.position.blame(error))?;
+        accounts.add(context, &row).await?;
+        rows.push((entry, context.books.txn(&name)));
+    }
+    if rows.is_empty() {
+        return Err(Failure::usage("expected a transaction, but the input has none"));
+    }
+    Ok(CheckedRows { rows, sample_accounts: accounts.finish(context).await? })
+}
+
+fn identify(row: &FileRow<'_>, run_id: Option<&str>, equal_rows: &mut EqualRows) -> Result<ManifestEntry, Failure> {
+    let content = content::of_payment(&row.payment);
+    let fingerprint = match (&row.name, run_id) {
+        (Some(name), _) => own_fingerprint(name.as_str(), &content),
+        (None, Some(run_id)) => row_id(run_id, &content, equal_rows.add(&content)),
+        (None, None) => {
+            let failure = row.position.invalid("this payment has no name, so repeating the run would pay it again");
+            return Err(failure.hint("name the run, such as `--run-id salaries-november`, or give each row an `id`"));
+        }
+    };
+    let own = row.name.as_ref().map(|name| name.as_str().into());
+    Ok(ManifestEntry { fingerprint, line: row.position.line, is_named: true, own })
+}
+
+/// Takes a payment through the client's own checks of limits, ledgers, amounts and dates, and stops before it is sent.
+async fn validate(context: &Context, name: &TxnName, payment: &Payment) -> Result<(), books::Error> {
+    let timeout = Some(context.timeout);
+    let mut payer = Payer::new(name, Cow::Borrowed(payment), Date(date::now()))?;
+    loop {
+        let answer = match payer.question() {
+            Question::Ledger(ledger) => context.books.ledger(&ledger, timeout).await.map(Answer::Ledger),
+            // The payer is about to refuse the date, unless the name has an outcome already.
+            Question::Rival(name) => {
+                let mut records = context.client.records(&[context.books.txn(name)], timeout).await?;
+                Ok(Answer::Record(records.remove(0)))
+            }
+            _ => return Ok(()),
+        };
+        match payer.on_answer(answer) {
+            Some(Err(error)) if !error.is_final() => return Err(error),
+            Some(_) => return Ok(()),
+            None => {}
+        }
+    }
+}
+
+/// Checks that the accounts of transfers exist, or that the files create them in time.
+#[derive(Default)]
+struct AccountCheck<'a> {
+    seen: HashSet<AccountId>,
+    sample: Vec<(LedgerRef, AccountRef)>,
+    unread: Vec<(LedgerRef, AccountRef, RowPosition<'a>)>,
+    first_missing: Option<(LedgerRef, AccountRef, RowPosition<'a>)>,
+    missing: usize,
+}
+
+impl<'a> AccountCheck<'a> {
+    async fn add(&mut self, context: &Context, row: &FileRow<'a>) -> Result<(), Failure> {
+        for new in &row.payment.create {
+            let ledger = context.books.ledger(&new.ledger, Some(context.timeout)).await?;
+            self.seen.insert(new.account.id(ledger.number));
+        }
+        for transfer in &row.payment.transfers {
+            let ledger = context.books.ledger(&transfer.ledger, Some(context.timeout)).await?;
+            for account in [&transfer.from, &transfer.to] {
+                if !self.seen.insert(account.id(ledger.number)) {
+                    continue;
+                }
+                if self.sample.len() < SAMPLE_ACCOUNTS {
+                    self.sample.push((transfer.ledger.clone(), account.clone()));
+                }
+                if self.unread.len() == PAGE_LIMIT as usize {
+                    self.read(context).await?;
+                }
+                self.unread.push((transfer.ledger.clone(), account.clone(), row.position));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, context: &Context) -> Result<(), Failure> {
+        let reads: Vec<Read> =
+            self.unread.iter().map(|(ledger, account, _)| Read::Account(ledger.clone(), account.clone())).collect();
+        let results = context.books.read(&reads, Some(context.timeout)).await?;
+        for (account, found) in self.unread.drain(..).zip(results) {
+            if found == Found::Account(None) {
+                self.missing += 1;
+                self.first_missing.get_or_insert(account);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first few accounts.
+    async fn finish(mut self, context: &Context) -> Result<Vec<(LedgerRef, AccountRef)>, Failure> {
+        if !self.unread.is_empty() {
+            self.read(context).await?;
+        }
+        let Some((ledger, account, position)) = self.first_missing else { return Ok(self.sample) };
+        let more =
+            if self.missing > 1 { format!(", and {} more are missing", self.missing - 1) } else { String::new() };
+        let failure =
+            position.invalid(format_args!("ledger {ledger} has no account {account}{more}; nothing was paid"));
+        Err(failure.hint(format!("create them with `drachma account create ACCOUNT... --ledger {ledger}`")))
+    }
+}

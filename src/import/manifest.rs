@@ -1,0 +1,371 @@
+//! The manifest of a run: the cluster's list of all rows that may have been sent under a run id.
+//!
+//! A run adds its rows to the manifest before it sends the first one, and only if it has every row that is listed
+//! already. So whenever it is killed, all that was sent is listed.
+//!
+//! The pages of the list are the notes of transactions without operations, named `RUN:manifest:1`, `RUN:manifest:2` and
+//! so on. A name gets one record for good, so of two concurrent runs only one writes a page, and the other must check
+//! it before it continues. Unlike keys, records cannot be deleted, and need no right that the payments do not need.
+//! They cannot be erased either, so a page has only line numbers, hashes, and names, which are stored anyway.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use drachma_admin::count;
+use drachma_client::Status;
+use drachma_client::books::{self, AccountRef, Books, Code, LedgerRef, Outcomes, Paging, TransactionFilter, TxnName};
+use drachma_protocol::ids::{TransferId, TxnId};
+use drachma_protocol::model::{Condition, Naming, Outcome, Reason, RecordReply, Transaction};
+
+use crate::cli::exit::Failure;
+
+const PAGE_HEADER: &str = "drachma manifest 1\n";
+/// A page ends with the row that takes it to this size. That is far below the limit of a record.
+const PAGE_BYTES: usize = 64 * 1024;
+/// The number of rows that a refusal names.
+const ROWS_SHOWN: usize = 20;
+/// The number of rows whose outcomes are read at once.
+const LOOKUP_ROWS: usize = 1000;
+/// How many of an account's latest transactions are searched for an earlier use of the run id.
+const SEARCHED_TRANSACTIONS: u32 = 200;
+/// A run may give its rows a very short deadline, but cannot start without its manifest.
+const SHORTEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RACE_PAUSE: Duration = Duration::from_millis(20);
+
+/// A row as the manifest has it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct ManifestEntry {
+    /// Its [`row_id`](super::row_id), or its [`own_fingerprint`](super::own_fingerprint).
+    pub(crate) fingerprint: u128,
+    /// Its line when it was added. Only messages use it.
+    pub(crate) line: usize,
+    /// False for the transfers of a scenario, which have ids.
+    pub(crate) is_named: bool,
+    /// Its name or id, if that is from the file.
+    pub(crate) own: Option<Box<str>>,
+}
+
+impl ManifestEntry {
+    /// The name or id under which it is sent.
+    pub(crate) fn name(&self, run_id: &str) -> String {
+        match &self.own {
+            Some(own) => own.to_string(),
+            None if self.is_named => format!("{run_id}:{:032x}", self.fingerprint),
+            None => TransferId(self.fingerprint).to_string(),
+        }
+    }
+
+    pub(super) fn encode(&self) -> String {
+        let kind = if self.is_named { "name" } else { "id" };
+        format!("{:032x} {} {kind} {}\n", self.fingerprint, self.line, self.own.as_deref().unwrap_or_default())
+    }
+
+    fn decode(text: &str) -> Option<ManifestEntry> {
+        let words: Vec<&str> = text.splitn(4, ' ').collect();
+        let [fingerprint, line, kind @ ("name" | "id"), own] = words[..] else { return None };
+        Some(ManifestEntry {
+            fingerprint: u128::from_str_radix(fingerprint, 16).ok()?,
+            line: line.parse().ok()?,
+            is_named: kind == "name",
+            own: (!own.is_empty()).then(|| own.into()),
+        })
+    }
+}
+
+pub(super) fn decode_page(note: &[u8]) -> Option<Vec<ManifestEntry>> {
+    str::from_utf8(note).ok()?.strip_prefix(PAGE_HEADER)?.lines().map(ManifestEntry::decode).collect()
+}
+
+/// A run that is about to send its rows.
+pub(crate) struct PlannedRun<'a> {
+    pub(crate) id: &'a str,
+    /// The rows that write, each with the identity of its transaction.
+    pub(crate) rows: &'a [(ManifestEntry, TxnId)],
+    /// A few of its accounts, whose transactions may show that the run id was used without a manifest.
+    pub(crate) sample_accounts: &'a [(LedgerRef, AccountRef)],
+    /// Whether it is known to have every row that was sent without a manifest.
+    pub(crate) adopt: bool,
+}
+
+/// Checks a run against its manifest, and adds its new rows. After success, and only then, the rows may be sent.
+///
+/// # Errors
+/// Exit status 2 if a row has changed or is missing, 1 if the user lacks a right, 3 if a request takes longer than
+/// `timeout`.
+pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Duration) -> Result<(), Failure> {
+    let timeout = timeout.max(SHORTEST_TIMEOUT);
+    let mut manifest = Manifest {
+        books,
+        run,
+        timeout,
+        prefix: page_prefix(books, run.id, timeout).await?,
+        next_page: 1,
+        last_page: None,
+        is_listed: run.rows.iter().map(|(entry, _)| (entry.fingerprint, false)).collect(),
+    };
+    manifest.check_new_pages().await?;
+    if manifest.last_page.is_none()
+        && !run.adopt
+        && let Some(unsent) = manifest.unsent_rows_of_earlier_run().await?
+    {
+        // The earlier run may be a concurrent one, which has written a manifest before it paid.
+        manifest.check_new_pages().await?;
+        if manifest.last_page.is_none() {
+            // A pure replay is harmless. It writes no manifest, because it may lack rows.
+            return if unsent.is_empty() { Ok(()) } else { Err(manifest.cannot_compare(&unsent).await) };
+        }
+    }
+    manifest.append().await
+}
+
+/// The name of a page, without its number.
+async fn page_prefix(books: &Books, run_id: &str, timeout: Duration) -> Result<String, Failure> {
+    let grant = books.client().grant(timeout).await?;
+    let usual = format!("{run_id}:manifest:");
+    if usual.parse().is_ok_and(|name| grant.may_use(&name)) {
+        return Ok(usual);
+    }
+    // The run id of a scenario need not be a name of its user. No run id has a `=`, so these pages are its own.
+    let allowed = grant.names().and_then(|prefixes| prefixes.iter().min()).map_or("run", String::as_str);
+    Ok(format!("{allowed}:={usual}"))
+}
+
+struct Manifest<'a> {
+    books: &'a Books,
+    run: &'a PlannedRun<'a>,
+    timeout: Duration,
+    prefix: String,
+    /// The first page that has not been checked.
+    next_page: u64,
+    /// The last page that has committed.
+    last_page: Option<TxnName>,
+    /// For the fingerprint of each row of the run, whether a page that was read has it.
+    is_listed: HashMap<u128, bool>,
+}
+
+impl<'a> Manifest<'a> {
+    fn next_name(&self) -> Result<TxnName, Failure> {
+        format!("{}{}", self.prefix, self.next_page).parse().map_err(Failure::usage)
+    }
+
+    /// Reads to the end of the manifest, and refuses the run unless it has all of those rows.
+    async fn check_new_pages(&mut self) -> Result<(), Failure> {
+        let mut missing = Vec::new();
+        let mut missing_count = 0;
+        while let Some(entries) = self.read_page().await? {
+            for entry in entries {
+                if let Some(is_listed) = self.is_listed.get_mut(&entry.fingerprint) {
+                    *is_listed = true;
+                    continue;
+                }
+                missing_count += 1;
+                if missing.len() < ROWS_SHOWN {
+                    missing.push(entry);
+                }
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let rows = self.describe(missing.iter(), missing_count).await;
+        let failure = Failure::usage(format!(
+            "nothing was paid, because {} of the run {} changed or went missing. The earlier file had:{rows}",
+            count(missing_count, "row"),
+            self.run.id
+        ));
+        Err(failure.hint(
+            "restore these rows and the earlier options, and add corrections as new rows. Do not just change \
+             --run-id: that pays the unchanged rows again",
+        ))
+    }
+
+    /// The rows of the next page, if there is one.
+    async fn read_page(&mut self) -> Result<Option<Vec<ManifestEntry>>, Failure> {
+        let name = self.next_name()?;
+        let replies = self.books.client().records(&[self.books.txn(&name)], Some(self.timeout)).await;
+        let entries = match replies.map_err(|status| self.not_started(status))?.pop() {
+            Some(RecordReply::Absent) => return Ok(None),
+            Some(RecordReply::Found(record, _)) if record.decision.outcome == Outcome::Committed => {
+                self.last_page = Some(name.clone());
+                decode_page(&record.note)
+            }
+            // No run has relied on a page that was cancelled.
+            Some(RecordReply::Found(..)) => Some(Vec::new()),
+            Some(RecordReply::Hidden) | None => None,
+        };
+        self.next_page += 1;
+        entries.map(Some).ok_or_else(|| {
+            Failure::usage(format!("nothing was paid, because the transaction {name} is not a readable manifest"))
+                .hint("find out which rows have been paid, and run only the others under a new run id")
+        })
+    }
+
+    /// Adds the rows that are not listed yet.
+    async fn append(&mut self) -> Result<(), Failure> {
+        let mut rest = self.run.rows;
+        let mut last_progress = Instant::now();
+        loop {
+            let mut note = PAGE_HEADER.to_owned();
+            let mut rows = rest.iter();
+            while note.len() < PAGE_BYTES
+                && let Some((entry, _)) = rows.next()
+            {
+                if !self.is_listed[&entry.fingerprint] {
+                    note += &entry.encode();
+                }
+            }
+            if note == PAGE_HEADER {
+                return Ok(());
+            }
+            let page = self.next_page;
+            if self.write_page(note).await? {
+                rest = rows.as_slice();
+            } else {
+                tokio::time::sleep(RACE_PAUSE).await;
+                self.check_new_pages().await?;
+            }
+            if self.next_page > page {
+                last_progress = Instant::now();
+            } else if last_progress.elapsed() > self.timeout {
+                return Err(self.not_started(Status::Unknown));
+            }
+        }
+    }
+
+    /// Returns false if the page's name is taken.
+    async fn write_page(&mut self, note: String) -> Result<bool, Failure> {
+        let name = self.next_name()?;
+        // With this condition, no restore has a page without those before it.
+        let conditions = self.last_page.iter().cloned().map(Condition::Committed).collect();
+        let naming = Naming { name: name.clone(), ledgers: Vec::new(), note: note.into() };
+        let page = Transaction { conditions, ..Transaction::default() }.named(naming);
+        match self.books.client().transact(&page, Some(self.timeout)).await.status {
+            Status::Committed => {
+                self.next_page += 1;
+                self.last_page = Some(name);
+                Ok(true)
+            }
+            Status::IdConflict(_) | Status::Rejected(Reason::Cancelled) => Ok(false),
+            status => Err(self.not_started(status)),
+        }
+    }
+
+    /// If there are signs that the run id has been used: the rows that have no outcome.
+    async fn unsent_rows_of_earlier_run(&self) -> Result<Option<Vec<&'a ManifestEntry>>, Failure> {
+        let mut is_used = false;
+        let mut unsent = Vec::new();
+        for rows in self.run.rows.chunks(LOOKUP_ROWS) {
+            let outcomes = self.have_outcomes(rows).await.map_err(|status| self.not_started(status))?;
+            for ((entry, _), has_outcome) in rows.iter().zip(outcomes) {
+                is_used |= has_outcome && entry.own.is_none();
+                if !has_outcome {
+                    unsent.push(entry);
+                }
+            }
+        }
+        Ok((is_used || self.accounts_show_the_run().await?).then_some(unsent))
+    }
+
+    async fn have_outcomes(&self, rows: &[(ManifestEntry, TxnId)]) -> Result<Vec<bool>, Status> {
+        let client = self.books.client();
+        let txns: Vec<TxnId> = rows.iter().map(|(_, txn)| *txn).collect();
+        let found = if rows[0].0.is_named {
+            let records = client.records(&txns, Some(self.timeout)).await;
+            records.map(|records| records.iter().map(|record| *record != RecordReply::Absent).collect())
+        } else {
+            let outcomes = client.outcomes(&txns, Some(self.timeout)).await;
+            outcomes.map(|outcomes| outcomes.iter().map(Option::is_some).collect())
+        };
+        match found {
+            // A row that the user may not read will be denied, too, and must not hide the others.
+            Err(Status::Denied) if rows.len() == 1 => Ok(vec![false]),
+            Err(Status::Denied) => {
+                let mut each = Vec::new();
+                for row in rows.chunks(1) {
+                    each.extend(Box::pin(self.have_outcomes(row)).await?);
+                }
+                Ok(each)
+            }
+            found => found,
+        }
+    }
+
+    /// Finds an earlier run even if all its rows have changed. Names cannot be listed by their beginning, so this only
+    /// looks at recent transactions.
+    async fn accounts_show_the_run(&self) -> Result<bool, Failure> {
+        let prefix = format!("{}:", self.run.id);
+        let is_row_id = |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let paging = Paging { cursor: None, limit: SEARCHED_TRANSACTIONS };
+        for (ledger, account) in self.run.sample_accounts {
+            let filter = TransactionFilter {
+                ledger: Some(ledger.clone()),
+                account: Some(account.clone()),
+                outcome: Some(Outcomes::Any),
+                ..TransactionFilter::default()
+            };
+            let receipts = match self.books.transactions(&filter, &paging, Some(self.timeout)).await {
+                Ok(found) => found.page.rows,
+                Err(books::Error::Unknown(status)) => return Err(self.not_started(status)),
+                Err(error) => return Err(error.into()),
+            };
+            if receipts.iter().any(|receipt| receipt.name.as_str().strip_prefix(&prefix).is_some_and(is_row_id)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn cannot_compare(&self, unsent: &[&ManifestEntry]) -> Failure {
+        let rows = self.describe(unsent.iter().copied(), unsent.len()).await;
+        let failure = Failure::usage(format!(
+            "nothing was paid, because the run {} was started without a manifest, as by Drachma 0.3.0. These rows may \
+             be new, or edited versions of rows that were paid:{rows}",
+            self.run.id
+        ));
+        failure.hint("if no row and no option has changed since then, repeat the command with --adopt")
+    }
+
+    /// A line for each of the first rows.
+    async fn describe(&self, entries: impl Iterator<Item = &ManifestEntry>, total: usize) -> String {
+        let mut text = String::new();
+        for entry in entries.take(ROWS_SHOWN) {
+            let name = entry.name(self.run.id);
+            let details = if entry.is_named { self.details(&name).await } else { None };
+            text += &format!("\n  line {}: {name}{}", entry.line, details.unwrap_or_default());
+        }
+        if total > ROWS_SHOWN {
+            text += &format!("\n  and {} more", total - ROWS_SHOWN);
+        }
+        text
+    }
+
+    /// What has become of a name, if the cluster says so.
+    async fn details(&self, name: &str) -> Option<String> {
+        let receipt = match self.books.get(&name.parse().ok()?, Some(SHORTEST_TIMEOUT)).await {
+            Ok(details) => details.receipt,
+            Err(error) => {
+                return (error.code() == Some(Code::NoSuchTransaction)).then(|| ", no outcome yet".to_owned());
+            }
+        };
+        let mut text = format!(", {}", Status::from(receipt.outcome).name());
+        if let Some(transfer) = receipt.transfers.first() {
+            text += &format!(", {} {} from {} to {}", transfer.amount, transfer.ledger, transfer.from, transfer.to);
+        }
+        if let Some(reference) = &receipt.reference {
+            text += &format!(", reference {reference:?}");
+        }
+        Some(text)
+    }
+
+    fn not_started(&self, status: Status) -> Failure {
+        let run_id = self.run.id;
+        let message = format!("cannot record the rows of the run {run_id}");
+        match status {
+            Status::Denied => Failure::failed(format!("{message}: denied"))
+                .hint("the user needs the role poster and a prefix of names; see `drachma access whoami`"),
+            Status::Rejected(reason) => Failure::failed(format!("{message}: {reason}")),
+            _ => Failure::unavailable(format!("{message}: a group does not respond"))
+                .hint(format!("nothing was sent; repeat the run with --run-id {run_id}")),
+        }
+    }
+}

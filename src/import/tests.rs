@@ -1,0 +1,96 @@
+//! Tests the reading and the identities of rows. `tests/cluster/import.rs` tests manifests in a cluster.
+
+use std::collections::BTreeSet;
+
+use drachma_formats::run_file::PaymentOptions;
+
+use super::files::TransactionFiles;
+use super::manifest::{ManifestEntry, decode_page};
+use super::*;
+use crate::cli::exit::Failure;
+
+fn contents(text: &str) -> Result<Vec<String>, Failure> {
+    let mut files = TransactionFiles::default();
+    files.add("f", text.to_owned(), &PaymentOptions::default())?;
+    files.rows().map(|row| Ok(content::of_payment(&row?.payment))).collect()
+}
+
+#[test]
+fn a_named_row_keeps_its_name_however_it_is_written() {
+    for text in [
+        "ledger,from,to,amount\nEUR,a,b,20.5\n",
+        "to;from;amount;ledger;reference\n\"b\"; a;020.50;EUR;\n",
+        "{\"transfers\": [\n{\"ledger\": \"EUR\", \"from\": \"a\", \"to\": \"b\", \"amount\": \"20.50\"}]}",
+    ] {
+        assert_eq!(contents(text).unwrap(), ["pay EUR a b 20.5 1;"], "{text}");
+    }
+    assert_eq!(row_id("r", "content", 1), xxh3_128(b"r\0content\0\0\0\0\x01"));
+}
+
+#[test]
+fn whatever_a_named_row_says_makes_it_another_one() {
+    let csv = "ledger,from,to,amount,code,effective_at,reference,metadata.a,metadata.b\n\
+        EUR,a,b,1.0\nUSD,a,b,1.0\nEUR,b,a,1.0\nEUR,a,b,10.0\nEUR,a,b,1.0,2\nEUR,a,b,1.0,,2020-01-01\n\
+        EUR,a,b,1.0,,,x\nEUR,a,b,1.0,,,,x\nEUR,a,b,1.0,,,,,x\nEUR,~1,b,1.0\nEUR,1,b,1.0\n";
+    let distinct: BTreeSet<String> = contents(csv).unwrap().into_iter().collect();
+    assert_eq!(distinct.len(), 11);
+}
+
+#[test]
+fn the_content_of_every_member_stays_as_clusters_have_stored_it() {
+    let text = r#"{
+        "transfers": [{"ledger": "L", "from": "a", "to": "b", "sweep": true, "force": true}],
+        "effective_at": "1970-01-01T00:00:01Z", "reference": "r", "metadata": {"k": "v"}, "hold": {"seconds": 9},
+        "create": [{"ledger": "L", "name": "b", "rule": "none"}],
+        "update": [{"ledger": "L", "name": "b", "overdraft_limit": "1.50", "metadata": {"k": ""}}],
+        "conditions": [
+            {"ledger": "L", "account": "a", "at_least": "1.0"},
+            {"ledger": "L", "account": "a", "at_most": "2.0", "of": "held"},
+            {"key": "k", "equals": "v"}, {"key": "k", "exists": true}, {"committed": "n"}
+        ],
+        "writes": [
+            {"key": "k", "put": "v"}, {"key": "k", "append": "v"}, {"key": "k", "add": 1}, {"key": "k", "delete": true}
+        ]
+    }"#;
+    let expected = "pay L a b all 1 force;at 1000000;reference 1 r;metadata 1 k 1 v;hold 9;create L b 00 1 true;\
+        update L b c0 1.5;metadata 1 k 0 ;at_least L a balance 1;at_most L a held 2;is 92c4016bc40176;\
+        is_not 92c4016bc0;committed n;put 92c4016bc40176;append 92c4016bc40176;add 92c4016b01;delete c4016b;";
+    assert_eq!(contents(text).unwrap(), [expected]);
+}
+
+#[test]
+fn an_invalid_row_is_named_with_its_line() {
+    for (text, expected) in [
+        ("ledger,from,to,amount\nEUR,a b,c,1.0", "f:2: invalid value 'a b'"),
+        ("ledger,from,to,amount\n\nEUR,a,c,\"1,50\"", "f:3: invalid value '1,50'"),
+        ("ledger,from,to,amount\nEUR,a,c,all", "f:2: invalid value 'all'"),
+        ("{\n}\n\n{\"operations\": []}", "f:4: /operations: unknown field"),
+        ("{}\n{\"hold\": null}", "f:2: /hold"),
+        ("{}\n{\"id\": null}", "f:2: /id"),
+        ("{}\n{\n\"id\" ä", "f:2: expected `:` at line 3 column 6"),
+        ("[{}]", "f:1: expected one object after another"),
+    ] {
+        let error = contents(text).unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{text}: {error}");
+    }
+}
+
+#[test]
+fn a_page_has_its_stored_form_and_other_notes_are_not_pages() {
+    let entries = vec![
+        ManifestEntry { fingerprint: 0xab, line: 2, is_named: true, own: Some("order-1".into()) },
+        ManifestEntry { fingerprint: 0xcd, line: 3, is_named: false, own: None },
+    ];
+    let rows = "000000000000000000000000000000ab 2 name order-1\n000000000000000000000000000000cd 3 id \n";
+    assert_eq!(entries.iter().map(ManifestEntry::encode).collect::<String>(), rows);
+    assert_eq!(decode_page(format!("drachma manifest 1\n{rows}").as_bytes()), Some(entries));
+    for note in [&b""[..], b"\xff", b"drachma manifest 2\n", b"drachma manifest 1\nab 2\n"] {
+        assert_eq!(decode_page(note), None);
+    }
+}
+
+#[test]
+fn a_run_id_is_a_short_word() {
+    assert!(["a-1_2.Z:", &"x".repeat(64)].iter().all(|id| run_id(id).is_ok()));
+    assert!(["", "a b", "a=b", "--adopt", &"x".repeat(65)].iter().all(|id| run_id(id).is_err()));
+}

@@ -1,0 +1,244 @@
+//! A file that is repeated under its run id pays nothing twice, however it was changed.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::{RecordReply, TxnName};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::support::tls::TLS;
+use crate::support::{PATIENCE, Rig, configuration, text};
+
+const CHANGED: &str = "changed or went missing";
+
+fn books(name: &str, extra: &str) -> Rig {
+    let rig = Rig::start(name, &(configuration(2, &[&[1], &[2]]) + extra));
+    for (ledger, number) in [("EUR", 978), ("USD", 840)] {
+        rig.says(0, &format!("ledger define {ledger} --scale 2 --number {number}"));
+        rig.says(0, &format!("account create bank --ledger {ledger} --rule none"));
+        rig.says(0, &format!("account create a b c --ledger {ledger}"));
+    }
+    rig
+}
+
+/// Imports a file under the run id with which `options` begins, and returns the output.
+#[track_caller]
+fn import(rig: &Rig, status: i32, options: &str, file: &str) -> String {
+    rig.scratch.file("pay", file);
+    let ledger = if file.starts_with('{') || options.contains("--ledger") { "" } else { " --ledger EUR" };
+    rig.says(status, &format!("txn run pay{ledger} --run-id {options}"))
+}
+
+#[track_caller]
+fn assert_refused(rig: &Rig, options: &str, file: &str, part: &str) {
+    let output = import(rig, 2, options, file);
+    assert!(output.contains("nothing was paid") && output.contains(part), "{file}: {output}");
+}
+
+#[track_caller]
+fn assert_balances(rig: &Rig, expected: &str) {
+    assert_eq!(rig.columns("balance a b c --ledger EUR", &["balance"]), expected);
+}
+
+#[test]
+fn a_corrected_word_or_another_mapping_is_refused() {
+    let rig = books("import-corrected", "");
+    let file = "from,to,amount,Memo\nbank,a,310.00,wages\n";
+    import(&rig, 0, "one --column ignore=Memo", file);
+    for options in [
+        "metadata.memo=Memo",
+        "name=Memo",
+        "ignore=Memo --ledger USD",
+        "ignore=Memo --code 2",
+        "ignore=Memo --column from=to --column to=from",
+        "reference=Memo --adopt",
+    ] {
+        assert_refused(&rig, &format!("one --column {options}"), file, "line 2: one:");
+    }
+    import(&rig, 0, "two", "from,to,amount,reference\nbank,b,310.00,wagse\n");
+    let corrected = "from,to,amount,reference\nbank,c,1.00,new\nbank,b,310.00,wages\n";
+    assert_refused(&rig, "two", corrected, "committed, 310.00 EUR from bank to b, reference \"wagse\"");
+    assert_balances(&rig, "310.00, 310.00, 0.00");
+}
+
+#[test]
+fn rows_may_be_added_moved_and_saved_differently_but_not_removed() {
+    let rig = books("import-saved", "");
+    import(&rig, 0, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n");
+    let saved = "\u{feff}Amount;Payee;Payer\r\n2.0;c;bank\r\n\"1.0\";\"b\";bank\r\n5.0;a;bank\r\n\r\n5.0;a;bank";
+    import(&rig, 0, "r", saved);
+    assert_balances(&rig, "10.00, 1.00, 2.00");
+    assert_refused(&rig, "r", "bank,a,5.00\nbank,b,1.00\nbank,c,2.00\n", "5.00 EUR from bank to a");
+    assert_refused(&rig, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n", "2.00 EUR from bank to c");
+    let json = [("a", 5), ("a", 5), ("a", 5), ("b", 1), ("c", 2)].map(|(to, euros)| {
+        format!(r#"{{"transfers": [{{"ledger": "EUR", "from": "bank", "to": "{to}", "amount": "{euros}.00"}}]}}"#)
+    });
+    import(&rig, 0, "r", &json.join("\n"));
+    assert_balances(&rig, "15.00, 1.00, 2.00");
+}
+
+#[test]
+fn edited_names_and_rejected_rows_count_too() {
+    let rig = books("import-names", "");
+    import(&rig, 0, "named", "id,from,to,amount\n007,bank,a,1.00\n");
+    for file in ["id,from,to,amount\n7,bank,a,1.00\n", "id,from,to,amount\n007,bank,a,2.00\n", "bank,a,1.00\n"] {
+        assert_refused(&rig, "named", file, "line 2: 007, committed");
+    }
+    import(&rig, 1, "poor", "a,b,10.00\n");
+    assert_refused(&rig, "poor", "a,b,1.00\n", "rejected, 10.00 EUR from a to b");
+    import(&rig, 1, "poor", "a,b,10.00\na,b,1.00\n");
+    assert_balances(&rig, "0.00, 1.00, 0.00");
+}
+
+#[test]
+fn a_file_is_checked_before_anything_is_recorded() {
+    let rig = books("import-checked", "");
+    let first = "id,from,to,amount,ledger,effective_at,reference\nx,bank,a,1.00\n";
+    for (row, part) in [
+        ("y,bank,a,100", "100 needs a point"),
+        ("y,bank,typo,1.00", "ledger EUR has no account typo"),
+        ("y,bank,a,1.00,JPY", "no ledger is named JPY"),
+        ("y,bank,a,1.00,,3026-01-01", "ahead"),
+        (&format!("y,bank,a,1.00,,,{}", "r".repeat(256)), "a reference has 1 to 255 bytes"),
+        ("x,bank,b,1.00", "x also names another payment, at pay:2"),
+    ] {
+        let output = import(&rig, 2, "r", &format!("{first}{row}\n"));
+        assert!(output.contains("pay:3: ") && output.contains(part), "{output}");
+    }
+    assert!(import(&rig, 2, ".r", "bank,b,1.00\n").contains("must not begin with"));
+    rig.expect(2, "txn run pay --ledger EUR", "pay:1: this payment has no name");
+    for options in ["", " --ledger EUR", " --column from=1"] {
+        rig.expect(2, &format!("run pay{options}"), "drachma txn run");
+    }
+    rig.says(0, "txn cancel r:manifest:1");
+    import(&rig, 0, "r", "bank,b,1.00\n");
+    assert_refused(&rig, "r", "bank,b,2.00\n", CHANGED);
+    rig.says(0, "pay bank c 0.00 --ledger EUR --name taken:manifest:1");
+    assert_refused(&rig, "taken", "bank,b,2.00\n", "not a readable manifest");
+    assert_balances(&rig, "0.00, 1.00, 0.00");
+}
+
+/// Enough rows for two pages of a manifest, and for more output than a pipe holds.
+fn long_file(last_row: &str) -> String {
+    let rows: String = (0..400).map(|number| format!("{number:0>200},bank,a,0.01\n")).collect();
+    format!("id,from,to,amount\n{rows}{last_row}\n")
+}
+
+#[test]
+fn a_killed_import_has_recorded_every_row_before_its_first_payment() {
+    let mut rig = books("import-killed", "");
+    rig.scratch.file("pay", &long_file("last,bank,b,1.00"));
+    let mut command = rig.command(&["txn", "run", "pay", "--ledger", "EUR", "--run-id", "r", "--timeout", "60s"]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert!(output.next().unwrap().unwrap().contains("committed"));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_refused(&rig, "r", &long_file("edited,bank,b,1.00"), "line 402: last, no outcome yet");
+
+    rig.cluster.kill(NodeId(2)).unwrap();
+    import(&rig, 3, "r", &long_file("last,bank,b,1.00"));
+    rig.start_all();
+    import(&rig, 0, "r --clients 32", &long_file("last,bank,b,1.00"));
+    assert_balances(&rig, "4.00, 1.00, 0.00");
+}
+
+#[test]
+fn of_concurrent_imports_with_different_rows_only_one_pays() {
+    let rig = books("import-concurrent", "");
+    for round in 0..5 {
+        let children = [0, 1, 2].map(|version| {
+            let file = format!("pay-{version}");
+            rig.scratch.file(&file, &format!("from,to,amount,reference\nbank,a,1.00,\nbank,b,1.00,{version}\n"));
+            rig.spawn(&format!("txn run {file} --ledger EUR --run-id r{round} --timeout 60s"))
+        });
+        let mut statuses = children.map(|child| child.wait_with_output().unwrap().status.code());
+        statuses.sort();
+        assert_eq!(statuses, [0, 2, 2].map(Some));
+    }
+    assert_balances(&rig, "5.00, 5.00, 0.00");
+}
+
+#[test]
+fn a_user_with_few_rights_is_protected_too() {
+    let rig = books("import-rights", TLS);
+    rig.add_users(&["shop --role poster --ledgers 1,978 --names shop --keys orders"]);
+    let identity = format!("--identity {}", rig.identity("shop").display());
+    assert!(import(&rig, 1, &format!("may {identity}"), "bank,a,1.00\n").contains("must begin with a prefix"));
+    import(&rig, 0, &format!("shop:may {identity}"), "bank,a,1.00\n");
+    assert_refused(&rig, &format!("shop:may {identity}"), "bank,a,2.00\n", CHANGED);
+    assert_refused(&rig, "shop:may", "bank,a,2.00\n", CHANGED);
+    for (status, rows, part) in [(1, "1,2,1\n100001,2,1\n", "1 committed"), (2, "1,2,2\n100001,2,1\n", CHANGED)] {
+        rig.scratch.file("rows.csv", rows);
+        rig.expect(status, &format!("run rows.csv --deadline 60s --run-id may {identity}"), part);
+    }
+}
+
+#[test]
+fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
+    let rig = books("import-restored", "");
+    let file = r#"{"writes": [{"key": "people/alice", "append": "secret"}]}"#;
+    import(&rig, 0, "r", file);
+    let client = rig.connect(0, Some(PATIENCE));
+    let page = "r:manifest:1".parse::<TxnName>().unwrap().txn(&client.map().map);
+    let records = rig.block_on(client.records(&[page], None)).unwrap();
+    let [RecordReply::Found(record, _)] = &records[..] else { panic!("{records:?}") };
+    assert!(!["alice", "secret"].iter().any(|word| text(&record.note).contains(word)), "{record:?}");
+    let longer = format!("{file}\n{file}");
+    import(&rig, 0, "r", &longer);
+
+    rig.says(0, "backup saved");
+    let backup = rig.scratch.path("saved");
+    let layout = rig.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
+    let prepared = rig.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
+    assert!(prepared.status.success(), "{prepared:?}");
+    let restored = Rig::start("import-copy", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
+    restored.says(0, &format!("backup restore {backup}"));
+    assert_refused(&restored, "r", file, CHANGED);
+    import(&restored, 0, "r", &format!("{longer}\n{file}"));
+    assert_eq!(restored.says(0, "kv get people/alice"), "secretsecretsecret\n");
+}
+
+#[test]
+fn a_run_id_that_was_used_without_a_manifest_pays_nothing_new_until_it_is_adopted() {
+    let rig = books("import-earlier", "");
+    // These are the name and the id that version 0.3.0 gives the rows.
+    let name = format!("old:{:032x}", xxh3_128(b"old\0pay EUR bank a 1 1;\0\0\0\0\0"));
+    let id = format!("{:032x}", xxh3_128(b"raw\0transfer 1 2 3;1 1 0 0 0\0\0\0\0\0"));
+    rig.says(0, &format!("pay bank a 1.00 --ledger EUR --name {name}"));
+    rig.says(0, &format!("transfer 1 2 3 --id {id}"));
+
+    import(&rig, 0, "old", "bank,a,1.00\n");
+    for file in ["bank,a,1.00\nbank,b,1.00\n", "bank,c,1.00\n", "from,to,amount,reference\nbank,a,1.00,wages\n"] {
+        assert_refused(&rig, "old", file, "without a manifest");
+    }
+    import(&rig, 0, "old --adopt", "bank,a,1.00\nbank,b,1.00\n");
+    assert_refused(&rig, "old", "bank,b,1.00\n", CHANGED);
+    assert_balances(&rig, "1.00, 1.00, 0.00");
+
+    rig.scratch.file("rows.csv", "1,2,3\n1,2,4\n");
+    rig.expect(2, "run rows.csv --deadline 60s --run-id raw", "without a manifest");
+    rig.says(0, "run rows.csv --deadline 60s --run-id raw --adopt");
+    assert_eq!(rig.says(0, "balance 1"), "3\n");
+}
+
+#[test]
+fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
+    let rig = books("import-scenario", "");
+    rig.scratch.file("rows.csv", "1,(1),\n,\"(1, 1001, 1)\",\n");
+    let output = rig.says(0, "run rows.csv --deadline 60s");
+    let run_id = output.split_whitespace().nth(1).unwrap();
+    for (status, run_id, rows, part) in [
+        (2, run_id, "1,1001,2\n", "line 2: "),
+        (0, run_id, "1,2,1\n1,1001,1\n", "2 committed"),
+        (0, ".own", "id,from,to,amount\na1,1,2,1\n", "1 committed"),
+        // An id belongs to its debit account, so this row would be paid, too.
+        (2, ".own", "id,from,to,amount\na1,3,2,1\n", CHANGED),
+    ] {
+        rig.scratch.file("rows.csv", rows);
+        rig.expect(status, &format!("run rows.csv --deadline 60s --run-id {run_id}"), part);
+    }
+    assert_refused(&rig, run_id, "bank,a,1.00\n", CHANGED);
+    assert_eq!(rig.says(0, "balance 1"), "7\n");
+}

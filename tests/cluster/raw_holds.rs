@@ -1,0 +1,51 @@
+//! Holds with ids, and chains, which only the Rust client sends.
+
+use drachma_client::{Level, LevelError, Operation, Status, Transaction};
+use drachma_protocol::model::Reason;
+
+use crate::support::raw::{alone, capture, hold, release};
+use crate::support::{PATIENCE, Rig, transfer};
+
+fn pay(id: u128, debit: u128, credit: u128, amount: u128) -> Operation {
+    Operation::Transfer(transfer(id, debit, credit, amount))
+}
+
+#[test]
+fn holds_and_chains_span_groups_and_outlast_a_leader() {
+    let mut rig = Rig::by_range("holds_and_chains_span_groups_and_outlast_a_leader");
+    let send =
+        |rig: &Rig, chain| rig.block_on(rig.client.transact(&Transaction::of_chain(chain), Some(PATIENCE))).status;
+    let first = transfer(1, 1001, 3001, 5);
+    rig.must_commit(hold(first));
+    rig.must_commit(capture(2, first, Some(3)));
+    assert_eq!(rig.submit(release(3, first)), Status::Rejected(Reason::PendingAlreadyPosted));
+
+    assert_eq!(send(&rig, vec![pay(4, 1002, 3002, 4), pay(5, 3002, 6002, 12)]), Status::Committed);
+    let too_much = vec![pay(6, 1003, 3003, 1), pay(7, 3003, 6003, 100)];
+    assert_eq!(send(&rig, too_much), Status::Rejected(Reason::ExceedsCredits));
+
+    let second = transfer(8, 1004, 6004, 2);
+    rig.must_commit(hold(second));
+    let leader = rig.leader(1);
+    rig.cluster.kill(leader).unwrap();
+    assert_eq!(send(&rig, vec![pay(9, 1004, 1005, 1), release(10, second)]), Status::Committed);
+    rig.start_all();
+    assert_eq!(rig.columns("balance 3001 1003 1004", &["balance"]), "13, 10, 9");
+    rig.expect(0, "cluster audit", "clean");
+}
+
+#[test]
+fn holds_and_chains_have_levels() {
+    let rig = Rig::small("holds_and_chains_have_levels");
+    let session = rig.client.session();
+    let send = |transaction, level| rig.block_on(session.transact(&transaction, level, Some(PATIENCE)));
+    let held = transfer(1, 1, 2, 1);
+    for (operation, level) in [(hold(held), Level::All), (release(2, held), Level::Session)] {
+        let done = send(alone(operation), level).unwrap();
+        assert!(done.answer.status == Status::Committed && done.level_met, "{level}");
+    }
+    let chain = |last| Transaction::of_chain(vec![pay(3, 1, 2, 1), pay(4, 2, last, 1)]);
+    assert!(matches!(send(chain(1001), Level::Any), Err(LevelError::SeveralGroups)));
+    assert_eq!(send(chain(3), Level::Any).unwrap().answer.status, Status::Accepted);
+    assert_eq!(send(chain(3), Level::Linearizable).unwrap().answer.status, Status::Committed);
+}
