@@ -10,7 +10,7 @@
 # before they answer. The builds take turns, and each run has a new cluster. The last lines have the medians.
 #
 # SECS (10) is the length of a run, ROUNDS (5) their number, and CLIENTS (64, for batches 4) the number of connections.
-# GROUP_COUNT (1) groups share the three nodes. HTTP_THREADS sets `[http] threads` for the builds that know it. The ports are
+# GROUP_COUNT (1) groups share the three nodes. HTTP_THREADS sets `[http] threads`. The ports are
 # near PORT (18101).
 set -euo pipefail
 [[ $# -ge 2 && $1 =~ ^(singles|batches|instructions)$ ]] || { sed -n 's/^#   /usage: /p' "$0" >&2; exit 2; }
@@ -71,7 +71,7 @@ start_cluster() {
     printf '[[node]]\nid = "n%d"\n' 1 2 3
     printf '[[group]]\nid = "g%d"\nnodes = ["n1", "n2", "n3"]\n' $(seq "$GROUP_COUNT")
   } >cluster.toml
-  if [ -n "${HTTP_THREADS:-}" ] && [[ $("$drachma" --version) != *0.2.0* ]]; then
+  if [ -n "${HTTP_THREADS:-}" ]; then
     printf '[http]\nthreads = %d\n' "$HTTP_THREADS" >>cluster.toml
   fi
   "$drachma" up --detach >/dev/null

@@ -131,7 +131,7 @@ impl Connection {
     ///
     /// # Errors
     /// Also if the status is not 200 or 201.
-    pub async fn succeed(&mut self, method: &str, path: &str, key: Option<&str>, body: &str) -> io::Result<String> {
+    async fn succeed(&mut self, method: &str, path: &str, key: Option<&str>, body: &str) -> io::Result<String> {
         let mut repeats = 0..5;
         loop {
             match self.send(method, path, key, body).await? {
@@ -142,7 +142,7 @@ impl Connection {
         }
     }
 
-    /// How often [`Connection::succeed`] has repeated a request.
+    /// How often it has repeated a request.
     pub fn repeats(&self) -> u64 {
         self.repeats
     }
