@@ -3,7 +3,7 @@
 //! With `--ledger`, accounts are names and amounts are decimal. Without it, both are whole numbers.
 
 use clap::Args;
-use drachma_client::books::{self, AccountRef, Ledger, LedgerName, LedgerRef, Rule};
+use drachma_client::books::{self, AccountRef, Ledger, LedgerName, LedgerRef};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::Account;
@@ -65,16 +65,6 @@ pub(crate) fn ledger_name(word: &str) -> Result<LedgerName, String> {
 /// An account that was asked for by its number. Its amounts are whole units, whatever the scale of its ledger.
 pub(crate) fn in_whole_units(account: Account) -> books::Account {
     books::Account::of(Ledger { name: None, number: account.ledger, scale: 0 }, AccountRef::Raw(account.id), account)
-}
-
-/// The word for a rule, as in the HTTP API.
-pub(crate) fn rule_word(rule: Rule) -> &'static str {
-    match rule {
-        Rule::NoOverdraft => "no_overdraft",
-        Rule::NeverPositive => "no_credit_balance",
-        Rule::AlwaysZero => "always_zero",
-        Rule::None => "none",
-    }
 }
 
 /// The message for a name that is not among the ledgers that a backup has `defined`.

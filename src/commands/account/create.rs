@@ -12,7 +12,7 @@ use drachma_protocol::placement::map::ShardMap;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cli::accounts::{NUMBERED_LEDGER, account_name, account_number, ledger_name, rule_word};
+use crate::cli::accounts::{NUMBERED_LEDGER, account_name, account_number, ledger_name};
 use crate::cli::action::{Action, Needs};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::tables::{self, Column, Created};
@@ -38,7 +38,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, default_value_t = 1, value_parser = read::<u16>)]
     code: u16,
     /// The limit on the balance
-    #[arg(long, default_value = rule_word(Rule::NoOverdraft), value_parser = rule_parser())]
+    #[arg(long, default_value = Rule::NoOverdraft.name(), value_parser = rule_parser())]
     rule: Rule,
     /// Store no past balances, which saves space but slows statements of old periods; cannot be changed later
     #[arg(long, requires = "ledger")]
@@ -46,9 +46,9 @@ pub(crate) struct CreateArgs {
 }
 
 fn rule_parser() -> impl TypedValueParser<Value = Rule> {
-    let words = RULES.map(|(rule, help)| PossibleValue::new(rule_word(rule)).help(help));
+    let words = RULES.map(|(rule, help)| PossibleValue::new(rule.name()).help(help));
     PossibleValuesParser::new(words)
-        .try_map(|word| RULES.iter().map(|(rule, _)| *rule).find(|rule| rule_word(*rule) == word).ok_or("unknown rule"))
+        .try_map(|word| RULES.iter().map(|(rule, _)| *rule).find(|rule| rule.name() == word).ok_or("unknown rule"))
 }
 
 impl CreateArgs {
