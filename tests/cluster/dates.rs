@@ -8,7 +8,7 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::model::{List, ListOf, ListedRows, Pend, PendingState, Posted};
 use drachma_protocol::time::{Date, Span};
 
-use crate::support::{PATIENCE, Rig, transfer};
+use crate::support::{PATIENCE, Rig, text, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);

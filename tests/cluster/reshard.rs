@@ -133,7 +133,7 @@ impl Before {
         assert_eq!(rig.columns(&retry, &["outcome", "replayed"]), "committed true");
         let entries = |options: &str| {
             let said = rig.says(0, &format!("account statement ~1 --ledger 1 {options} --output json"));
-            serde_json::from_str::<serde_json::Value>(&said).unwrap()["data"].as_array().unwrap().clone()
+            serde_json::from_str::<Value>(&said).unwrap()["data"].as_array().unwrap().clone()
         };
         assert_eq!(entries(&format!("--limit 1 --from {printed}")), entries("--limit 3")[2..]);
         rig.must_commit(capture(0xa001, Before::second_hold(), None));
