@@ -60,7 +60,7 @@ fn generated_keys_name_transactions() {
         captured.is(201).has(json!({"captures": hold}));
         rig.says(0, &format!("txn reverse {capture} 2.00 --name {refund}"));
         rig.expect(0, &format!("txn show {refund}"), capture);
-        rig.says(0, &format!("txn cancel {unused}"));
+        rig.says(0, &format!("txn cancel --name {unused}"));
         api.pay(unused, &one("bank", "alice", "1.00")).fails(402, "cancelled");
 
         // One row a page, so that the name passes through a cursor.

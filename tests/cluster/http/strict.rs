@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use drachma_client::Status;
 use drachma_client::books::Date;
-use drachma_formats::date::parse_fixed;
+use drachma_formats::date;
 use drachma_payments::{Answer, Ledger, Leg, Payer, Payment, Question};
 use serde_json::{Value, json};
 
@@ -69,7 +69,7 @@ pub(super) fn a_caller_cannot_misdate(rig: &Rig, api: &Api) {
     rig.expect(2, command, "a year ahead");
 
     // A caller whose clock is wrong sends it all the same. Its retries must learn that it has paid.
-    let date = Date(parse_fixed("2925-03-01").unwrap());
+    let date = Date(date::parse("2925-03-01").unwrap());
     let payment =
         Payment { effective_at: Some(date), ..Payment::of([Leg::parse("EUR", "bank", "y:a", "5.00").unwrap()]) };
     let mut payer = Payer::new(&"y:typo".parse().unwrap(), Cow::Owned(payment), date).unwrap();
