@@ -38,7 +38,8 @@ fn assert_refused(rig: &Rig, options: &str, file: &str, part: &str) {
 
 #[track_caller]
 fn assert_balances(rig: &Rig, expected: &str) {
-    assert_eq!(rig.columns("balance a b c --ledger EUR", &["balance"]), expected);
+    let balances = ["a", "b", "c"].map(|account| rig.columns(&format!("balance {account} --ledger EUR"), &["balance"]));
+    assert_eq!(balances.join(", "), expected);
 }
 
 #[test]
