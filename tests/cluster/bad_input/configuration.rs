@@ -6,7 +6,7 @@ use crate::support::{Scratch, configuration};
 
 /// Every command that would start something.
 const STARTS: [&[&str]; 4] = [
-    &["cluster", "config", "sim check"],
+    &["cluster", "config", "check"],
     &["up", "--detach"],
     &["node", "--id", "n1", "--format"],
     &["run", "--embedded", "f.csv", "--config", "cluster.toml"],
