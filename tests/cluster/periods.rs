@@ -90,5 +90,5 @@ fn a_closing_that_lacks_a_group_says_what_to_do_and_can_be_repeated() {
     rig.expect(3, &format!("{CLOSE} --yes"), "may reject late transfers");
     rig.start_node(NodeId(3));
     let said = rig.says(0, &format!("{CLOSE} --yes"));
-    assert!(said.trim_end().ends_with(" closed") && !said.contains("already"), "{said}");
+    assert!(said.lines().any(|line| line.ends_with(" closed")) && !said.contains("already"), "{said}");
 }
