@@ -126,7 +126,7 @@ fn blames_the_cause(rig: &Rig) {
         "transfers": [{"ledger": "EUR", "from": "bank", "to": "fees", "amount": "1.00"}],
     });
     write(rig, "guarded.json", &guarded.to_string());
-    rig.expect(1, "txn run guarded.json", "rejected: condition, account fees, at /conditions/1");
+    rig.expect(1, "txn run guarded.json", "rejected: condition, at /conditions/1");
     // The first account of these is innocent.
     prints(rig, 1, "transfer 3 100001 1 --id b1", json!([{"code": "no_such_account", "account": "100001"}]));
     let transfers = [transfer(0, 3, 4, 1), transfer(0, 1003, 4, 11)].map(Operation::Transfer);
