@@ -115,7 +115,7 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
     up.refused(1, &["n4", "--command", "true", "--wait", "5s"], "n4 was not restarted", &[]);
     up.refused(1, &["--command", "false {node}"], "the command for n1 has failed", &[]);
     let before = up.pids();
-    let command = format!("'{BINARY}' stop {{node}} && '{BINARY}' start {{node}} --timeout 60s");
+    let command = format!("'{BINARY}' node stop {{node}} && '{BINARY}' node start {{node}} --timeout 60s");
     assert_eq!(up.restart(&["n3", "--command", &command]), ["n3"]);
     assert_eq!(up.changed(&before), [3]);
 
