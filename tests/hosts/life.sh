@@ -75,9 +75,10 @@ done
 # Payments, captures and releases continue.
 shop serve 20
 # docs/guides/runbook.md#near_limit
+ledger=$(json ledger list | jq 'select(.name == "test").number')
 exits 1 json cluster health | check "health names the limit and the ledger" \
-  'all(.problem == "near_limit" and (.detail | endswith("[limits] holds (most are in ledger 1)")))'
-hold=$(json account holds --ledger 1 | jq -rs '.[0].transaction')
+  'all(.problem == "near_limit" and (.detail | endswith("[limits] holds (most are in ledger '"$ledger"')")))'
+hold=$(json account holds --ledger "$ledger" | jq -rs '.[0].transaction')
 json txn show "$hold" | check "that ledger's holds name their user" 'all(.hold.state == "open" and .by == "payments")'
 sed -i 's/^holds = .*/holds = 100000/' cluster.toml
 for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
