@@ -30,7 +30,7 @@ fn holds_and_chains_span_groups_and_outlast_a_leader() {
     rig.cluster.kill(leader).unwrap();
     assert_eq!(send(&rig, vec![pay(9, 1004, 1005, 1), release(10, second)]), Status::Committed);
     rig.start_all();
-    assert_eq!(rig.columns("balance 1003 1004 3001", &["account", "balance"]), "1003 10, 1004 9, 3001 13");
+    assert_eq!(rig.columns("balance 1003 1004 3001", &["number", "balance"]), "1003 10, 1004 9, 3001 13");
     rig.expect(0, "cluster audit", "clean");
 }
 

@@ -221,7 +221,7 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
     rig.expect(0, "transfer 1 201 5 --id 7 --level all", "committed");
     rig.expect(0, "txn show --id 7 --account 1", "committed");
     rig.expect(0, "txn show --id 7", "committed");
-    assert_eq!(rig.columns("balance 1 201", &["account", "balance"]), "1 9995, 201 10005");
+    assert_eq!(rig.columns("balance 1 201", &["number", "balance"]), "1 9995, 201 10005");
     rig.expect(0, "db n3", "10005");
     assert!(!rig.says(0, "db n2").contains("10005"));
     rig.expect(0, "log n3", "Update, 201, 10005>");
@@ -255,7 +255,7 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
     others.iter().for_each(|node| rig.cluster.kill(*node).unwrap());
     (1..10).for_each(|number| assert_eq!(pay(&rig, &payer, number), (Status::Committed, false)));
     others.iter().for_each(|node| rig.start_node(*node));
-    assert_eq!(rig.columns("balance 1 201", &["account", "balance"]), "1 9990, 201 10010");
+    assert_eq!(rig.columns("balance 1 201", &["number", "balance"]), "1 9990, 201 10010");
     rig.expect(0, "cluster audit", "clean");
 }
 

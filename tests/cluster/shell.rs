@@ -66,8 +66,8 @@ fn bench_and_reshard_change_nothing(rig: &Rig, home: &Scratch) {
 }
 
 fn lines_and_options(rig: &Rig, home: &Scratch) {
-    let lines = b"# a comment, and a blank line\n\nkv put s/1 'a b' --id a1\nkv get s/1\n  get s/1 --output table\n\
-        transfer 1 3001 2\nversion\nexit\nfrobnicate\n";
+    let lines = b"# a comment, and a blank line\n\nkv put s/1 'a b' --id a1\nkv get s/1\n  kv get s/1 --output table\n\
+        transfer 1 3001 2\naccess whoami\nexit\nfrobnicate\n";
     let (out, err) = ended(&told(rig, home, &["--output", "json"], lines), 0);
     // Each line ends with a report.
     let is_end = |line: &&str| line.starts_with("{\"line\":");
@@ -76,10 +76,10 @@ fn lines_and_options(rig: &Rig, home: &Scratch) {
     let rows: Vec<&str> = out.lines().filter(|line| !is_end(line)).collect();
     assert!(rows[0].contains("\"outcome\":\"committed\""), "{out}");
     assert_eq!((rows[1], rows[2]), ("{\"key\":\"s/1\",\"value\":\"a b\"}", "a b"), "{out}");
-    assert!(rows[3].contains("committed") && rows[4].contains("format_levels"), "{out}");
+    assert!(rows[3].contains("committed") && rows[4].contains("roles"), "{out}");
     assert_eq!((rows.len(), err.as_str()), (5, ""));
     let (out, _) = ended(&told(rig, home, &[], b"help\nhelp transfer\n"), 0);
-    assert!(out.contains("  balance ") && out.contains("  exit ") && out.contains("--expires"), "{out}");
+    assert!(out.contains("  balance ") && out.contains("  exit ") && out.contains("--level"), "{out}");
 }
 
 fn errors(rig: &Rig, home: &Scratch) {
@@ -279,8 +279,8 @@ fn a_person_edits_lines_drops_them_and_finds_them_again() {
             // A cancelled line, a completed one, and a wrong one, after which the session continues.
             hand.types("kv put h/1 dropped\u{3}");
             hand.sees("drachma> ");
-            hand.types("vers\t\r");
-            hand.sees("format levels");
+            hand.types("bal\t1 2\r");
+            hand.sees("available");
             hand.types("frobnicate\r");
             hand.sees("unrecognized subcommand");
             hand.sees("drachma> ");
