@@ -397,7 +397,8 @@ def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster
         assert standby.rows(terms) == [("c", "all", 2**128 - 1, "owner")]
         assert {total for _, total in standby.rows(sums)} == {0}
         balances += [("EUR", "bank", "-0.04"), ("EUR", "shop", "0.04")]
-        assert Counter((ledger, name, f"{it:f}") for ledger, name, it in standby.rows(report)) == Counter(balances)
+        expected = Counter([*balances, ("HELD", None, "0"), ("HELD", None, "0")])
+        assert Counter((ledger, name, f"{it:f}") for ledger, name, it in standby.rows(report)) == expected
         assert standby.rows("SELECT debit, amount, expires_at > '2160-01-01' FROM holds") == [
             (2**127, 2**128 - 1, True)
         ]
